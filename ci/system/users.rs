@@ -5,8 +5,9 @@ use crate::http_api::Api;
 use crate::support::{Process, citius, poll, put};
 use citius_client::raw::wire::{Batch, ClientId, Credentials, Serial, Target};
 use citius_client::{
-    Attributes, Client, Config, CreateOptions, Endpoint, Error, JobKind, JobSpec, JobState, LineageSpec, Operation,
-    Status, Token, Ttl, TtlAction, User, UserRole, WriteType,
+    Attributes, Client, Config, CreateOptions, Draft, Endpoint, Error, Expected, JobKind, JobSpec, JobState,
+    LineageSpec, Operation, SpoolSpace, Status, Token, TrackedFile, Ttl, TtlAction, User, UserRole, WriteTerms,
+    WriteType,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -273,7 +274,7 @@ fn replayed_create(team: &Team, client: ClientId) -> Status {
     let credentials = Credentials { token: team.token("eve"), client, user: String::new(), target: Target::Master };
     ClientHandshake::new(&credentials, [1; 32]).run(&mut stream).unwrap();
     let (mut frame, mut input) = (Vec::new(), FrameBuffer::new(1 << 16));
-    let operations = vec![Operation::Mkdir { path: "relative".into(), parents: false }];
+    let operations = vec![Operation::Mkdir { path: "relative".into(), parents: false, attributes: None }];
     Encoder::default().request(&mut frame, 1, &Batch { first: Serial(1), operations }, 0);
     stream.write_all(&frame).unwrap();
     loop {
@@ -338,6 +339,50 @@ fn a_move_to_another_mount_opens_a_file_to_nobody() {
     ada.copy_with_mode(&ada.open("/shared").unwrap(), "/copy", CreateOptions::default(), Some(0o600), &|_| true)
         .unwrap();
     assert_eq!(status(bo.read_file("/copy")), DENIED);
+}
+
+/// A mount sends the attributes with the close, which for `cache-through` passes through a worker.
+#[test]
+fn a_write_or_a_mkdir_sets_only_what_its_user_could_set() {
+    let team = Team::start(&[]);
+    let [ada, bo] = ["ada", "bo"].map(|user| team.client(user));
+    let close_with = |client: &Client, path: &str, write_type, attributes| {
+        let file = TrackedFile::new(client.as_async(), path);
+        let mut draft = Draft::of_mount(file, write_type, SpoolSpace::temporary(), client.id());
+        futures::executor::block_on(async {
+            draft.set_attributes(attributes).await?;
+            draft.write(b"secret", Some(0)).await?;
+            draft.publish().await
+        })
+    };
+    let given_away = Attributes { owner: Some("eve".to_owned()), ..Attributes::default() };
+    let options = CreateOptions { overwrite: true, ..CreateOptions::default() };
+    assert_eq!(status(ada.create_with("/data/team/f", options, &given_away.clone().into())), DENIED);
+    assert_eq!(status(ada.mkdir_with("/data/team/d", false, &given_away)), DENIED);
+    let must_exist = WriteTerms { replaces: Expected::File, ..WriteTerms::default() };
+    assert_eq!(status(bo.create_with("/missing", options, &must_exist)), Some(Status::NotFound));
+    let root = team.admin.mounts().unwrap().into_iter().find(|mount| mount.path == "/").unwrap();
+    std::fs::write(format!("{}/missing", root.uri.strip_prefix("file://").unwrap()), "").unwrap();
+    assert_eq!(team.admin.permissions("/missing").unwrap().owner, None, "a refused create claims no name");
+    for write_type in [WriteType::CacheThrough, WriteType::MustCache] {
+        let path = &format!("/data/team/{}", write_type.name());
+        assert_eq!(status(close_with(&ada, path, write_type, given_away.clone())), DENIED);
+        assert_eq!(status(ada.stat(path)), Some(Status::NotFound));
+        close_with(&ada, path, write_type, mode(0o460)).unwrap();
+        assert_eq!(ada.permissions(path).unwrap().mode(), 0o460);
+    }
+
+    let path = "/data/team/cache-through";
+    let open = WriteTerms { is_open: true, ..WriteTerms::default() };
+    assert_eq!(
+        status(bo.create_with(path, options, &mode(0o666).into())),
+        DENIED,
+        "bo may write it, but is not its owner"
+    );
+    assert_eq!(status(ada.create(path, options)), DENIED);
+    ada.create_with(path, options, &open).unwrap().close().unwrap();
+    ada.set_attributes(path, mode(0o440)).unwrap();
+    assert_eq!(status(bo.create_with(path, options, &open)), DENIED);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use citius_rpc::Runtime;
 use citius_understore::{Registry, StorePath, UnderStore, VersionToken};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Epoch, Failure, FileKey, MacKey, Member, MountId, Right, Status, Token};
+use citius_wire::{Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Right, Status, Token};
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -104,8 +104,8 @@ impl HostedAgent {
     }
 
     /// Publishes a file whose blocks are staged, or a small one whose block is sealed. Returns its new key.
-    pub async fn publish(&self, right: &Arc<Right>, length: u64) -> Result<FileKey, Failure> {
-        self.step(right, |done| Step::Publish { length, done }).await
+    pub async fn publish(&self, right: &Arc<Right>, length: u64, closing: Closing) -> Result<FileKey, Failure> {
+        self.step(right, |done| Step::Publish { length, closing: closing.into(), done }).await
     }
 
     async fn step<T>(

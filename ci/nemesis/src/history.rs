@@ -152,6 +152,8 @@ pub(crate) enum Seen {
     Lost(Option<ContentId>),
     /// A length or bytes that no write had.
     WrongBytes,
+    /// A mode or a time that its write did not give it.
+    WrongAttributes,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

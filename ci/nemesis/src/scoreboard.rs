@@ -16,10 +16,15 @@ const PAGE: &str = "docs/faults.md";
 const BEGIN: &str = "<!-- Generated from ci/record/nemesis.jsonl. -->\n";
 const END: &str = "<!-- End of the generated part. -->\n";
 
-const VIOLATIONS: [(Kind, &str, &str); 11] = [
+const VIOLATIONS: [(Kind, &str, &str); 12] = [
     (Kind::Lost, "lost", "an acknowledged file, line, row or commit is missing, damaged or replaced by an older one"),
     (Kind::Resurrected, "resurrected", "a file is there that was deleted, renamed or refused"),
     (Kind::WrongBytes, "wrong bytes", "a file has a length or a byte that no write had"),
+    (
+        Kind::WrongAttributes,
+        "wrong attributes",
+        "a private file is open, or a file lacks the time of its write; checked since 2026-12-30",
+    ),
     (Kind::TwoWinners, "two winners", "two changes were acknowledged that exclude each other"),
     (Kind::StaleRead, "stale read", "an answer fits no order of the calls, although the final state does"),
     (

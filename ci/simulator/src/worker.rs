@@ -139,10 +139,11 @@ impl Worker {
                 });
             }
             Kind::Publish => {
-                let Publish { handle, length } = head.read::<Publish>()?;
+                let Publish { handle, length, closing } = head.read::<Publish>()?;
                 let right = session.right(handle);
+                let published = closing.reply();
                 reply.when_done::<Publish>(
-                    async move { Ok(Published { file: self.agent.publish(&right, length).await? }) },
+                    async move { self.agent.publish(&right, length, closing).await.map(published) },
                 );
             }
             Kind::Commit => {
@@ -174,20 +175,21 @@ impl Worker {
     /// Takes the steps of `engine/src/shard/put.rs`.
     async fn put(&self, put: Put) -> Result<Published, Failure> {
         let (right, content) = (self.right_of(&put.capability)?, Bytes::from(put.content));
+        let published = put.closing.reply();
         if put.incarnation != self.member.incarnation {
             return Err(Failure::new(Status::Aborted, "the worker was restarted"));
         }
         if let Some(file) = self.agent.published_key(right.file) {
-            return Ok(Published { file });
+            return Ok(published(file));
         }
         let length = content.len() as u64;
         self.memory.write(&right, 0, content);
         match right.origin {
             Origin::Writer { write_type: WriteType::MustCache, .. } => {}
             Origin::Writer { write_type: WriteType::AsyncThrough, .. } => self.commit(right.file).await,
-            _ => return Ok(Published { file: self.agent.publish(&right, length).await? }),
+            _ => return self.agent.publish(&right, length, put.closing).await.map(published),
         }
-        Ok(Published { file: right.file })
+        Ok(published(right.file))
     }
 
     async fn commit(&self, file: FileKey) {

@@ -41,9 +41,11 @@ const EXPECTED_EVENTS: &[&str] = &[
 ];
 
 const EXPECTED_EVENTS_OF_MOUNTS: &[&str] = &[
+    "attributes compared",
     "call resent",
     "counted under a lock",
     "directory renamed",
+    "files exchanged",
     "log rotated",
     "mount crash",
     "mount upgraded",

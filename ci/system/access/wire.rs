@@ -57,20 +57,20 @@ const CASES: &[(&str, Build)] = &[
     ("writer file:w", |s| op(create(s.get("file")))),
     ("writer dir:wx", |s| op(O::CreateReserved(citius_client::raw::wire::ReservedCreate { path: s.get("new"), write_type: WriteType::MustCache, holder: ClientId([1; 16]) }.into()))),
     ("writer file:w", |s| op(O::AnnounceClose { path: s.get("file"), is_closing: false })),
-    ("writer dir:wx", |s| op(O::Mkdir { path: s.get("new"), parents: false })),
+    ("writer dir:wx", |s| op(O::Mkdir { path: s.get("new"), parents: false, attributes: None })),
     ("writer dir:wx", |s| op(O::Delete { path: s.get("file"), recursive: false })),
     ("writer dir:rwx", |s| op(O::Delete { path: s.get("dir"), recursive: true })),
     ("writer dir:wx", |s| op(O::Rename { from: s.get("file"), to: s.fill("/{name}-moved"), overwrite: false })),
     ("writer dir:wx | NotFound", |s| op(O::Exchange(s.get("file"), s.get("new")))),
     ("writer owner", |s| set_attributes(s, mode(0o777))),
-    ("writer file:w", |s| set_attributes(s, Attributes { modified_ms: Some(1), ..Attributes::default() })),
+    ("writer file:w", |s| set_attributes(s, Attributes { modified: Some(citius_client::Time::from_ms(1)), ..Attributes::default() })),
     ("superuser", |s| set_attributes(s, Attributes { owner: Some("eve".into()), ..Attributes::default() })),
     ("writer file:w", |s| op(O::SetExtendedAttribute(ExtendedChange { path: s.get("file"), name: "user.a".into(), value: Some(vec![1]) }.into()))),
     ("writer file:w", |s| op(O::SetPinned { path: s.get("file"), is_pinned: true })),
     ("writer file:w", |s| op(O::SetPinned { path: s.get("pinned"), is_pinned: false })),
     ("writer file:w", |s| op(O::Persist { path: s.get("file") })),
     ("writer author", |_| Frame::OfWrite(|file| O::Renew { file })),
-    ("writer author", |_| Frame::OfWrite(|file| O::Complete { file, length: 0 })),
+    ("writer author", |_| Frame::OfWrite(|file| O::Complete { file, length: 0, attributes: None })),
     ("reader author", |_| Frame::OfWrite(|file| O::Abort { file })),
     ("reader author", |_| Frame::OfWrite(|file| O::RestartWrite { file })),
     ("writer author", |_| Frame::OfWrite(|file| O::Object(S::Change(C::SetTerms(file, WriteTerms::default())).into()))),
@@ -89,7 +89,7 @@ const CASES: &[(&str, Build)] = &[
     ("server", |s| Frame::Register(Register { member: s.owner().workers().unwrap().remove(0).member, backing: String::new(), memory_bytes: 0 }.into())),
     ("server", |_| heartbeat()),
     ("server", |_| op(O::StageStarted { file: KEY, record: vec![] })),
-    ("server", |_| op(O::PublishIntent { file: KEY, length: 0, record: vec![], worker: WORKER, incarnation: RUN })),
+    ("server", |_| op(O::PublishIntent { file: KEY, length: 0, record: vec![], worker: WORKER, incarnation: RUN, attributes: None })),
     ("server", |_| op(O::PublishDone { file: KEY, token: vec![] })),
     ("server", |_| op(O::PublishFailed { file: KEY })),
     ("server", |_| op(O::PersistCondition { attempt: KEY })),
@@ -327,7 +327,7 @@ fn change(change: C) -> Frame {
 }
 
 fn create(path: String) -> Operation {
-    O::Create { path, overwrite: true, parents: true, write_type: WriteType::MustCache, block_bytes: 0 }
+    O::Create { path, overwrite: true, parents: true, write_type: WriteType::MustCache, block_bytes: 0, terms: None }
 }
 
 fn set_attributes(scene: &Scene<'_>, attributes: Attributes) -> Frame {

@@ -43,7 +43,8 @@ pub(crate) async fn create(cluster: &Cluster, request: CreateVolume) -> Result<C
             if permissions.mode.is_some_and(|mode| mode & OTHERS_WRITE == 0) {
                 check_parents(client, path).await?;
             }
-            client.mkdir(path, true).await.map_err(to_status)?;
+            client.mkdir_with(path, true, &permissions).await.map_err(to_status)?;
+            // The directory may have existed.
             client.set_attributes(path, permissions).await.map_err(to_status)?;
             let bytes = if capacity.required_bytes == 0 { capacity.limit_bytes } else { capacity.required_bytes };
             if bytes > 0 {

@@ -13,7 +13,7 @@
 
 use crate::cluster::Cluster;
 use crate::volume::{Options, parse_path};
-use citius_client::AsyncClient;
+use citius_client::{AsyncClient, Config, connect_patiently};
 use citius_keeper::{DescriptorId, Format, Link};
 use citius_mount::{Callers, MountOptions, Server, ServerConfig, Session, SpoolSpace, is_mounted, unmount};
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Once, Weak};
 use std::{fs, io};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, JoinSet};
@@ -35,7 +35,6 @@ pub(crate) const MOUNTS_MAX: usize = 1024;
 const FORMAT: Format = Format(1);
 /// Mounts that connect at the same time after a restart. Each takes one of the master's slots for handshakes.
 const CONNECTS_MAX: usize = 4;
-const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a driver that is to end looks whether it can.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// How long mounts that have stopped wait for those whose programs write one file after the other.
@@ -245,22 +244,19 @@ impl Mounts {
 
     /// Waits for a master, and for an operator to mend the driver's token. Only a refusal of its user ends a mount.
     async fn reconnect(&self, user: &str) -> Result<AsyncClient, Status> {
-        let mut has_warned = false;
-        loop {
-            let attempt = async {
-                let _turn = self.connects.acquire().await;
-                self.cluster.connect_as(user).await
-            };
-            match attempt.await {
-                Err(error) if error.code() != Code::PermissionDenied => {
-                    if !core::mem::replace(&mut has_warned, true) {
-                        tracing::warn!("volumes wait: {}", error.message());
-                    }
-                    sleep(CONNECT_INTERVAL).await;
-                }
-                client => return client,
+        let warning = Once::new();
+        let attempt = || async {
+            let _turn = self.connects.acquire().await;
+            self.cluster.connect_as(user).await
+        };
+        let is_absence = |error: &Status| {
+            let is_absence = error.code() != Code::PermissionDenied;
+            if is_absence {
+                warning.call_once(|| tracing::warn!("volumes wait: {}", error.message()));
             }
-        }
+            is_absence
+        };
+        connect_patiently(Config::default().runtime, Duration::MAX, attempt, is_absence).await
     }
 
     fn config(&self, record: &Record) -> Result<ServerConfig, Status> {

@@ -1,7 +1,8 @@
 //! The modes of copies. As with cp(1), a new copy of a path that not everybody may read is closed too, and an existing target keeps
 //! its mode.
 
-use citius_client::{Attributes, Client, Error, NamespacePath, Status};
+use citius_client::{Attributes, Client, Error, NamespacePath, Status, none_if_missing};
+use citius_wire::SETGID;
 
 const READ_BY_ALL: u32 = 0o044;
 
@@ -31,12 +32,10 @@ pub fn mode_of_copy(client: &Client, source: Option<u32>, to: &str) -> Result<Op
 /// Creates the copy of a directory with this mode, unless it exists.
 ///
 /// # Errors
-/// As [`Client::mkdir`] and [`Client::set_attributes`].
+/// As [`Client::mkdir_with`].
 pub fn copy_directory(client: &Client, source: Option<u32>, to: &str) -> Result<(), Error> {
-    let mode = mode_of_copy(client, source, to)?;
-    client.mkdir(to, true)?;
-    let Some(mode) = mode else { return Ok(()) };
-    // It keeps a setgid bit that it has inherited.
-    let mode = Some(mode | 0o100 | client.permissions(to)?.flags);
-    client.set_attributes(to, Attributes { mode, ..Attributes::default() })
+    let Some(mode) = mode_of_copy(client, source, to)? else { return client.mkdir(to, true) };
+    let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
+    let inherited = none_if_missing(client.permissions(parent.as_str()))?.map_or(0, |parent| parent.flags & SETGID);
+    client.mkdir_with(to, true, &Attributes::of_mode(Some(mode | 0o100 | inherited)))
 }

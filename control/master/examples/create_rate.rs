@@ -58,7 +58,7 @@ fn main() {
     let mut figures: BTreeMap<String, Vec<f64>> = BTreeMap::new();
     for round in 0..=rounds {
         let directory = format!("/creates-{round:08}");
-        client.operate(Operation::Mkdir { path: directory.clone(), parents: false });
+        client.operate(Operation::Mkdir { path: directory.clone(), parents: false, attributes: None });
         let (syncs, cpu) = (syncs(&master), cpu_ns());
         let rate = client.create_all(&directory, load);
         let cpu: BTreeMap<_, _> =
@@ -187,6 +187,7 @@ impl Client {
                     parents: false,
                     write_type: WriteType::MustCache,
                     block_bytes: 0,
+                    terms: None,
                 });
                 let batch = Batch { first: self.serials(load.batch), operations: operations.collect() };
                 let mut frame = Vec::new();

@@ -32,7 +32,8 @@ fn main() {
     let commands: Vec<Command> = (0..files).map(create).collect();
     let commands_bytes = resident_bytes() - before_bytes;
     let complete = |state: &mut State, number: u64| {
-        let command = Command { caller: None, change: Change::Complete { file: key(number), length: 4096 } };
+        let command =
+            Command { caller: None, change: Change::Complete { file: key(number), length: 4096, attributes: None } };
         black_box(state.apply(&command, NOW_MS).unwrap());
     };
     rate("create and complete", files, || {
@@ -141,6 +142,7 @@ fn create(number: u64) -> Command {
         overwrite: false,
         replaces: None,
         lease_ms: 60_000,
+        terms: None,
     };
     let caller = Caller { client: ClientId([2; 16]), serial: Serial(number + 1) };
     Command { caller: Some(caller), change: Change::Create(create) }

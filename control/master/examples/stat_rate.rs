@@ -113,9 +113,10 @@ fn prepare(address: SocketAddr, home: &std::path::Path) {
         parents: false,
         write_type: WriteType::MustCache,
         block_bytes: 0,
+        terms: None,
     };
     let Outcome::Created(created) = operate(&mut stream, 1, create) else { panic!("not created") };
-    operate(&mut stream, 2, Operation::Complete { file: created.file, length: 5 });
+    operate(&mut stream, 2, Operation::Complete { file: created.file, length: 5, attributes: None });
     let mount = Operation::MountAdd {
         path: "/m".into(),
         uri: cached.to_str().unwrap().into(),

@@ -79,7 +79,7 @@ mod tests {
         let at = Position { index: 1, slot: 0, term: 1, time_ms: 1 };
         let mut machine = StateMachine::default();
         assert!(machine.apply(at, &known).unwrap().is_err(), "the state refuses it, as every state would");
-        let other_format = [&[known[0] + 1][..], &known[1..]].concat();
+        let other_format = [&[u8::MAX][..], &known[1..]].concat();
         let unknown_command = [&known[..1], &[0xff; 64][..]].concat();
         for command in [other_format, unknown_command] {
             let error = machine.apply(at, &command).unwrap_err();

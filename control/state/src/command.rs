@@ -5,6 +5,7 @@
 //! | version u8 | rkyv archive of Command  |
 //! +------------+--------------------------+
 //! ```
+//! In version 2 the archive follows the table of its [`Added`] fields. A command that needs none keeps version 1.
 //!
 //! Time comes with the log entry. Ids, keys, tokens and placements come in the commands. Nothing else enters the state.
 
@@ -17,16 +18,17 @@ use super::intents::IntentId;
 use super::jobs::JobChange;
 use super::lineage::LineageChange;
 use citius_wire::{
-    Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, LineageId,
-    LockChange, MacKey, Member, MountId, ObjectChange, Place, Ring, Secret, Serial, StableId, Status, WorkerId,
-    WriteType,
+    Added, Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, Layout,
+    LineageId, LockChange, MacKey, Member, MountId, ObjectChange, Place, Ring, Secret, Serial, StableId, Status,
+    WorkerId, WriteTerms, WriteType, append_archive, read_archive,
 };
 use core::fmt;
-use rkyv::{Archive, Deserialize, Serialize, rancor};
+use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Version of the binary form of commands.
-const COMMAND_VERSION: u8 = 1;
+/// The versions of the binary form of commands.
+const VERSION_PLAIN: u8 = 1;
+const VERSION_WITH_TABLE: u8 = 2;
 
 /// The error for bytes that have this version but are no known command.
 const NO_COMMAND: &str = "the log holds a command that this release does not know: run the release that wrote it";
@@ -104,6 +106,9 @@ pub enum Change {
         file: FileKey,
         /// The file's length in bytes.
         length: u64,
+        /// They are added to those of its terms.
+        #[rkyv(with = Added<35>)]
+        attributes: Option<Box<Attributes>>,
     },
     /// Aborts a write. Returns [`Reply::Done`].
     Abort {
@@ -132,6 +137,9 @@ pub enum Change {
         record: Vec<u8>,
         /// The publisher.
         publisher: WorkerIncarnation,
+        /// They are added to those of its terms.
+        #[rkyv(with = Added<36>)]
+        attributes: Option<Box<Attributes>>,
     },
     /// Records that the file is persisted. Returns [`Reply::Persisted`].
     PublishDone {
@@ -139,6 +147,9 @@ pub enum Change {
         file: FileKey,
         /// Its version token in the under-store.
         token: Vec<u8>,
+        /// Its modification time there, in milliseconds since 1970; see [`super::State::needs_stored_time`].
+        #[rkyv(with = Added<37>)]
+        modified_ms: Option<u64>,
     },
     /// Records that publishing failed for good and left nothing in the under-store. Returns [`Reply::Done`].
     PublishFailed {
@@ -273,6 +284,17 @@ pub enum Change {
     Exchange(Box<super::ExchangeChange>),
 }
 
+impl Change {
+    /// The write that it begins, if it begins just one.
+    pub fn as_create(&self) -> Option<&Create> {
+        match self {
+            Self::Create(create) => Some(create),
+            Self::CreateReserved { create, .. } => Some(create),
+            _ => None,
+        }
+    }
+}
+
 /// The parameters of a new write.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Create {
@@ -294,6 +316,9 @@ pub struct Create {
     pub replaces: Option<Vec<u8>>,
     /// Duration of the lease, from now.
     pub lease_ms: u32,
+    /// Its condition, and what takes effect with its content.
+    #[rkyv(with = Added<38>)]
+    pub terms: Option<Box<WriteTerms>>,
 }
 
 /// A change of names. Paths are namespace paths.
@@ -305,6 +330,9 @@ pub enum Action {
         path: String,
         /// Whether missing parents are created too, and an existing directory is no error.
         parents: bool,
+        /// Those that it gets, once the under-store has it.
+        #[rkyv(with = Added<39>)]
+        attributes: Option<Box<Attributes>>,
     },
     /// Deletes a file or a directory.
     Delete {
@@ -462,9 +490,17 @@ impl Command {
     /// Appends the encoded command to `bytes`.
     #[must_use]
     pub fn append_to(&self, mut bytes: Vec<u8>) -> Vec<u8> {
-        bytes.push(COMMAND_VERSION);
-        rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, bytes)
-            .expect("archiving into memory fails only when memory does")
+        let start = bytes.len();
+        bytes.push(VERSION_PLAIN);
+        if append_archive(self, &mut bytes) == Layout::WithTable {
+            bytes[start] = VERSION_WITH_TABLE;
+        }
+        bytes
+    }
+
+    /// The [format](super::LOG_FORMAT) that the log needs for the fields of an encoded command.
+    pub fn format_of(encoded: &[u8]) -> u32 {
+        if encoded.first() == Some(&VERSION_WITH_TABLE) { 2 } else { 1 }
     }
 
     /// Decodes a command that [`Command::encode`] wrote.
@@ -472,15 +508,16 @@ impl Command {
     /// # Errors
     /// `Unsupported` for another version, `Corrupt` for invalid bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, Failure> {
+        let read =
+            |archive, layout| read_archive(archive, layout).ok_or_else(|| Failure::new(Status::Corrupt, NO_COMMAND));
         match bytes.split_first() {
-            Some((&COMMAND_VERSION, archive)) => {
-                rkyv::from_bytes::<Self, rancor::Error>(archive).map_err(|_| Failure::new(Status::Corrupt, NO_COMMAND))
-            }
+            Some((&VERSION_PLAIN, archive)) => read(archive, Layout::Plain),
+            Some((&VERSION_WITH_TABLE, archive)) => read(archive, Layout::WithTable),
             Some((version, _)) => Err(Failure::new(
                 Status::Unsupported,
                 format!(
-                    "the log holds a command of version {version}, and this release reads {COMMAND_VERSION}: run the \
-                     release that wrote it"
+                    "the log holds a command of version {version}, and this release reads up to {VERSION_WITH_TABLE}: \
+                     run the release that wrote it"
                 ),
             )),
             None => Err(Failure::new(Status::Corrupt, "an entry of the log is empty")),

@@ -111,7 +111,7 @@ impl State {
         })
     }
 
-    pub(super) fn file_at(&self, path: &NamespacePath) -> Option<WrittenFile> {
+    pub(crate) fn file_at(&self, path: &NamespacePath) -> Option<WrittenFile> {
         self.complete_file_at(self.namespace.find(path)?)
     }
 

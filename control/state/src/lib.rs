@@ -121,7 +121,7 @@ use std::collections::BTreeMap;
 use workers::Workers;
 
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
-/// an unknown one. Format 2 keeps attributes in buckets, and exchanges paths.
+/// an unknown one. Format 2 keeps attributes in buckets, exchanges paths, and has commands with added fields.
 pub const LOG_FORMAT: u32 = 2;
 
 /// The cluster's id and keys.
@@ -248,13 +248,17 @@ impl State {
             }
             Change::CreateMany(create) => self.create_many(create, command.caller, now_ms)?,
             Change::Renew { file, lease_ms } => self.renew(*file, command.caller, now_ms + u64::from(*lease_ms))?,
-            Change::Complete { file, length } => self.complete(*file, *length, command.caller, now_ms, out)?,
+            Change::Complete { file, length, attributes } => {
+                self.complete(*file, *length, attributes.as_deref(), command.caller, now_ms, out)?
+            }
             Change::Abort { file, reason } => self.abort(*file, *reason, command.caller, now_ms, out)?,
             Change::StageStarted { file, record, publisher } => self.stage_started(*file, record, *publisher)?,
-            Change::PublishIntent { file, length, record, publisher } => {
-                self.publish_intent(*file, *length, record, *publisher, out)?
+            Change::PublishIntent { file, length, record, publisher, attributes } => {
+                self.publish_intent(*file, *length, record, *publisher, attributes.as_deref(), out)?
             }
-            Change::PublishDone { file, token } => self.publish_done(*file, token, now_ms, out)?,
+            Change::PublishDone { file, token, modified_ms } => {
+                self.publish_done(*file, token, *modified_ms, now_ms, out)?
+            }
             Change::PublishFailed { file } => self.publish_failed(*file, out)?,
             Change::PersistRequest { path } => self.persist_request(path, now_ms)?,
             Change::PersistBegin { file, attempt, publisher } => self.persist_begin(*file, *attempt, *publisher)?,

@@ -77,11 +77,13 @@ impl State {
             return Err(Failure::new(Status::NoSpace, text));
         }
         match action {
-            Action::Mkdir { path, parents } => {
+            Action::Mkdir { path, parents, attributes } => {
                 let path = NamespacePath::parse(path)?;
                 self.check_mkdir(&path, mount, *parents)?;
                 self.reservations.check_not_kept(path.as_str(), &[], begun.now_ms)?;
-                let action = Action::Mkdir { path: path.as_str().to_owned(), parents: *parents };
+                attributes.iter().try_for_each(|attributes| self.check_new_attributes(mount, &path, attributes))?;
+                let action =
+                    Action::Mkdir { path: path.to_string(), parents: *parents, attributes: attributes.clone() };
                 Ok(self.claim(begun, action, &[path], false))
             }
             Action::Delete { path, recursive } => {

@@ -184,8 +184,8 @@ impl Rights<'_> {
             owner: found.owner().map(str::to_owned),
             group: found.group().map(str::to_owned),
             mode: found.shown_mode(kind == EntryKind::Directory),
-            modified_ms: found.own.and_then(|entry| entry.modified_ms(content_modified_ms)),
-            accessed_ms: found.own.and_then(|entry| entry.attributes.accessed_ms),
+            modified: found.own.and_then(|entry| entry.modified(content_modified_ms)),
+            accessed: found.own.and_then(|entry| entry.attributes.accessed),
         };
         (!attributes.is_empty()).then(|| attributes.into())
     }
@@ -203,14 +203,14 @@ impl Rights<'_> {
             }
             Some(stamp) if stamp.covers(info.modified_ms) => {
                 info.modified_ms = stamp.modified_ms;
-                if let Some(set_ms) = own.and_then(|own| own.modified_ms) {
-                    attributes.get_or_insert_default().modified_ms = Some(set_ms);
+                if let Some(time) = own.and_then(|own| own.modified) {
+                    attributes.get_or_insert_default().modified = Some(time);
                 }
             }
             _ => {}
         }
         if let Some(attributes) = attributes {
-            info.modified_ms = attributes.modified_ms.unwrap_or(info.modified_ms);
+            info.modified_ms = attributes.modified.map_or(info.modified_ms, |time| time.ms);
             info.attributes = Some(attributes);
             info.has_acl = self.has_acl(info.mount, store_path);
         }
@@ -323,11 +323,8 @@ impl State {
     /// Whether the log has permissions of a path, attributes below it, or a file or a mount at or below it.
     pub fn has_records_of_directory(&self, path: &NamespacePath) -> bool {
         let Ok(found) = self.resolve(path) else { return false };
-        let has_permissions = |AttributeEntry { attributes, .. }: &AttributeEntry| {
-            attributes.mode.is_some() || attributes.owner.is_some() || attributes.group.is_some()
-        };
         !matches!(found.overlay, super::Overlay::None)
-            || self.entries.attributes(found.mount.id, found.store_path).is_some_and(has_permissions)
+            || self.entries.attributes(found.mount.id, found.store_path).is_some_and(|own| own.attributes.has_rights())
             || self.entries.has_attributes_below(found.mount.id, found.store_path)
     }
 
@@ -374,6 +371,7 @@ impl State {
         let access = access.is_extended().then(|| access.to_string());
         let default = (!default.0.is_empty()).then(|| default.to_string());
         self.check_room_for_extended(&path, access.iter().chain(&default).map(String::len).sum())?;
+        self.overrule_waiting_rights(&path);
         self.entries.change_attributes(mount, store_path, |entry| {
             (entry.attributes.owner, entry.attributes.group) = (owner.clone(), group.clone());
             entry.attributes.mode =

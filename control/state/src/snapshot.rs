@@ -9,6 +9,8 @@
 //! reader close to that of the state itself. The same state always gives the same bytes: maps are written in order of
 //! their keys, sessions and outcomes of writes from old to new, and names as `tree_snapshot` describes.
 //!
+//! The highest bit of a length says that the archive follows a table of [added fields](citius_wire::Added).
+//!
 //! Version 8 has one kind of section for entries. Version 7 has one for each of their fields, and is still read.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
@@ -34,9 +36,10 @@ use super::users::{UserRecord, Users};
 use super::workers::{Worker, Workers};
 use super::{Identity, State};
 use citius_wire::{
-    ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
+    ClientId, ClusterId, FileKey, Layout, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
+    append_archive, read_archive,
 };
-use rkyv::{Archive, Deserialize, Serialize, rancor};
+use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -51,6 +54,7 @@ const HEADER_BYTES: usize = 16;
 pub(super) const SECTION_BYTES: usize = 1 << 20;
 /// Size limit for reading a section: a full one and one more item, whose size is limited too.
 const SECTION_BYTES_MAX: u32 = 64 << 20;
+const HAS_TABLE: u32 = 1 << 31;
 /// Upper estimate for an item's size in an archive, without its strings.
 pub(super) const ITEM_BYTES: usize = 256;
 /// Limit for the answers of one client in one section.
@@ -534,23 +538,26 @@ fn write_all<T>(
 }
 
 fn write_section(to: &mut dyn Write, section: &Section) -> io::Result<()> {
-    let archive = rkyv::to_bytes::<rancor::Error>(section).map_err(io::Error::other)?;
+    let mut archive = Vec::new();
+    let flag = if append_archive(section, &mut archive) == Layout::WithTable { HAS_TABLE } else { 0 };
     let length = u32::try_from(archive.len()).ok().filter(|length| *length <= SECTION_BYTES_MAX);
     let length = length.expect("items and sections are limited in size");
-    to.write_all(&length.to_le_bytes())?;
+    to.write_all(&(length | flag).to_le_bytes())?;
     to.write_all(&archive)
 }
 
 fn read_section(from: &mut dyn Read) -> io::Result<Section> {
     let mut length = [0; 4];
     from.read_exact(&mut length)?;
-    let length = u32::from_le_bytes(length);
+    let flagged = u32::from_le_bytes(length);
+    let layout = if flagged & HAS_TABLE == 0 { Layout::Plain } else { Layout::WithTable };
+    let length = flagged & !HAS_TABLE;
     if length > SECTION_BYTES_MAX {
         return Err(invalid("a section is too long"));
     }
     let mut archive = vec![0; length as usize];
     from.read_exact(&mut archive)?;
-    rkyv::from_bytes::<Section, rancor::Error>(&archive).map_err(|_| invalid("a section cannot be decoded"))
+    read_archive(&archive, layout).ok_or_else(|| invalid("a section cannot be decoded"))
 }
 
 pub(super) fn invalid(why: &str) -> io::Error {

@@ -12,7 +12,7 @@ use super::files::{
     WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
 use super::namespace::INODES_MAX;
-use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Status, WriteType, units};
+use citius_wire::{Attributes, ClientId, Failure, FileKey, NamespacePath, Status, WriteType, units};
 
 impl State {
     /// The path may be one that is kept for `holder`.
@@ -61,6 +61,10 @@ impl State {
         }
         self.reservations.check_not_kept(path.as_str(), &[caller.client, holder.unwrap_or(caller.client)], now_ms)?;
         self.check_room(create.file, expired.is_some())?;
+        if let Some(terms) = &create.terms {
+            let replaced = self.version_at(create.mount, &path, create.replaces.as_deref());
+            self.check_terms(create.mount, &path, terms, replaced)?;
+        }
 
         self.reservations.kept.remove(path.as_str());
         if let Some(slot) = expired {
@@ -89,6 +93,9 @@ impl State {
         };
         let slot = self.files.insert(file, write);
         self.namespace.relink(inode, |links| links.writer = Some(slot));
+        if let Some(terms) = &create.terms {
+            self.accept_terms(file, terms, now_ms);
+        }
         Ok(Reply::Created { file: create.file, epoch })
     }
 
@@ -156,6 +163,7 @@ impl State {
         &mut self,
         key: FileKey,
         length: u64,
+        attributes: Option<&Attributes>,
         caller: Option<Caller>,
         now_ms: u64,
         effects: &mut Vec<Effect>,
@@ -185,8 +193,10 @@ impl State {
             return Err(Failure::new(Status::Aborted, text));
         }
         self.check_not_persisting(file.inode)?;
+        self.add_to_terms(file, attributes)?;
 
-        self.content_changed(file, key, now_ms);
+        let modified_ms = self.time_of_day_ms(now_ms);
+        self.content_changed(file, key, Some(modified_ms), now_ms);
         self.reservations.writes.remove(&key);
         let inode = file.inode;
         let replaced = self.complete_file_at(inode).and_then(|old| self.backlog.get(old.key));
@@ -195,7 +205,6 @@ impl State {
             self.remove_complete_file(old, effects);
         }
         self.put_condition(key, PersistCondition::replacing(self.files.write(slot).replaces.as_deref()));
-        let modified_ms = self.time_of_day_ms(now_ms);
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
         self.lineage.path_changed(|| self.namespace.path(inode));
@@ -274,6 +283,7 @@ impl State {
         length: u64,
         record: &[u8],
         publisher: WorkerIncarnation,
+        attributes: Option<&Attributes>,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         check_record(record)?;
@@ -299,10 +309,14 @@ impl State {
                 );
                 return Err(Failure::new(Status::Aborted, text));
             }
-            _ => self.files.change(slot, |file_length, write| {
-                *file_length = length;
-                write.phase = Phase::Intent(Box::new(PublishIntent { record: record.to_vec(), publisher }));
-            }),
+            _ => {
+                self.add_to_terms(file, attributes)?;
+                self.narrow_rights(file);
+                self.files.change(slot, |file_length, write| {
+                    *file_length = length;
+                    write.phase = Phase::Intent(Box::new(PublishIntent { record: record.to_vec(), publisher }));
+                });
+            }
         }
         if let Some(replaced) = replaced {
             self.cancel_attempt(replaced, effects);
@@ -314,6 +328,7 @@ impl State {
         &mut self,
         key: FileKey,
         token: &[u8],
+        modified_ms: Option<u64>,
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
@@ -334,7 +349,7 @@ impl State {
         let store_path = self.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
 
-        self.content_changed(file, to, now_ms);
+        self.content_changed(file, to, modified_ms, now_ms);
         self.stamp_file(file.mount, store_path, token, self.time_of_day_ms(now_ms), now_ms);
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());

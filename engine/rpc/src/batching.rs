@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn mkdir(path: &str) -> Operation {
-        Operation::Mkdir { path: path.into(), parents: false }
+        Operation::Mkdir { path: path.into(), parents: false, attributes: None }
     }
 
     #[test]

@@ -18,7 +18,9 @@ use citius_understore::{
     Condition, Error as StoreError, FileId, SmallFile, Staged, StagedBody, StagedRecord, StorePath, UnderStore,
     VersionToken,
 };
-use citius_wire::{Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Status};
+use citius_wire::{
+    Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Properties, Status, WriterAttributes,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,6 +56,15 @@ pub(super) enum StepError {
     Master(Failure),
 }
 
+/// The metadata that an object gets.
+enum Metadata {
+    Unknown,
+    /// Its writer has passed it on.
+    Given(Properties),
+    /// The staged write has it.
+    Set,
+}
+
 /// One attempt to put a file at its path in an under-store.
 pub(super) struct Publication<'a> {
     node: &'a Arc<Node>,
@@ -65,7 +76,7 @@ pub(super) struct Publication<'a> {
     length: Option<u64>,
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
     is_upload_logged: bool,
-    has_metadata: bool,
+    metadata: Metadata,
     /// The turn of the group in which it was staged, until it is published.
     turn: Turn,
 }
@@ -80,7 +91,7 @@ impl<'a> Publication<'a> {
             length,
             staged: None,
             is_upload_logged: false,
-            has_metadata: false,
+            metadata: Metadata::Unknown,
             turn: Turn::default(),
         }
     }
@@ -98,20 +109,33 @@ impl<'a> Publication<'a> {
         Ok(&mut self.staged.insert(staged).1)
     }
 
-    /// As [`Self::begin`], and gives an object its metadata. That takes one query of the master.
+    /// Takes the metadata that the writer has got from the master. It comes too late if bytes are staged.
+    pub(super) fn offer_metadata(&mut self, metadata: Option<Properties>) {
+        if let (Metadata::Unknown, Some(metadata)) = (&self.metadata, metadata) {
+            self.metadata = Metadata::Given(metadata);
+        }
+    }
+
+    /// As [`Self::begin`], and gives an object its metadata. Unless that was offered, it takes one query of the master.
     async fn begin_with_metadata(&mut self, is_copy: bool) -> Result<&mut StagedWrite, StepError> {
         self.begin().await?;
-        if !self.has_metadata && self.staged.as_ref().is_some_and(|(store, _)| store.bucket().is_some()) {
-            let query = Operation::Object(Box::new(ObjectOperation::MetadataOfWrite { id: self.id, is_copy }));
-            if let Outcome::Object(outcome) =
-                self.node.master.operate(query, MASTER_TIMEOUT).await.map_err(StepError::Master)?
-                && let ObjectOutcome::Properties(metadata) = *outcome
-            {
-                self.begin().await?.set_metadata(&metadata);
-            }
-            self.has_metadata = true;
-        }
-        self.begin().await
+        let is_object = self.staged.as_ref().is_some_and(|(store, _)| store.bucket().is_some());
+        let metadata = match &self.metadata {
+            Metadata::Unknown if is_object => self.ask_for_metadata(is_copy).await?,
+            Metadata::Given(metadata) => Some(metadata.clone()),
+            Metadata::Unknown | Metadata::Set => None,
+        };
+        self.metadata = Metadata::Set;
+        let staged = self.begin().await?;
+        metadata.iter().for_each(|metadata| staged.set_metadata(metadata));
+        Ok(staged)
+    }
+
+    async fn ask_for_metadata(&self, is_copy: bool) -> Result<Option<Properties>, StepError> {
+        let query = Operation::Object(Box::new(ObjectOperation::MetadataOfWrite { id: self.id, is_copy }));
+        let outcome = self.node.master.operate(query, MASTER_TIMEOUT).await.map_err(StepError::Master)?;
+        let Outcome::Object(outcome) = outcome else { return Ok(None) };
+        Ok(if let ObjectOutcome::Properties(metadata) = *outcome { Some(metadata) } else { None })
     }
 
     /// Appends bytes.
@@ -160,9 +184,14 @@ impl<'a> Publication<'a> {
     }
 
     /// Logs that the file is about to appear. The log may have the intent even if this fails.
-    pub(super) async fn log_intent(&self, record: StagedRecord, length: u64) -> Result<Outcome, StepError> {
+    pub(super) async fn log_intent(
+        &self,
+        record: StagedRecord,
+        length: u64,
+        attributes: Option<Box<WriterAttributes>>,
+    ) -> Result<Outcome, StepError> {
         let (worker, incarnation, record) = (self.node.worker, self.node.incarnation, self.export(record));
-        let intent = Operation::PublishIntent { file: self.id, length, record, worker, incarnation };
+        let intent = Operation::PublishIntent { file: self.id, length, record, worker, incarnation, attributes };
         self.node.master.operate(intent, MASTER_TIMEOUT).await.map_err(StepError::Master)
     }
 

@@ -26,7 +26,7 @@ use crate::shard::keeps_blocks;
 use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
 use citius_understore::{Condition, Settled, StagedRecord, VersionToken};
-use citius_wire::{Failure, FileKey, Operation, PUT_BYTES_MAX, Right, Status};
+use citius_wire::{Attributes, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Right, Status, WriterAttributes};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -64,6 +64,7 @@ pub(crate) enum Step {
     /// Makes the file visible after all blocks are staged.
     Publish {
         length: u64,
+        closing: Box<Closing>,
         /// Receives the file's new key.
         done: oneshot::Sender<Result<FileKey, Failure>>,
     },
@@ -191,7 +192,9 @@ async fn run(node: &Arc<Node>, right: &Right, mut steps: mpsc::Receiver<Step>) {
                 };
                 (copied, done)
             }
-            Step::Publish { length, done } => {
+            Step::Publish { length, closing, done } => {
+                let Closing { attributes, metadata } = *closing;
+                file.publication.offer_metadata(metadata);
                 let staged = file.stage_if_small(length).await;
                 if let Some(failure) = staged.as_ref().err().filter(|failure| file.can_retry(failure)) {
                     drop(done.send(Err(failure.clone())));
@@ -199,7 +202,7 @@ async fn run(node: &Arc<Node>, right: &Right, mut steps: mpsc::Receiver<Step>) {
                 }
                 let result = async {
                     staged?;
-                    file.publish(length).await
+                    file.publish(length, attributes).await
                 }
                 .await
                 .map_err(final_failure);
@@ -324,7 +327,7 @@ impl WrittenFile<'_> {
         Ok(())
     }
 
-    async fn publish(&mut self, length: u64) -> Result<FileKey, Failure> {
+    async fn publish(&mut self, length: u64, attributes: Attributes) -> Result<FileKey, Failure> {
         if length != self.length {
             self.check_not_aborted().await?;
             return Err(Failure::new(
@@ -335,7 +338,19 @@ impl WrittenFile<'_> {
         let (file, record) = (self.right.file, self.publication.seal().await?);
         // From here on the log may have the intent, even if the reply is lost.
         self.unsettled_intent = Some(record.clone());
-        let condition = self.publication.condition_of(self.publication.log_intent(record.clone(), length).await?)?;
+        let given =
+            (!attributes.is_empty()).then(|| Box::new(WriterAttributes { user: self.right.user.clone(), attributes }));
+        let condition = match self.publication.log_intent(record.clone(), length, given).await {
+            // The under-store has got no request that must be waited out, so the path is free for another attempt.
+            Err(StepError::Master(refusal)) if !is_transient(&refusal) => {
+                self.publication.abandon().await;
+                if self.node.master.operate(Operation::PublishFailed { file }, MASTER_TIMEOUT).await.is_ok() {
+                    self.unsettled_intent = None;
+                }
+                return Err(refusal);
+            }
+            outcome => self.publication.condition_of(outcome?)?,
+        };
         let token = match self.publish_staged(record, condition).await {
             Ok(token) => token,
             Err(PublishError::NotPublished(failure)) => {

@@ -20,8 +20,8 @@ use crate::tier::mem::Changes;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, EXTEND_BYTES_MAX,
     Extend, Failure, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapFile, MapWrite, PAYLOAD_BYTES_MAX,
-    PRELUDE_BYTES, PUT_BYTES_MAX, Publish, Published, Put, Read, ReadAhead, Recall, Request, Resident, Seal, Stage,
-    StageCopy, Staged, Status, Write,
+    PRELUDE_BYTES, PUT_BYTES_MAX, Publish, Put, Read, ReadAhead, Recall, Request, Resident, Seal, Stage, StageCopy,
+    Staged, Status, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -304,7 +304,8 @@ impl Connection {
                 head.read::<Publish>()?,
                 |request| request.handle,
                 |shard, file, request| async move {
-                    shard.publish(&file, request.length).await.map(|file| Published { file })
+                    let published = request.closing.reply();
+                    shard.publish(&file, request.length, request.closing).await.map(published)
                 },
             ),
             Kind::Extend => self.extend(shard, id, head.read()?),
@@ -359,7 +360,8 @@ impl Connection {
     fn put(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Put) {
         let held = ExpectedReply::new(self, request.content.len());
         self.spawn_task(shard, Kind::Put, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-            let result = shard.put(request).await.map(|file| Published { file });
+            let published = request.closing.reply();
+            let result = shard.put(request).await.map(published);
             drop(held);
             this.answer::<Put>(&shard, id, &result);
         });

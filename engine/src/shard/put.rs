@@ -10,7 +10,7 @@ impl Shard {
     /// # Errors
     /// `Aborted` if it is meant for an earlier run of this worker; the failure of any step.
     pub(crate) async fn put(&self, request: Put) -> Result<FileKey, Failure> {
-        let Put { capability, incarnation, must_sync, content } = request;
+        let Put { capability, incarnation, must_sync, content, closing } = request;
         let file = Rc::new(AttachedFile::check(&capability, &self.view().keys, self.now_ms())?);
         let (right, node, length) = (file.for_writing()?, self.node()?, content.len());
         if incarnation != node.incarnation {
@@ -35,7 +35,7 @@ impl Shard {
                 self.journal(&file, 0)?;
                 self.commit(&file, must_sync).await.map(|()| right.file)
             }
-            _ => self.publish(&file, length as u64).await,
+            _ => self.publish(&file, length as u64, closing).await,
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::io_queue::SpanMut;
 use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory};
 use citius_slow_log::Timer;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES, is_packed};
-use citius_wire::{BlockId, Failure, FileKey, Origin, Right, Status, TRANSFER_BYTES_MAX, WriteType};
+use citius_wire::{BlockId, Closing, Failure, FileKey, Origin, Right, Status, TRANSFER_BYTES_MAX, WriteType};
 use std::cell::RefCell;
 use std::collections::hash_map::{Entry, HashMap};
 use std::ops::Range;
@@ -596,9 +596,9 @@ impl Shard {
     ///
     /// # Errors
     /// As [`Shard::stage`].
-    pub(crate) async fn publish(&self, file: &AttachedFile, length: u64) -> Result<FileKey, Failure> {
+    pub(crate) async fn publish(&self, file: &AttachedFile, length: u64, closing: Closing) -> Result<FileKey, Failure> {
         let _timer = Timer::start("publish", || subject_of(&file.right));
-        self.publisher_step(file, |done| Step::Publish { length, done }).await
+        self.publisher_step(file, |done| Step::Publish { length, closing: closing.into(), done }).await
     }
 
     /// Sends a step to the publisher, and waits for its result.

@@ -13,7 +13,7 @@ pub const WRITE: u8 = 2;
 /// The right to pass through a directory.
 pub const SEARCH: u8 = 1;
 /// On a directory: new entries get its group.
-const SETGID: u32 = 0o2000;
+pub const SETGID: u32 = 0o2000;
 /// On a directory: only owners remove entries.
 pub const STICKY: u32 = 0o1000;
 /// The rights that a new file lacks, unless its directory has a default ACL.

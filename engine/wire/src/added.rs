@@ -27,11 +27,42 @@ pub(crate) type Deserializer<'a> = Strategy<TableReader<'a>, ArchiveError>;
 /// Marks a field that was added to a struct or a variant: `#[rkyv(with = Added<1>)] pub user: String`.
 ///
 /// A reader that lacks the field ignores it, and one whose writer lacks it sees its default. `NUMBER` identifies it in the
-/// whole protocol, and is never used again. Only [`Head::read`](crate::Head::read) sees it; in an archive it is `()`.
+/// whole protocol, and is never used again. In the archive itself it is `()`.
 ///
-/// Types with such a field cannot be stored in the log or in a capability, which have no table: that does not compile.
+/// Outside a frame, types with such a field need [`append_archive`]. rkyv's own functions do not compile for them.
 #[derive(Debug)]
 pub struct Added<const NUMBER: u16>;
+
+/// The form of a stored archive, which its owner must store with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// All added fields have their defaults, so earlier releases can read it.
+    Plain,
+    /// A table precedes the archive.
+    WithTable,
+}
+
+/// Appends the archive of a value with its [`Added`] fields.
+pub fn append_archive<T: Encode>(value: &T, out: &mut Vec<u8>) -> Layout {
+    let start = out.len();
+    let serialized = Serialized { archive: core::mem::take(out), ..Serialized::default() };
+    let mut serialized = rkyv::api::high::to_bytes_in::<_, ArchiveError>(value, serialized).expect(INFALLIBLE);
+    *out = core::mem::take(&mut serialized.archive);
+    if !serialized.needs_table() {
+        return Layout::Plain;
+    }
+    out.splice(start..start, serialized.take_table());
+    Layout::WithTable
+}
+
+/// Reads what [`append_archive`] has written; `None` if the bytes are no valid `T`.
+pub fn read_archive<T: Message>(bytes: &[u8], layout: Layout) -> Option<T> {
+    let table = match layout {
+        Layout::Plain => TableReader::default(),
+        Layout::WithTable => TableReader::at_start_of(bytes).ok()?,
+    };
+    table.read(bytes).ok()
+}
 
 #[derive(Archive, Serialize)]
 struct Entry {

@@ -1,5 +1,6 @@
 //! Owner, mode and times that users set on a path. The master enforces owner, group and mode.
 
+use crate::added::Added;
 use crate::status::{Failure, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -9,6 +10,7 @@ const OWNER_BYTES_MAX: usize = 255;
 const MODE_MAX: u32 = 0o7777;
 /// The end of the year 9999. Programs cannot print later times.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
+const NS_PER_MS: u32 = 1_000_000;
 
 /// The mode of a file that POSIX mounts show as a symbolic link to its content: `S_IFLNK | 0o777`.
 pub const SYMLINK_MODE: u32 = 0o120_777;
@@ -26,6 +28,33 @@ pub struct ExtendedChange {
     pub value: Option<Vec<u8>>,
 }
 
+/// A time that a user has set. Releases before nanoseconds see only its milliseconds.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Time {
+    /// Whole milliseconds since 1970.
+    pub ms: u64,
+    /// The nanoseconds after those, less than a million.
+    #[rkyv(with = Added<22>)]
+    pub extra_ns: u32,
+}
+
+impl Time {
+    /// From milliseconds since 1970.
+    pub const fn from_ms(ms: u64) -> Self {
+        Self { ms, extra_ns: 0 }
+    }
+
+    /// From nanoseconds since 1970.
+    pub const fn from_ns(ns: u64) -> Self {
+        Self { ms: ns / NS_PER_MS as u64, extra_ns: (ns % NS_PER_MS as u64) as u32 }
+    }
+
+    /// Nanoseconds since 1970. They end in the year 2554.
+    pub const fn ns(self) -> u64 {
+        self.ms.saturating_mul(NS_PER_MS as u64).saturating_add(self.extra_ns as u64)
+    }
+}
+
 /// Attributes of a file or directory. `None` means that the attribute was never set; in a change, that it stays as it is.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
@@ -35,16 +64,32 @@ pub struct Attributes {
     pub group: Option<String>,
     /// Permission bits as for chmod(2), at most `0o7777`; or [`SYMLINK_MODE`].
     pub mode: Option<u32>,
-    /// Modification time in milliseconds since 1970. It is unset when the content changes.
-    pub modified_ms: Option<u64>,
-    /// Access time in milliseconds since 1970. Reads do not change it.
-    pub accessed_ms: Option<u64>,
+    /// Modification time. It is unset when the content changes.
+    pub modified: Option<Time>,
+    /// Access time. Reads do not change it.
+    pub accessed: Option<Time>,
 }
 
 impl Attributes {
+    /// Attributes that have at most a mode.
+    pub fn of_mode(mode: Option<u32>) -> Self {
+        Self { mode, ..Self::default() }
+    }
+
     /// Whether no attribute is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether owner, group or mode is set.
+    pub fn has_rights(&self) -> bool {
+        self.owner.is_some() || self.group.is_some() || self.mode.is_some()
+    }
+
+    /// Removes owner, group and mode, and returns them.
+    #[must_use]
+    pub fn take_rights(&mut self) -> Self {
+        Self { owner: self.owner.take(), group: self.group.take(), mode: self.mode.take(), ..Self::default() }
     }
 
     /// These attributes, with the unset ones taken from `older`.
@@ -54,8 +99,8 @@ impl Attributes {
             owner: self.owner.or(older.owner),
             group: self.group.or(older.group),
             mode: self.mode.or(older.mode),
-            modified_ms: self.modified_ms.or(older.modified_ms),
-            accessed_ms: self.accessed_ms.or(older.accessed_ms),
+            modified: self.modified.or(older.modified),
+            accessed: self.accessed.or(older.accessed),
         }
     }
 
@@ -75,8 +120,13 @@ impl Attributes {
         if let Some(mode) = self.mode.filter(|mode| *mode > MODE_MAX && *mode != SYMLINK_MODE) {
             return invalid(format!("the mode {mode:#o} is invalid: the largest is {MODE_MAX:#o}"));
         }
-        if let Some(time_ms) = self.modified_ms.max(self.accessed_ms).filter(|time_ms| *time_ms > TIME_MS_MAX) {
-            return invalid(format!("{time_ms} ms since 1970 is after the year 9999: check the unit of the time"));
+        for Time { ms, extra_ns } in self.modified.into_iter().chain(self.accessed) {
+            if ms > TIME_MS_MAX {
+                return invalid(format!("{ms} ms since 1970 is after the year 9999: check the unit of the time"));
+            }
+            if extra_ns >= NS_PER_MS {
+                return invalid(format!("{extra_ns} ns are not less than a millisecond"));
+            }
         }
         Ok(())
     }
@@ -90,13 +140,15 @@ mod tests {
     fn values_are_valid_up_to_their_limits() {
         for (excess, is_valid) in [(0_u8, true), (1, false)] {
             let name = Some("n".repeat(OWNER_BYTES_MAX + usize::from(excess)));
-            let time = Some(TIME_MS_MAX + u64::from(excess));
+            let time = Some(Time::from_ms(TIME_MS_MAX + u64::from(excess)));
+            let fraction = Some(Time { ms: 0, extra_ns: NS_PER_MS - 1 + u32::from(excess) });
             for attributes in [
                 Attributes { owner: name.clone(), ..Attributes::default() },
                 Attributes { group: name, ..Attributes::default() },
                 Attributes { mode: Some(MODE_MAX + u32::from(excess)), ..Attributes::default() },
-                Attributes { modified_ms: time, ..Attributes::default() },
-                Attributes { accessed_ms: time, ..Attributes::default() },
+                Attributes { modified: time, ..Attributes::default() },
+                Attributes { modified: fraction, ..Attributes::default() },
+                Attributes { accessed: time, ..Attributes::default() },
             ] {
                 assert_eq!(attributes.check().is_ok(), is_valid, "{attributes:?}");
             }

@@ -18,6 +18,7 @@ use crate::cluster::Counters as CountersReply;
 use crate::codec::Request;
 use crate::frame::Kind;
 use crate::ids::{FileKey, Handle, Incarnation};
+use crate::writes::Closing;
 use core::fmt;
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -259,12 +260,15 @@ impl Request for Staged {
 }
 
 /// Has the publisher make the complete file visible in the under-store. When the reply arrives, `close` returns.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Publish {
     /// The file.
     pub handle: Handle,
     /// The length of the file. All its blocks must be staged; that of a small file need only be sealed.
     pub length: u64,
+    /// The rest of its close.
+    #[rkyv(with = Added<32>)]
+    pub closing: Closing,
 }
 
 /// Answers [`Publish`]: the file is in the under-store.
@@ -272,6 +276,9 @@ pub struct Publish {
 pub struct Published {
     /// The new key of the file, which replaces the one it was written under.
     pub file: FileKey,
+    /// Whether it has got [`Closing::attributes`]. A worker of an earlier release ignores them.
+    #[rkyv(with = Added<33>)]
+    pub has_attributes: bool,
 }
 
 impl Request for Publish {
@@ -292,6 +299,9 @@ pub struct Put {
     pub must_sync: bool,
     /// At most [`PUT_BYTES_MAX`].
     pub content: Vec<u8>,
+    /// As [`Publish::closing`].
+    #[rkyv(with = Added<34>)]
+    pub closing: Closing,
 }
 
 impl fmt::Debug for Put {

@@ -27,6 +27,7 @@
 //! | `leases` | metadata leases, under which clients cache |
 //! | `locks` | advisory locks on files |
 //! | `open_files` | names that are reserved, and closes that are announced, for the files of a mount |
+//! | `writes` | a write, from the reply to its create until its close |
 //! | `objects` | properties, conditions, multipart uploads and access keys |
 //! | `report` | the state of the cluster, for people |
 //! | `interfaces` | the traffic of S3 endpoints and POSIX mounts |
@@ -84,11 +85,14 @@ mod traffic;
 pub mod units;
 mod users;
 mod workers;
+mod writes;
 
 pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
-pub use acl::{Acl, AclChange, AclEdit, AclEntry, AclTag, Permissions, READ, SEARCH, STICKY, WRITE, rights_text};
-pub use added::Added;
-pub use attributes::{Attributes, EXTENDED_BYTES_MAX, ExtendedChange, SYMLINK_MODE};
+pub use acl::{
+    Acl, AclChange, AclEdit, AclEntry, AclTag, Permissions, READ, SEARCH, SETGID, STICKY, WRITE, rights_text,
+};
+pub use added::{Added, Layout, append_archive, read_archive};
+pub use attributes::{Attributes, EXTENDED_BYTES_MAX, ExtendedChange, SYMLINK_MODE, Time};
 pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport};
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
@@ -137,8 +141,8 @@ pub use masters::{
     MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
 };
 pub use meta::{
-    Batch, BatchReply, Created, EntryKind, FileInfo, MountInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation,
-    Outcome, Persistence, WRITERS_LISTED_MAX, WriterInfo,
+    Batch, BatchReply, EntryKind, FileInfo, MountInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation, Outcome,
+    Persistence, WRITERS_LISTED_MAX,
 };
 pub use objects::{
     AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX,
@@ -162,3 +166,4 @@ pub use workers::{
     CopyJob, CopyOrders, CopyReport, HOLDINGS_PATHS_MAX, Holders, Holdings, JournalUsage, WorkerState, WorkerStatus,
     WorkersOperation, WorkersOutcome,
 };
+pub use writes::{Closing, Created, WriterAttributes, WriterInfo};

@@ -129,7 +129,8 @@ pub struct StateDigest {
     pub hash: [u8; 32],
 }
 
-/// A master's knowledge of its cluster. As a payload it is four lines: role, leader, all masters with commas, and cluster.
+/// A master's knowledge of its cluster. As a payload it is five lines: role, leader, all masters with commas, cluster,
+/// and format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
     /// Whether the sender serves requests.
@@ -140,18 +141,21 @@ pub struct LeaderHint {
     pub masters: Vec<String>,
     /// The cluster. Followers do not name it.
     pub cluster: Option<ClusterId>,
+    /// The newest format of the log that its release knows; 0 if that release does not say.
+    pub log_format: u32,
 }
 
 impl LeaderHint {
     /// The payload. A leader that is alone names no address, because the one that reached it is the best.
     pub fn encode(&self) -> Vec<u8> {
-        let cluster = self.cluster.map(|cluster| format!("\n{cluster}")).unwrap_or_default();
+        let cluster = self.cluster.map(|cluster| cluster.to_string()).unwrap_or_default();
+        let rest = format!("{cluster}\n{}", self.log_format);
         if self.is_leader && self.masters.len() <= 1 {
-            return format!("leader\n\n{cluster}").into_bytes();
+            return format!("leader\n\n\n{rest}").into_bytes();
         }
         let role = if self.is_leader { "leader" } else { "follower" };
         let (leader, masters) = (self.leader.as_deref().unwrap_or_default(), self.masters.join(","));
-        format!("{role}\n{leader}\n{masters}{cluster}").into_bytes()
+        format!("{role}\n{leader}\n{masters}\n{rest}").into_bytes()
     }
 
     /// Reads a payload, and ignores all that it does not understand.
@@ -161,7 +165,9 @@ impl LeaderHint {
         let mut addresses =
             || lines.next().unwrap_or_default().split(',').filter(|text| is_address(text)).map(str::to_owned);
         let (leader, masters) = (addresses().next(), addresses().take(MASTERS_MAX).collect());
-        Self { is_leader, leader, masters, cluster: lines.next().and_then(ClusterId::from_hex) }
+        let cluster = lines.next().and_then(ClusterId::from_hex);
+        let log_format = lines.next().and_then(|line| line.parse().ok()).unwrap_or(0);
+        Self { is_leader, leader, masters, cluster, log_format }
     }
 }
 
@@ -246,7 +252,7 @@ impl KnownMasters {
     /// `NotLeader` if that master does not lead. The message is for the case that no other does. `Unavailable` if it leads
     /// another cluster.
     pub fn learn(&mut self, from: &str, payload: &[u8]) -> Result<(), Failure> {
-        let LeaderHint { is_leader, leader, masters, cluster } = LeaderHint::decode(payload);
+        let LeaderHint { is_leader, leader, masters, cluster, .. } = LeaderHint::decode(payload);
         if let Some((own, other)) = self.cluster.zip(cluster).filter(|(own, other)| own != other) {
             self.demote(from);
             let message = format!(
@@ -287,18 +293,26 @@ mod tests {
     #[test]
     fn hints_have_a_stable_form() {
         let masters = vec!["a:1".into(), "[::1]:2".into()];
-        let hint = LeaderHint { is_leader: false, leader: None, masters, cluster: None };
-        assert_eq!(hint.encode(), b"follower\n\na:1,[::1]:2");
-        assert_eq!(LeaderHint::decode(b"follower\n\na:1,nonsense,[::1]:2\nlater additions"), hint);
+        let hint = LeaderHint { is_leader: false, leader: None, masters, cluster: None, log_format: 2 };
+        assert_eq!(hint.encode(), b"follower\n\na:1,[::1]:2\n\n2");
+        assert_eq!(LeaderHint::decode(b"follower\n\na:1,nonsense,[::1]:2\n\n2\nlater additions"), hint);
+        assert_eq!(LeaderHint::decode(b"follower\n\na:1,[::1]:2"), LeaderHint { log_format: 0, ..hint });
     }
 
     #[test]
     fn leader_of_another_cluster_is_unavailable_and_teaches_nothing() {
         let leader = |cluster, masters: &[&str]| {
             let masters = masters.iter().map(|&address| address.to_owned()).collect();
-            LeaderHint { is_leader: true, leader: None, masters, cluster: Some(ClusterId([cluster; 16])) }.encode()
+            LeaderHint {
+                is_leader: true,
+                leader: None,
+                masters,
+                cluster: Some(ClusterId([cluster; 16])),
+                log_format: 2,
+            }
+            .encode()
         };
-        assert_eq!(leader(0x11, &["b:1"]), [&b"leader\n\n\n"[..], &[b'1'; 32]].concat());
+        assert_eq!(leader(0x11, &["b:1"]), [&b"leader\n\n\n"[..], &[b'1'; 32], b"\n2"].concat());
         let mut known = KnownMasters::new("a:1");
         known.learn("a:1", &leader(1, &["a:1", "b:1"])).unwrap();
         assert_eq!(known.learn("a:1", &leader(2, &["a:1", "x:1"])).unwrap_err().status, Status::Unavailable);

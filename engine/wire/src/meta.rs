@@ -6,7 +6,7 @@
 
 use crate::access::{AccessReport, FolderComparison, FolderId};
 use crate::added::Added;
-use crate::attributes::{Attributes, ExtendedChange};
+use crate::attributes::{Attributes, ExtendedChange, Time};
 use crate::backlog::{BacklogInfo, PersistOrders, PersistReport};
 use crate::cache::{CacheRuleInfo, ReadType};
 use crate::capability::{Redacted, WriteType};
@@ -20,7 +20,7 @@ use crate::leases::{LeaseGrant, RecallPoll, Recalls};
 use crate::lineage::{LineageInfo, LineageOperation};
 use crate::locks::{FileLocks, LockChange, LockedFile};
 use crate::masters::{MastersOperation, MastersOutcome};
-use crate::objects::{ObjectOperation, ObjectOutcome, Properties};
+use crate::objects::{ObjectOperation, ObjectOutcome, Properties, WriteTerms};
 use crate::open_files::ReservedCreate;
 use crate::report::ClusterInfo;
 use crate::ring::Ring;
@@ -29,6 +29,7 @@ use crate::status::Failure;
 use crate::traffic::MountTraffic;
 use crate::users::{AccessOperation, AccessOutcome};
 use crate::workers::{WorkersOperation, WorkersOutcome};
+use crate::writes::{Created, WriterAttributes, WriterInfo};
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -88,6 +89,9 @@ pub enum Operation {
         write_type: WriteType,
         /// Block size in bytes; 0 for the default.
         block_bytes: u32,
+        /// Its condition, and what takes effect with its content.
+        #[rkyv(with = Added<26>)]
+        terms: Option<Box<WriteTerms>>,
     },
     /// Renews the writer lease. Returns [`Outcome::Done`].
     Renew {
@@ -100,6 +104,9 @@ pub enum Operation {
         file: FileKey,
         /// Its length.
         length: u64,
+        /// They are added to those of its terms.
+        #[rkyv(with = Added<27>)]
+        attributes: Option<Box<Attributes>>,
     },
     /// Aborts a write and removes all its data. Returns [`Outcome::Done`].
     Abort {
@@ -112,6 +119,9 @@ pub enum Operation {
         path: String,
         /// Whether missing parent directories are created too. An existing directory is no error then.
         parents: bool,
+        /// The directory appears with them. One that exists keeps its own.
+        #[rkyv(with = Added<28>)]
+        attributes: Option<Box<Attributes>>,
     },
     /// Deletes a file or a directory. Returns [`Outcome::Done`].
     Delete {
@@ -178,6 +188,9 @@ pub enum Operation {
         worker: WorkerId,
         /// Its incarnation. If this ends first, the master settles the intent.
         incarnation: Incarnation,
+        /// Those that the writer has sent with its close.
+        #[rkyv(with = Added<29>)]
+        attributes: Option<Box<WriterAttributes>>,
     },
     /// Logs that a file is in the under-store. Returns [`Outcome::Persisted`].
     PublishDone {
@@ -621,6 +634,13 @@ pub struct FileInfo {
     pub has_acl: bool,
 }
 
+impl FileInfo {
+    /// [`FileInfo::modified_ms`], with nanoseconds if a user has set them.
+    pub fn modified(&self) -> Time {
+        self.attributes.as_ref().and_then(|set| set.modified).unwrap_or(Time::from_ms(self.modified_ms))
+    }
+}
+
 /// A file opened for reading.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
 pub struct Opened {
@@ -659,59 +679,6 @@ impl fmt::Debug for Opened {
             .field("read_type", &self.read_type)
             .finish()
     }
-}
-
-/// A file created for writing.
-#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
-pub struct Created {
-    /// Its key until it is persisted.
-    pub file: FileKey,
-    /// The hash that places its blocks on workers.
-    pub place: Place,
-    /// The epoch of the ring that places its blocks.
-    pub epoch: Epoch,
-    /// Block size in bytes.
-    pub block_bytes: u32,
-    /// Where the file is stored when `close` returns.
-    pub write_type: WriteType,
-    /// The capability to show to workers.
-    pub capability: Vec<u8>,
-    /// Milliseconds from now until the writer lease ends, unless it is renewed.
-    pub lease_ms: u32,
-    /// Whether versions of this path have cancelled each other's uploads for minutes. The writer should then give way for a while.
-    #[rkyv(with = Added<5>)]
-    pub is_upload_overdue: bool,
-}
-
-impl fmt::Debug for Created {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Created")
-            .field("file", &self.file)
-            .field("place", &self.place)
-            .field("epoch", &self.epoch)
-            .field("block_bytes", &self.block_bytes)
-            .field("write_type", &self.write_type)
-            .field("capability", &Redacted(&self.capability))
-            .field("lease_ms", &self.lease_ms)
-            .finish()
-    }
-}
-
-/// A file that is being written.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct WriterInfo {
-    /// Its path.
-    pub path: String,
-    /// The client that writes it.
-    pub client: ClientId,
-    /// The IP address of that client, if it has connected to this master recently.
-    pub address: Option<String>,
-    /// Its write type.
-    pub write_type: WriteType,
-    /// When it was created, in milliseconds since 1970.
-    pub started_ms: u64,
-    /// Whether it is complete, and about to appear in the under-store.
-    pub is_publishing: bool,
 }
 
 /// A mount as users see it, without secrets.
@@ -771,6 +738,8 @@ mod tests {
             write_type: WriteType::Through,
             capability: vec![0xee; 9],
             lease_ms: 5,
+            is_new_file: false,
+            metadata: None,
         };
         let printed = format!("{created:?}");
         assert!(printed.contains("<9 bytes>") && !printed.contains("238"), "{printed}");

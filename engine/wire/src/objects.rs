@@ -1,6 +1,8 @@
 //! The calls that object protocols need besides those on files: properties, conditions, multipart uploads and access keys.
 
-use crate::ids::{FileKey, UploadId};
+use crate::added::Added;
+use crate::attributes::Attributes;
+use crate::ids::{FileKey, StableId, UploadId};
 use crate::secret::Secret;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -77,7 +79,7 @@ pub enum TagLookup {
 /// A change that is logged as it is.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ObjectChange {
-    /// Sets the terms of a file that the caller is writing.
+    /// Replaces the terms of a file that the caller is writing.
     SetTerms(FileKey, WriteTerms),
     /// Sets properties, or removes those without a value.
     SetProperties {
@@ -136,6 +138,15 @@ pub struct WriteTerms {
     pub properties: Properties,
     /// An upload to this path, and a digest of the chosen parts. Unless it is open, setting the terms fails with `Aborted`.
     pub completes: Option<(UploadId, [u8; 16])>,
+    /// The file gets them with its content. A change of its rights during the write overrules those among them.
+    #[rkyv(with = Added<23>)]
+    pub attributes: Attributes,
+    /// The id that the path must have. The write fails with `NotFound` if that file has left it.
+    #[rkyv(with = Added<24>)]
+    pub id: Option<StableId>,
+    /// Whether a program has the file open for writing. Its owner can then replace it, whatever mode it has got since.
+    #[rkyv(with = Added<25>)]
+    pub is_open: bool,
 }
 
 /// Identifies a multipart upload.
@@ -220,6 +231,12 @@ impl ObjectOperation {
             | Self::Change(ObjectChange::SetProperties { path, .. }) => Some(path),
             _ => None,
         }
+    }
+}
+
+impl From<Attributes> for WriteTerms {
+    fn from(attributes: Attributes) -> Self {
+        Self { attributes, ..Self::default() }
     }
 }
 

@@ -72,11 +72,12 @@ fn operation() -> impl Strategy<Value = Operation> {
                 overwrite,
                 parents,
                 write_type,
-                block_bytes
+                block_bytes,
+                terms: None
             }
         ),
         file_key().prop_map(|file| Operation::Renew { file }),
-        (file_key(), any::<u64>()).prop_map(|(file, length)| Operation::Complete { file, length }),
+        (file_key(), any::<u64>()).prop_map(|(file, length)| Operation::Complete { file, length, attributes: None }),
         (name(), any::<bool>()).prop_map(|(path, recursive)| Operation::Delete { path, recursive }),
         (name(), name(), any::<bool>()).prop_map(|(from, to, overwrite)| Operation::Rename { from, to, overwrite }),
         (name(), name(), vec((name(), name()), 0..4), any::<bool>(), any::<Option<i64>>()).prop_map(
@@ -95,7 +96,14 @@ fn operation() -> impl Strategy<Value = Operation> {
         Just(Operation::MountList),
         (file_key(), bytes()).prop_map(|(file, record)| Operation::StageStarted { file, record }),
         (file_key(), any::<[u64; 3]>(), bytes()).prop_map(|(file, [length, worker, life], record)| {
-            Operation::PublishIntent { file, length, record, worker: WorkerId(worker), incarnation: Incarnation(life) }
+            Operation::PublishIntent {
+                file,
+                length,
+                record,
+                worker: WorkerId(worker),
+                incarnation: Incarnation(life),
+                attributes: None,
+            }
         }),
         (file_key(), bytes()).prop_map(|(file, token)| Operation::PublishDone { file, token }),
     ]

@@ -15,14 +15,16 @@ use crate::prefetch::Prefetcher;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
 use crate::write::lease::LeaseRenewer;
-use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Usage};
+use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage};
 use citius_wire::{ClientId, KnownMasters, MountId, Serial, Status};
 use core::fmt;
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection to one Citius cluster, for async code. It works with every executor.
 ///
@@ -56,6 +58,7 @@ pub(crate) struct ClientInner {
     pub(crate) prefetcher: Mutex<Prefetcher>,
     pub(crate) recall_listeners: RecallListeners,
     pub(crate) host: String,
+    pub(crate) master_knows_terms: AtomicBool,
     serial_next: AtomicU64,
 }
 
@@ -103,6 +106,7 @@ impl AsyncClient {
                 .host_name
                 .clone()
                 .unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned()),
+            master_knows_terms: AtomicBool::new(false),
             serial_next: AtomicU64::new(1),
             config,
             dialer,
@@ -151,6 +155,25 @@ impl AsyncClient {
     /// The configuration that was passed to [`AsyncClient::connect`].
     pub fn config(&self) -> &Config {
         &self.0.config
+    }
+}
+
+/// Repeats `connect` while it fails for lack of a master, as `is_absence` tells, for at most `limit`.
+///
+/// # Errors
+/// The last error of `connect`.
+pub async fn connect_patiently<T, E, Attempt: Future<Output = Result<T, E>>>(
+    runtime: &'static dyn Runtime,
+    limit: Duration,
+    connect: impl Fn() -> Attempt,
+    is_absence: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let began = runtime.now();
+    loop {
+        match connect().await {
+            Err(error) if is_absence(&error) && runtime.elapsed(began) < limit => runtime.sleep(CONNECT_INTERVAL).await,
+            connected => return connected,
+        }
     }
 }
 

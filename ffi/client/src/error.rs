@@ -24,6 +24,11 @@ struct Detail {
 }
 
 impl Error {
+    /// Whether no server has answered, or one has asked for a later attempt.
+    pub fn is_absence(&self) -> bool {
+        self.status().is_retryable() || self.status() == Status::TimedOut
+    }
+
     /// The `Internal` error for a panic that was caught, so that it does not reach the host program.
     pub fn from_panic(payload: &(dyn core::any::Any + Send)) -> Self {
         let text = payload.downcast_ref::<&str>().copied();

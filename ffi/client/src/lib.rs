@@ -56,7 +56,7 @@ pub use blocking::{
     interruptible, is_interrupted, wait,
 };
 pub use citius_rpc::TlsMode;
-pub use client::AsyncClient;
+pub use client::{AsyncClient, connect_patiently};
 pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
@@ -67,6 +67,7 @@ pub use mapped::file_map::FileMap;
 pub use mapped::view::{ReadBytes, View};
 pub use namespace::MountOptions;
 pub use namespace::listing::AsyncListing;
+pub use namespace::posix::PathChange;
 pub use namespace::watch::Lease;
 pub use read::file::{AsyncFile, BlockLocation, BlockResidence};
 pub use stats::ClientStats;
@@ -80,7 +81,7 @@ pub use citius_wire::{
     ClusterInfo, DeviceUsage, EntryKind, ExitCode, Expected, FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec,
     JobState, LineageId, LineageInfo, LineageSpec, LineageState, MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup,
     MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence, ReadType,
-    ResidentBlock, RunInfo, Secret, StableId, StateDigest, Status, StepResult, Tally, TierUsage, Token, TokenId,
+    ResidentBlock, RunInfo, Secret, StableId, StateDigest, Status, StepResult, Tally, TierUsage, Time, Token, TokenId,
     TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState, WorkerStatus, WriteTerms, WriteType,
     WriterInfo,
     units::{block_count, block_length},

@@ -2,8 +2,9 @@
 
 use crate::client::optional_text;
 use crate::error::{call, finding, placing};
+use crate::permissions::initial_attributes;
 use crate::{handles, record};
-use citius_client::{Attributes, Client, Listing, Status};
+use citius_client::{Attributes, Client, Listing, Status, Time};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;
@@ -58,8 +59,10 @@ pub fn mounts<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i6
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn mkdirs<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>) {
-    call(env, &class, |env| Ok(handles::get::<Client>(client)?.mkdir(&path.try_to_string(env)?, true)?))
+pub fn mkdirs<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, mode: i32) {
+    call(env, &class, |env| {
+        Ok(handles::get::<Client>(client)?.mkdir_with(&path.try_to_string(env)?, true, &initial_attributes(mode))?)
+    })
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
@@ -128,8 +131,8 @@ pub fn set_times<'local>(
 ) {
     call(env, &class, |env| {
         let attributes = Attributes {
-            modified_ms: modified_ms.try_into().ok(),
-            accessed_ms: accessed_ms.try_into().ok(),
+            modified: modified_ms.try_into().ok().map(Time::from_ms),
+            accessed: accessed_ms.try_into().ok().map(Time::from_ms),
             ..Attributes::default()
         };
         Ok(handles::get::<Client>(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)

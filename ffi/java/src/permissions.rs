@@ -3,7 +3,7 @@
 use crate::client::optional_text;
 use crate::error::{Exception, Failure, call, finding};
 use crate::{handles, record};
-use citius_client::raw::wire::{WRITE, rights_text};
+use citius_client::raw::wire::{SETGID, WRITE, rights_text};
 use citius_client::{
     Acl, AclChange, AclEdit, AclTag, Attributes, Client, EntryKind, Error, NamespacePath, Permissions, Status, User,
     UserRole,
@@ -11,12 +11,11 @@ use citius_client::{
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 
-/// Hadoop cannot express this bit of a mode, so its changes keep it on directories.
-const SETGID: u32 = 0o2000;
-
 // The kinds of a change of ACLs besides a modification. `Acls` in Java has the same numbers.
 const REPLACE: i32 = 1;
 const REMOVE: i32 = 2;
+
+const NO_MODE: i32 = -1;
 
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn permissions<'local>(
@@ -86,12 +85,14 @@ pub fn set_mode<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: 
             Err(error) if error.status() != Status::NotFound => return Err(error.into()),
             _ => None,
         };
+        // Hadoop cannot express this bit of a mode, so its changes keep it on directories.
         Ok(chmod(&client, &path, mode.cast_unsigned() | (old.unwrap_or(0) & SETGID))?)
     })
 }
 
+/// Returns [`NO_MODE`] if the master gives that mode anyway.
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn set_initial_mode<'local>(
+pub fn initial_mode<'local>(
     env: EnvUnowned<'local>,
     class: JClass<'local>,
     client: i64,
@@ -99,27 +100,22 @@ pub fn set_initial_mode<'local>(
     is_directory: bool,
     masked: i32,
     unmasked: i32,
-) {
+) -> i32 {
     call(env, &class, |env| {
-        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
-        let parent = permissions_above(&client, &path)?;
+        let parent = permissions_above(&*handles::get::<Client>(client)?, &path.try_to_string(env)?)?;
         // The mode that the master gives is the same for all users.
         let given = parent.of_new_entry(&User::new("", UserRole::Writer), is_directory);
         let mode = match parent.default.0.is_empty() {
             true => given.flags | masked.cast_unsigned(),
             false => given.flags | (unmasked.cast_unsigned() & (0o7000 | parent.default.mode())),
         };
-        if mode == given.mode() {
-            return Ok(());
-        }
-        match chmod(&client, &path, mode) {
-            // The file of another owner is being overwritten, and keeps its mode as with open(2).
-            Err(error) if error.status() == Status::PermissionDenied && !is_directory && client.stat(&path).is_ok() => {
-                Ok(())
-            }
-            changed => Ok(changed?),
-        }
+        Ok(if mode == given.mode() { NO_MODE } else { mode.cast_signed() })
     })
+}
+
+/// The attributes of a new path, from the result of [`initial_mode`].
+pub(crate) fn initial_attributes(mode: i32) -> Attributes {
+    Attributes::of_mode(mode.try_into().ok())
 }
 
 /// The permissions of the nearest directory that exists. In an object store, new parents may appear only with their file.
@@ -128,7 +124,10 @@ fn permissions_above(client: &Client, path: &str) -> Result<Permissions, Error> 
     loop {
         directory = directory.parent().unwrap_or_else(NamespacePath::root);
         match client.permissions(directory.as_str()) {
-            Err(error) if error.status() == Status::NotFound && directory.parent().is_some() => {}
+            // The create reports a file that is in the way.
+            Err(error)
+                if matches!(error.status(), Status::NotFound | Status::NotADirectory)
+                    && directory.parent().is_some() => {}
             found => return found,
         }
     }

@@ -24,7 +24,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     out.extend(info.block_bytes.to_be_bytes());
     put_name(out, &info.path);
     let attributes = info.attributes.as_deref().cloned().unwrap_or_default();
-    out.extend(attributes.accessed_ms.unwrap_or(0).to_be_bytes());
+    out.extend(attributes.accessed.map_or(0, |time| time.ms).to_be_bytes());
     out.extend(attributes.mode.map_or(-1, u32::cast_signed).to_be_bytes());
     put_name(out, &attributes.owner.unwrap_or_default());
     put_name(out, &attributes.group.unwrap_or_default());

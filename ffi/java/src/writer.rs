@@ -3,7 +3,8 @@
 use crate::client::optional_text;
 use crate::error::{Exception, Failure, call, placing};
 use crate::handles;
-use citius_client::{BlockingDraft, Client, CreateOptions, Error, OpenMode, SpoolSpace, WriteType};
+use crate::permissions::initial_attributes;
+use citius_client::{Attributes, BlockingDraft, Client, CreateOptions, Error, OpenMode, SpoolSpace, Status, WriteType};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;
@@ -22,12 +23,20 @@ pub fn create<'local>(
     path: JString<'local>,
     overwrite: bool,
     parents: bool,
+    mode: i32,
     write_type: JString<'local>,
 ) -> i64 {
     call(env, &class, |env| {
         let options = CreateOptions { overwrite, parents, ..options(optional_text(env, &write_type)?)? };
         let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
-        let created = BlockingDraft::open(&client, &path, OpenMode::Create, options, SpoolSpace::none());
+        let create = |attributes| BlockingDraft::create(&client, &path, options, attributes);
+        let created = match create(initial_attributes(mode)) {
+            // The file of another owner keeps its mode, as with open(2).
+            Err(error) if error.status() == Status::PermissionDenied && mode >= 0 && client.stat(&path).is_ok() => {
+                create(Attributes::default())
+            }
+            created => created,
+        };
         Ok(handles::keep(SharedWriter::new(Some(created.map_err(placing)?))))
     })
 }

@@ -6,6 +6,7 @@ import json
 import multiprocessing
 import os
 import subprocess
+import sys
 import time
 
 import pytest
@@ -39,8 +40,10 @@ def key_of(directory):
 
 
 def entries_in(bucket, directory):
-    found = list(bucket.objects.filter(Prefix=key_of(directory)))
-    return json.loads(found[0].get()["Body"].read())["entries"] if found else {}
+    try:
+        return json.loads(bucket.Object(key_of(directory)).get()["Body"].read())["entries"]
+    except bucket.meta.client.exceptions.NoSuchKey:
+        return {}
 
 
 def attempt(citius, user, *arguments):
@@ -53,7 +56,7 @@ def test_rsync_finds_nothing_to_change_in_a_new_cluster(bucket, directory, here,
         """mkdir -p tree/bin tree/secret; cd tree; echo 'echo ran' >bin/run; echo key >secret/key; ln -s bin/run link
         chmod 755 bin/run; chmod 600 secret/key; chmod 700 secret; setfacl -m u:daemon:r secret/key
         python3 -c 'import os; os.setxattr("bin/run", "user.origin", b"here")'
-        touch -hd '2020-02-02 02:02:02' bin/run secret/key link bin secret .""",
+        touch -hd '2020-02-02 02:02:02.123456789' bin/run secret/key link bin secret .""",
         tmp_path,
     )
     shell(f"rsync -aAX tree {here.path}", tmp_path)
@@ -62,10 +65,36 @@ def test_rsync_finds_nothing_to_change_in_a_new_cluster(bucket, directory, here,
     wait_until(lambda: "mode" in entries_in(bucket, directory + "/tree/bin")["run"])
     other.mount("/s3", bucket.direct, sync_interval="0")
     with mounted(other, directory, tmp_path / "second") as second:
-        wait_until(lambda: shell(f"rsync -aAX --dry-run --itemize-changes tree {second}", tmp_path) == "")
+        wait_until(lambda: shell(f"rsync -aAX --modify-window=-1 --dry-run --itemize-changes tree {second}", tmp_path) == "")
         assert shell("./link", second / "tree") == "ran\n"
     prefix = directory.removeprefix("/s3/") + "/tree/bin/"
     assert {summary.key for summary in bucket.objects.filter(Prefix=prefix)} <= {prefix, prefix + "run"}
+
+
+TABLES = """
+import sys, duckdb, deltalake, polars, pyarrow.dataset, pyarrow.fs
+endpoint, key, secret, region, top = sys.argv[1:]
+options = dict(aws_endpoint_url=endpoint, aws_access_key_id=key, aws_secret_access_key=secret, aws_region=region, aws_allow_http="true")
+store = pyarrow.fs.S3FileSystem(endpoint_override=endpoint, access_key=key, secret_key=secret, region=region)
+plain = pyarrow.dataset.dataset(f"{top}/plain", filesystem=store, partitioning="hive")
+print(plain.count_rows(), duckdb.sql("select count(*) from plain").fetchall()[0][0])
+print(polars.read_parquet(f"s3://{top}/plain/**/*", storage_options=options).height)
+delta = deltalake.QueryBuilder().register("t", deltalake.DeltaTable(f"s3://{top}/delta", storage_options=options))
+print(pyarrow.table(delta.execute("select * from t")).num_rows)
+"""
+
+
+def test_tables_are_read_straight_from_a_bucket_with_attributes(bucket, directory, here):
+    """The pattern of polars takes every object, so it would fail on one of Citius."""
+    write = """import deltalake, pyarrow, pyarrow.parquet
+rows = pyarrow.table({"day": [1, 1, 2], "value": [3, 4, 5]})
+pyarrow.parquet.write_to_dataset(rows, "plain", ["day"]); deltalake.write_deltalake("delta", rows, partition_by="day")"""
+    subprocess.run([sys.executable, "-c", write], cwd=here.path, umask=0o077, check=True)
+    for path in "plain", "plain/day=1", "delta", "delta/_delta_log":
+        wait_until(lambda: entries_in(bucket, f"{directory}/{path}"))
+    direct = bucket.direct
+    arguments = [direct.endpoint, direct.key, direct.secret, direct.region, f"{bucket.name}{directory.removeprefix('/s3')}"]
+    assert subprocess.check_output([sys.executable, "-c", TABLES, *arguments], text=True).split() == ["3"] * 4
 
 
 def test_private_files_are_private_as_soon_as_they_are_there(bucket, directory, here, other):

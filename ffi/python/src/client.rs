@@ -10,7 +10,7 @@ use crate::reader::Reader;
 use crate::writer::Writer;
 use citius_client::{
     Attributes, BlockingDraft, Config, CreateOptions, EntryKind, Error, JobInfo, JobKind, JobSpec, JobState, LineageId,
-    LineageSpec, Location, OpenMode, SpoolSpace, Status, Token, WaitObserver, Walk, WalkError, WriteType,
+    LineageSpec, Location, OpenMode, SpoolSpace, Status, Time, Token, WaitObserver, Walk, WalkError, WriteType,
 };
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -132,10 +132,8 @@ impl Client {
 
     /// Sets the times of access and modification, in seconds since 1970.
     fn utime(&self, py: Python<'_>, path: PathText, times: (f64, f64)) -> PyResult<()> {
-        let (accessed_ms, modified_ms) = (Some(time_ms(times.0)?), Some(time_ms(times.1)?));
-        self.call(py, |client| {
-            client.set_attributes(&path, Attributes { accessed_ms, modified_ms, ..Attributes::default() })
-        })
+        let [accessed, modified] = [time_of(times.0)?, time_of(times.1)?].map(Some);
+        self.call(py, |client| client.set_attributes(&path, Attributes { accessed, modified, ..Attributes::default() }))
     }
 
     /// Copies a file, in the under-store if that can copy.
@@ -295,9 +293,11 @@ fn run_job(client: &citius_client::Client, spec: JobSpec) -> Result<JobInfo, Err
     }
 }
 
-fn time_ms(seconds: f64) -> PyResult<u64> {
+fn time_of(seconds: f64) -> PyResult<Time> {
     if seconds >= 0.0 {
-        return Ok((seconds * 1e3).round() as u64);
+        // A float has about microseconds.
+        let us = (seconds * 1e6).round() as u64;
+        return Ok(Time { ms: us / 1000, extra_ns: (us % 1000) as u32 * 1000 });
     }
     Err(PyValueError::new_err(format!("{seconds} is not a time in seconds since 1970")))
 }

@@ -1,6 +1,6 @@
 //! Metadata of a file or directory.
 
-use citius_client::{EntryKind, NamespacePath, Persistence};
+use citius_client::{EntryKind, NamespacePath, Persistence, Time};
 use pyo3::{pyclass, pymethods};
 
 /// Metadata of a file or directory.
@@ -41,13 +41,13 @@ impl FileInfo {
             path,
             is_directory: info.kind == EntryKind::Directory,
             size: info.length,
-            modified: info.modified_ms as f64 / 1e3,
+            modified: seconds(info.modified()),
             version: Some(info.version.to_string()).filter(|version| version.bytes().any(|digit| digit != b'0')),
             is_persisted: info.persistence == Persistence::Persisted,
             owner: attributes.owner,
             group: attributes.group,
             mode: attributes.mode,
-            accessed: attributes.accessed_ms.map(|time_ms| time_ms as f64 / 1e3),
+            accessed: attributes.accessed.map(seconds),
         }
     }
 }
@@ -58,4 +58,8 @@ impl FileInfo {
         let kind = if self.is_directory { "directory".to_owned() } else { format!("{} bytes", self.size) };
         format!("<citius.FileInfo {}, {kind}>", self.path)
     }
+}
+
+fn seconds(time: Time) -> f64 {
+    (time.ms as f64 * 1e3 + f64::from(time.extra_ns) / 1e3) / 1e6
 }

@@ -75,6 +75,7 @@ impl Creates {
             parents: false,
             write_type: WriteType::MustCache,
             block_bytes: 0,
+            terms: None,
         });
         let batch = Batch { first: Serial(self.serial_next), operations: operations.collect() };
         self.serial_next += self.workload.batch as u64;

@@ -64,7 +64,10 @@ impl Side for Namespace {
 
 fn write(client: &Client, directories: &[usize]) -> Result<()> {
     let run = |operations| client.batch(operations).into_iter().collect::<Result<Vec<_>, _>>();
-    run(directories.iter().map(|number| Operation::Mkdir { path: directory_of(*number), parents: false }).collect())?;
+    run(directories
+        .iter()
+        .map(|number| Operation::Mkdir { path: directory_of(*number), parents: false, attributes: None })
+        .collect())?;
     for directory in directories {
         let creates = (0..FILES_PER_DIRECTORY).map(|i| Operation::Create {
             path: path_of(directory * FILES_PER_DIRECTORY + i),
@@ -72,9 +75,10 @@ fn write(client: &Client, directories: &[usize]) -> Result<()> {
             parents: false,
             write_type: WriteType::MustCache,
             block_bytes: 0,
+            terms: None,
         });
         let completes = run(creates.collect())?.into_iter().map(|outcome| match outcome {
-            Outcome::Created(created) => Ok(Operation::Complete { file: created.file, length: 0 }),
+            Outcome::Created(created) => Ok(Operation::Complete { file: created.file, length: 0, attributes: None }),
             other => bail!("creating a file returned {other:?}"),
         });
         run(completes.collect::<Result<_>>()?)?;

@@ -20,6 +20,7 @@ pub(crate) enum Kind {
     Lost,
     Resurrected,
     WrongBytes,
+    WrongAttributes,
     TwoWinners,
     StaleRead,
     OutOfOrder,
@@ -82,6 +83,7 @@ fn check_contents(history: &History) -> Result<(), Violation> {
         for seen in seen {
             match *seen {
                 Seen::WrongBytes => return Err(Violation::at(Kind::WrongBytes, call)),
+                Seen::WrongAttributes => return Err(Violation::at(Kind::WrongAttributes, call)),
                 Seen::File(id) | Seen::Lost(Some(id)) if !is_written(id) => {
                     return Err(Violation::at(Kind::WrongBytes, call));
                 }

@@ -158,7 +158,7 @@ fn effects(history: &History, call: &Call) -> Vec<Effect> {
             let losable = (0..u128::BITS as ContentId).filter(|id| may_be_lost(history, *id));
             expect(name, Expected::OneOf(losable.map(|id| 1 << id).sum()))
         }
-        Seen::WrongBytes => expect(name, Expected::OneOf(0)),
+        Seen::WrongBytes | Seen::WrongAttributes => expect(name, Expected::OneOf(0)),
     };
     let names = 0..NAMES.len();
     match (call.operation, &call.outcome) {

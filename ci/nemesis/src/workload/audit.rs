@@ -6,15 +6,16 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use citius_client::Persistence;
+use citius_client::{FileInfo, Persistence};
 
+use super::content::attributes_of;
 use super::format::{self, FILE, Format};
 use super::program::Program;
 use super::session::{Directory, Session};
 use crate::checker::may_be_lost;
 use crate::cluster::{CLIENTS, Cluster, OPERATOR, wait_until};
 use crate::cue::Cues;
-use crate::history::{NAMES, Operation, Outcome, Seen};
+use crate::history::{Call, History, NAMES, Operation, Outcome, Seen};
 use crate::interface::Interface;
 use crate::random::Random;
 
@@ -120,11 +121,30 @@ fn audit_names(session: &Session<'_>) -> Result<()> {
             bail!("cannot read the under-store: {error}");
         }
     }
+    for (name, entry) in
+        entries.iter().filter_map(|entry| Some((NAMES.iter().position(|name| *name == entry.path)?, entry)))
+    {
+        if lacks_attributes(session, &history, entry) {
+            eprintln!("{}/{} has {:?}", directory.path, entry.path, entry.attributes);
+            session.record(Operation::FinalRead(name), || Outcome::Saw(Seen::WrongAttributes));
+        }
+    }
     for entry in entries.iter().filter(|entry| !NAMES.contains(&entry.path.as_str())) {
         let path = format!("{}/{}", directory.path, entry.path);
         session.record(Operation::FinalReadOfOther, || final_read(session, &path));
     }
     Ok(())
+}
+
+/// Whether a file that a Rust client has written lacks its time, or is open although it was written as private. An open
+/// one may have been closed by a write that has failed.
+fn lacks_attributes(session: &Session<'_>, history: &History, entry: &FileInfo) -> bool {
+    let Seen::File(id) = session.identify(entry) else { return false };
+    let has_written = |call: &Call| matches!(call.operation, Operation::Write { content, .. } if content == id);
+    let written = attributes_of(entry.length);
+    let shown = entry.attributes.as_deref().cloned().unwrap_or_default();
+    history.calls.iter().any(has_written)
+        && (shown.modified != written.modified || ![written.mode, Some(0o600)].contains(&shown.mode))
 }
 
 /// A file that a healthy cluster cannot read is as good as lost.

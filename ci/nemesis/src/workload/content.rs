@@ -2,6 +2,8 @@
 
 use std::sync::LazyLock;
 
+use citius_client::{Attributes, Time};
+
 use crate::history::{ContentId, Seen};
 use crate::random::Random;
 
@@ -57,6 +59,12 @@ impl Contents {
             _ => Seen::WrongBytes,
         }
     }
+}
+
+/// The attributes with which a Rust client writes a content of this length. Half of the contents are private.
+pub(super) fn attributes_of(length: u64) -> Attributes {
+    let mode = if length.is_multiple_of(2) { 0o644 } else { 0o600 };
+    Attributes { mode: Some(mode), modified: Some(Time::from_ns(length * 1_000_001)), ..Attributes::default() }
 }
 
 #[cfg(test)]

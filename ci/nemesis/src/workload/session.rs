@@ -7,7 +7,7 @@ use std::time::Duration;
 use citius_client::{Client, CreateOptions, EntryKind, Error, FileInfo, Persistence, Status, WriteType};
 use parking_lot::Mutex;
 
-use super::content::{BLOCK_BYTES, Contents, Size};
+use super::content::{BLOCK_BYTES, Contents, Size, attributes_of};
 use super::format::Format;
 use crate::cluster::{Cluster, Host, Mount};
 use crate::cue::Cues;
@@ -74,7 +74,8 @@ impl Session<'_> {
         let (content, bytes) = self.directory.contents.lock().add(size, &mut self.random);
         let options = CreateOptions { overwrite, parents: true, write_type, block_bytes: BLOCK_BYTES as u32 };
         let outcome = self.record(Operation::Write { name, content, write_type, overwrite }, || {
-            let mut writer = match self.client.create(&self.directory.path_of(name), options) {
+            let terms = attributes_of(bytes.len() as u64).into();
+            let mut writer = match self.client.create_with(&self.directory.path_of(name), options, &terms) {
                 Ok(writer) => writer,
                 Err(error) if error.status() == Status::AlreadyExists && !overwrite => return Outcome::Exists,
                 Err(error) => return refused(&error),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use citius_mount::{Attempt, Close, MetadataChange, NewNode, NodeId, OpenFlags, Opened, Write};
+use citius_mount::{Attempt, Close, Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Opened, Write};
 use citius_wire::Lock;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -53,6 +53,17 @@ pub(super) struct Descriptor {
     lock: Mutex<Option<Lock>>,
     /// The write that [`Bug::EarlyUnlock`] sends after the unlock.
     held_back: Mutex<Option<(Option<u64>, String)>>,
+}
+
+impl Inode {
+    async fn set_attributes(self: &Arc<Self>, author: Option<u64>, change: MetadataChange) -> Result<()> {
+        let _locked = lock_all([self]).await;
+        let node = self.node;
+        let call = self.kernel.call(Kind::SetAttributes, &(node, change), move |vfs, _| async move {
+            vfs.set_metadata(node, None, author, change).await.map(drop)
+        });
+        call.await
+    }
 }
 
 impl Drop for Inode {
@@ -139,6 +150,37 @@ impl Kernel {
             vfs.rename((old.0, &old.1), (new.0, &new.1), overwrite, call).await
         });
         rename.await
+    }
+
+    pub(super) async fn exchange(&'static self, paths: [&str; 2]) -> Result<()> {
+        let places = [self.find_place(paths[0]).await?, self.find_place(paths[1]).await?];
+        let _locked = lock_all([&places[0].directory, &places[1].directory]).await;
+        let one = self.look_up(&places[0]).await?.ok_or(Errno::NOENT)?;
+        let other = self.look_up(&places[1]).await?.ok_or(Errno::NOENT)?;
+        let _files_locked = lock_all([&one, &other]).await;
+        let names = places.each_ref().map(|place| (place.directory.node, place.name.clone()));
+        let exchange = self.call(Kind::Exchange, &paths, move |vfs, call| async move {
+            vfs.exchange(names.each_ref().map(|(parent, name)| (*parent, name.as_str())), call).await
+        });
+        exchange.await
+    }
+
+    /// The metadata that a lookup shows.
+    pub(super) async fn stat(&'static self, path: &str) -> Result<Metadata> {
+        let Place { directory, name } = self.find_place(path).await?;
+        let _shared = directory.lock.read().await;
+        let parent = directory.node;
+        let lookup = self.call(Kind::Lookup, &path, move |vfs, _| async move {
+            vfs.lookup(parent, &name).await.map(|entry| (entry.node, entry.metadata))
+        });
+        let (node, metadata) = lookup.await?;
+        self.count_lookup(node);
+        Ok(metadata)
+    }
+
+    /// `chmod` or `utimensat`.
+    pub(super) async fn set_attributes(&'static self, path: &str, change: MetadataChange) -> Result<()> {
+        self.find(path).await?.set_attributes(None, change).await
     }
 
     async fn open_twice(&'static self, path: &str, flags: OpenFlags, may_create: bool) -> Result<Descriptor> {
@@ -287,6 +329,11 @@ impl Descriptor {
             vfs.set_metadata(node, handle, author, change).await.map(drop)
         });
         truncate.await
+    }
+
+    /// `fchmod` or `futimens`.
+    pub(super) async fn set_attributes(&self, change: MetadataChange) -> Result<()> {
+        self.inode.set_attributes(Some(self.owner), change).await
     }
 
     pub(super) async fn fsync(&self) -> Result<()> {

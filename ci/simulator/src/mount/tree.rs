@@ -1,7 +1,9 @@
-//! One program after the other changes a small tree, each on any host. Every answer and every content must be that of a
-//! local disk. After a failure the tree is in doubt, so the programs go on in a new one.
+//! One program after the other changes a small tree, each on any host. Every answer, content, mode and set time must be
+//! that of a local disk. After a failure the tree is in doubt, so the programs go on in a new one.
 
-use citius_mount::OpenFlags;
+use std::collections::BTreeMap;
+
+use citius_mount::{MetadataChange, OpenFlags};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -26,24 +28,67 @@ struct Tree {
     root: String,
     /// An index into [`SUBDIRECTORIES`].
     subdirectory: usize,
-    files: Files,
+    files: BTreeMap<String, File>,
+}
+
+#[derive(Clone, Debug)]
+struct File {
+    content: String,
+    mode: u32,
+    /// `None` unless a program has set it since the content last changed.
+    modified_ns: Option<u64>,
 }
 
 #[derive(Debug)]
 enum Change {
-    Replace { path: String, text: String },
-    Append { path: String, text: String },
-    Edit { path: String, offset: u64, text: String },
-    Truncate { path: String, length: u64 },
-    Rename { from: String, to: String, overwrite: bool },
-    Link { from: String, to: String },
-    Unlink { path: String },
-    RenameDirectory { from: String, to: String },
+    /// It sets the attributes before its close, as tar does.
+    Replace {
+        path: String,
+        text: String,
+        attributes: MetadataChange,
+    },
+    SetAttributes {
+        path: String,
+        attributes: MetadataChange,
+    },
+    Exchange {
+        one: String,
+        other: String,
+    },
+    Append {
+        path: String,
+        text: String,
+    },
+    Edit {
+        path: String,
+        offset: u64,
+        text: String,
+    },
+    Truncate {
+        path: String,
+        length: u64,
+    },
+    Rename {
+        from: String,
+        to: String,
+        overwrite: bool,
+    },
+    Link {
+        from: String,
+        to: String,
+    },
+    Unlink {
+        path: String,
+    },
+    RenameDirectory {
+        from: String,
+        to: String,
+    },
 }
 
 impl Tree {
     async fn create() -> Result<Tree> {
-        let tree = Tree { root: format!("tree-{}", now_us()), subdirectory: 0, files: Files::new() };
+        let tree = Tree { root: format!("tree-{}", now_us()), subdirectory: 0, files: BTreeMap::new() };
         any_host().mkdir(&tree.root).await?;
         any_host().mkdir(&tree.directory(0)).await?;
         Ok(tree)
@@ -69,15 +114,22 @@ impl Tree {
         let path = self.likely_file();
         let other = std::iter::repeat_with(|| self.any_path()).find(|other| *other != path).unwrap_or_default();
         let text = format!("<{}>", now_us());
-        match random(0..if self.files.is_empty() { 3 } else { 13 }) {
-            0 if is_calm => Change::Replace { path: other, text: String::new() },
-            0..3 => Change::Replace { path: other, text },
+        let attributes = MetadataChange {
+            mode: chance(50).then(|| choose(&[0o600, 0o644, 0o755])),
+            modified_ns: chance(50).then(|| random(0..1 << 60)),
+            ..MetadataChange::default()
+        };
+        match random(0..if self.files.is_empty() { 3 } else { 16 }) {
+            0 if is_calm => Change::Replace { path: other, text: String::new(), attributes },
+            0..3 => Change::Replace { path: other, text, attributes },
             3 => Change::Append { path, text },
             4 => Change::Edit { path, offset: random(0..20), text },
             5 => Change::Truncate { path, length: random(0..20) },
             6..9 => Change::Rename { from: path, to: other, overwrite: chance(70) },
             9 => Change::Link { from: path, to: other },
             10 => Change::Unlink { path },
+            11 => Change::SetAttributes { path, attributes },
+            12..14 => Change::Exchange { one: path, other },
             _ => Change::RenameDirectory {
                 from: self.directory(self.subdirectory),
                 to: self.directory(1 - self.subdirectory),
@@ -88,15 +140,24 @@ impl Tree {
     /// Executes a change as a local disk does, but a link is a copy.
     fn apply(&mut self, change: &Change) -> Result<()> {
         match change {
-            Change::Replace { path, text } => drop(self.files.insert(path.clone(), text.clone())),
-            Change::Append { path, text } => self.file(path)?.push_str(text),
+            Change::Replace { path, text, attributes } => {
+                let mode = self.files.get(path).map_or(0o644, |old| old.mode);
+                self.files.insert(path.clone(), File { content: text.clone(), mode, modified_ns: None });
+                self.file(path)?.set(attributes);
+            }
+            Change::SetAttributes { path, attributes } => self.file(path)?.set(attributes),
+            Change::Exchange { one, other } => {
+                let files = [self.file(other)?.clone(), self.file(one)?.clone()];
+                self.files.extend([one.clone(), other.clone()].into_iter().zip(files));
+            }
+            Change::Append { path, text } => self.content_to_change(path)?.push_str(text),
             Change::Edit { path, offset, text } => {
-                let content = self.file(path)?;
+                let content = self.content_to_change(path)?;
                 let range = *offset as usize..*offset as usize + text.len();
                 resize(content, content.len().max(range.end));
                 content.replace_range(range, text);
             }
-            Change::Truncate { path, length } => resize(self.file(path)?, *length as usize),
+            Change::Truncate { path, length } => resize(self.content_to_change(path)?, *length as usize),
             Change::Rename { from, to, overwrite } => {
                 self.copy(from, to, *overwrite)?;
                 self.files.remove(from);
@@ -112,8 +173,14 @@ impl Tree {
         Ok(())
     }
 
-    fn file(&mut self, path: &str) -> Result<&mut String> {
+    fn file(&mut self, path: &str) -> Result<&mut File> {
         self.files.get_mut(path).ok_or(Errno::NOENT)
+    }
+
+    fn content_to_change(&mut self, path: &str) -> Result<&mut String> {
+        let file = self.file(path)?;
+        file.modified_ns = None;
+        Ok(&mut file.content)
     }
 
     fn copy(&mut self, from: &str, to: &str, overwrite: bool) -> Result<()> {
@@ -122,6 +189,23 @@ impl Tree {
             return Err(Errno::EXIST);
         }
         self.files.insert(to.to_owned(), content);
+        Ok(())
+    }
+}
+
+impl File {
+    fn set(&mut self, change: &MetadataChange) {
+        self.mode = change.mode.unwrap_or(self.mode);
+        self.modified_ns = change.modified_ns.or(self.modified_ns);
+    }
+
+    async fn compare_attributes(&self, path: &str) -> Result<()> {
+        let shown = any_host().stat(path).await?;
+        let mode = shown.mode & 0o7777;
+        if mode != self.mode || self.modified_ns.is_some_and(|time| time != shown.modified_ns) {
+            fail(Violation::WrongAnswer(format!("{path} has {mode:#o} and {} instead of {self:?}", shown.modified_ns)));
+        }
+        event("attributes compared", format_args!("{path}"));
         Ok(())
     }
 }
@@ -136,6 +220,13 @@ impl Change {
             Change::Append { path, .. } => kernel.open(path, OpenFlags { appends: true, ..writing }).await?,
             Change::Edit { path, .. } | Change::Truncate { path, .. } => kernel.open(path, writing).await?,
             Change::Rename { from, to, overwrite } => return kernel.rename(from, to, *overwrite).await,
+            Change::SetAttributes { path, attributes } => return kernel.set_attributes(path, *attributes).await,
+            Change::Exchange { one, other } => {
+                return kernel
+                    .exchange([one, other])
+                    .await
+                    .inspect(|()| event("files exchanged", format_args!("{one}")));
+            }
             Change::Link { from, to } => return kernel.link(from, to).await,
             Change::Unlink { path } => return kernel.unlink(path).await,
             Change::RenameDirectory { from, to } => {
@@ -152,7 +243,12 @@ impl Change {
 
     async fn change_content(&self, file: &Descriptor) -> Result<()> {
         match self {
-            Change::Replace { text, .. } if !text.is_empty() => file.write(Some(0), text.clone()).await,
+            Change::Replace { text, attributes, .. } => {
+                if !text.is_empty() {
+                    file.write(Some(0), text.clone()).await?;
+                }
+                file.set_attributes(*attributes).await
+            }
             Change::Append { text, .. } => file.write(None, text.clone()).await,
             Change::Edit { offset, text, .. } => file.write(Some(*offset), text.clone()).await,
             Change::Truncate { length, .. } => file.truncate(*length).await,
@@ -180,10 +276,11 @@ impl Trees {
         let expected = tree.file(&path).cloned();
         *self.current.lock() = Some(tree);
         match (any_host().read_file(&path).await, expected) {
-            (Ok(read), Ok(written)) if read != written => {
+            (Ok(read), Ok(written)) if read != written.content => {
                 fail(Violation::DataLost(format!("{path} reads as {read:?} instead of {written:?}")));
                 Ok(())
             }
+            (Ok(_), Ok(written)) => written.compare_attributes(&path).await,
             (answer, expected) => compare(&path, answer.map(drop), expected.map(drop)),
         }
     }
@@ -202,7 +299,8 @@ impl Workload for Trees {
         let Some(Tree { root, files, .. }) = &*self.current.lock() else { return Ok(()) };
         let mut stored = stored.clone();
         stored.retain(|path, _| path.split('/').next() == Some(root));
-        if stored == *files { Ok(()) } else { Err(Violation::StoreDiffers(format!("{stored:?} instead of {files:?}"))) }
+        let files: Files = files.iter().map(|(path, file)| (path.clone(), file.content.clone())).collect();
+        if stored == files { Ok(()) } else { Err(Violation::StoreDiffers(format!("{stored:?} instead of {files:?}"))) }
     }
 }
 

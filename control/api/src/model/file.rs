@@ -203,7 +203,7 @@ impl Metadata {
             owner: attributes.owner,
             group: attributes.group,
             mode: attributes.mode.map(|mode| format!("{mode:04o}")),
-            accessed_ms: attributes.accessed_ms,
+            accessed_ms: attributes.accessed.map(|time| time.ms),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Arguments of `chmod`, `chown` and `touch`.
 
 use crate::mode::ModeChange;
-use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime};
-use citius_client::Attributes;
+use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, Utc};
+use citius_client::{Attributes, Time};
 use clap::Args;
 
 #[derive(Args, Debug)]
@@ -59,8 +59,8 @@ pub(crate) struct TouchArgs {
     /// Time to set instead of now, in UTC unless it has an offset.
     ///
     /// Such as 2026-11-22, '2026-11-22 07:40:00', 2026-11-22T08:40:00+01:00, 202611220740.00, 20261122:074000 or @1795333200.
-    #[arg(long, short, visible_short_alias = 't', value_name = "TIME", value_parser = parse_time_ms)]
-    pub(crate) date: Option<u64>,
+    #[arg(long, short, visible_short_alias = 't', value_name = "TIME", value_parser = parse_time)]
+    pub(crate) date: Option<Time>,
 }
 
 fn parse_owner(text: &str) -> Result<Attributes, String> {
@@ -74,16 +74,24 @@ fn parse_owner(text: &str) -> Result<Attributes, String> {
     Ok(attributes)
 }
 
-fn parse_time_ms(text: &str) -> Result<u64, &'static str> {
-    const FORMATS: [&str; 6] =
-        ["%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%d %H:%M", "%Y%m%d%H%M.%S", "%Y%m%d%H%M", "%Y%m%d:%H%M%S"];
+fn parse_time(text: &str) -> Result<Time, &'static str> {
+    const FORMATS: [&str; 6] = [
+        "%Y-%m-%d %H:%M:%S%.f",
+        "%Y-%m-%dT%H:%M:%S%.f",
+        "%Y-%m-%d %H:%M",
+        "%Y%m%d%H%M.%S",
+        "%Y%m%d%H%M",
+        "%Y%m%d:%H%M%S",
+    ];
     let in_utc = (FORMATS.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok()))
         .or_else(|| text.parse::<NaiveDate>().ok().map(|date| date.and_time(NaiveTime::MIN)));
     let time = (in_utc.map(|time| time.and_utc()))
         .or_else(|| DateTime::parse_from_rfc3339(text).ok().map(|time| time.to_utc()))
         .or_else(|| DateTime::from_timestamp(text.strip_prefix('@')?.parse().ok()?, 0));
-    let ms = time.and_then(|time| u64::try_from(time.timestamp_millis()).ok());
-    ms.ok_or("expected a time since 1970, such as 2026-11-22 or '2026-11-22 07:40:00'")
+    let since_1970 = |time: DateTime<Utc>| {
+        Some(Time { ms: time.timestamp_millis().try_into().ok()?, extra_ns: time.timestamp_subsec_nanos() % 1_000_000 })
+    };
+    time.and_then(since_1970).ok_or("expected a time since 1970, such as 2026-11-22 or '2026-11-22 07:40:00'")
 }
 
 #[cfg(test)]
@@ -95,9 +103,10 @@ mod tests {
         let same =
             ["2026-11-22 07:40:00", "2026-11-22T08:40:00+01:00", "202611220740", "202611220740.00", "20261122:074000"];
         for text in same.into_iter().chain(["@1795333200"]) {
-            assert_eq!(parse_time_ms(text), Ok(1_795_333_200_000), "{text}");
+            assert_eq!(parse_time(text), Ok(Time::from_ms(1_795_333_200_000)), "{text}");
         }
-        assert_eq!(parse_time_ms("1970-01-02"), Ok(86_400_000));
-        assert!(["1969-12-31", "2026-02-30", "soon"].iter().all(|text| parse_time_ms(text).is_err()));
+        assert_eq!(parse_time("1970-01-02"), Ok(Time::from_ms(86_400_000)));
+        assert_eq!(parse_time("1970-01-01 00:00:01.123456789"), Ok(Time::from_ns(1_123_456_789)));
+        assert!(["1969-12-31", "2026-02-30", "soon"].iter().all(|text| parse_time(text).is_err()));
     }
 }

@@ -5,7 +5,7 @@ use super::tree::visit_all;
 use crate::args::{ChmodArgs, ChownArgs, GlobalArgs, Targets, TouchArgs};
 use crate::error::CliError;
 use crate::mode::mode_of;
-use citius_client::{Attributes, Client, CreateOptions, FileInfo, Operation, Status, Walk};
+use citius_client::{Attributes, Client, CreateOptions, FileInfo, Operation, Status, Time, Walk};
 
 /// Changes that are sent together, and share an entry of the log.
 const BATCH_CHANGES_MAX: usize = 256;
@@ -31,11 +31,11 @@ fn setting(path: &str, attributes: Attributes) -> Operation {
 
 /// Creates empty files, and sets the times of paths that exist. It never changes content.
 pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> Result<(), CliError> {
-    let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
-    let time_ms = args.date.unwrap_or(now_ms);
+    let now_ns = std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_nanos() as u64);
+    let time = args.date.unwrap_or(Time::from_ns(now_ns));
     let times = Attributes {
-        modified_ms: (args.modification || !args.access).then_some(time_ms),
-        accessed_ms: (args.access || !args.modification).then_some(time_ms),
+        modified: (args.modification || !args.access).then_some(time),
+        accessed: (args.access || !args.modification).then_some(time),
         ..Attributes::default()
     };
     super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
@@ -46,11 +46,11 @@ pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> R
             Err(error) if error.status() == Status::NotFound => {}
             result => return Ok(result?),
         }
-        match client.write_file(path, &[], CreateOptions::default()) {
-            Err(error) if error.status() != Status::AlreadyExists => Err(error.into()),
-            // The time of a new file is now already, without an entry in the log.
-            Ok(_) if args.date.is_none() => Ok(()),
-            _ => Ok(client.set_attributes(path, times.clone())?),
+        // The time of a new file is now already, without an entry in the log.
+        let terms = if args.date.is_some() { times.clone() } else { Attributes::default() }.into();
+        match client.create_with(path, CreateOptions::default(), &terms).and_then(|writer| writer.close()) {
+            Err(error) if error.status() == Status::AlreadyExists => Ok(client.set_attributes(path, times.clone())?),
+            written => Ok(written.map(drop)?),
         }
     })
 }

@@ -148,6 +148,7 @@ fn creates(client: &Client, dir: &str, count: u32) -> Result<Row, CliError> {
                 parents: false,
                 write_type: WriteType::MustCache,
                 block_bytes: 0,
+                terms: None,
             })
             .collect();
         created += batch.len() as u32;

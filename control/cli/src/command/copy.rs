@@ -410,10 +410,7 @@ fn copy(
         (CopyPath::Local(from), CopyPath::Namespace(to)) => {
             let mut file = fs::File::open(from).map_err(|error| local_error(from, &error))?;
             let mode = mode_of_copy(client, source_mode, to)?;
-            let mut writer = client.create(to, create_options(args))?;
-            if mode.is_some() {
-                client.set_attributes(to, Attributes { mode, ..Attributes::default() })?;
-            }
+            let mut writer = client.create_with(to, create_options(args), &Attributes::of_mode(mode).into())?;
             with_buffer(|buffer| {
                 loop {
                     let count = file.read(buffer).map_err(|error| local_error(from, &error))?;

@@ -5,7 +5,9 @@ use crate::args::{FuseArgs, FuseServerArgs, GlobalArgs};
 use crate::error::CliError;
 use crate::output::eprint_line;
 use crate::signals::StopSignals;
-use citius_client::{AsyncClient, Config, EntryKind, NamespacePath, UserRole, WaitObserver, WriteType};
+use citius_client::{
+    AsyncClient, Config, EntryKind, NamespacePath, UserRole, WaitObserver, WriteType, connect_patiently,
+};
 use citius_mount::{Callers, MountOptions, ServerConfig, Supervisor, is_mounted};
 use clap::Parser;
 use std::ffi::OsString;
@@ -14,6 +16,7 @@ use std::io::{self, Seek};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Once;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -54,18 +57,15 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
         callers: callers(args),
     };
     run_on(server_threads(), async {
-        let mut has_warned = false;
-        let client = loop {
-            match connect(global, Config::default()).await {
-                Err(error) if error.is_unavailable() => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        tracing::warn!("the mount waits for a master: {}", error.message());
-                    }
-                    tokio::time::sleep(START_INTERVAL).await;
-                }
-                client => break client?,
+        let warning = Once::new();
+        let is_absence = |error: &CliError| {
+            if error.is_unavailable() {
+                warning.call_once(|| tracing::warn!("the mount waits for a master: {}", error.message()));
             }
+            error.is_unavailable()
         };
+        let attempt = || connect(global, Config::default());
+        let client = connect_patiently(Config::default().runtime, Duration::MAX, attempt, is_absence).await?;
         Ok(citius_mount::serve_supervised(client, config).await?)
     })
 }

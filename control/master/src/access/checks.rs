@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use citius_wire::{
-    AccessOperation, Attributes, ClientId, Failure, JobOperation, JobSpec, LineageOperation, NamespacePath,
+    AccessOperation, Attributes, ClientId, Failure, FileKey, JobOperation, JobSpec, LineageOperation, NamespacePath,
     ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Right, Rule, Status, TtlAction,
-    UploadName, User, UserRole, WRITE, WorkersOutcome,
+    UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
 };
 
 use super::Access;
@@ -94,6 +94,12 @@ impl Access {
             Operation::SetAttributes { path, attributes } => {
                 self.leader.rights(|rights| check_attributes(rights, user, &parse(path)?, attributes))
             }
+            Operation::Create { path, terms: Some(terms), .. } => {
+                self.leader.state(|state| check_completion(state, principal, &parse(path)?, terms))
+            }
+            Operation::Complete { file, attributes: Some(attributes), .. } => {
+                self.check_attributes_of_write(&user.name, *file, attributes)
+            }
             Operation::Access(it) if let AccessOperation::ChangeAcl(path, _) = &**it => {
                 self.leader.rights(|rights| rights.check_owner(user, &parse(path)?))
             }
@@ -116,10 +122,13 @@ impl Access {
                 | ObjectOperation::Change(ObjectChange::AddPart(name, _) | ObjectChange::AbortUpload(name)) => {
                     self.leader.state(|state| check_upload(state, principal, name))
                 }
-                ObjectOperation::Change(ObjectChange::SetTerms(file, terms)) => self.leader.state(|state| {
-                    let Some(((id, _), file)) = terms.completes.zip(state.file(*file)) else { return Ok(()) };
-                    check_upload(state, principal, &UploadName { path: state.path_of(file).into_string(), id })
-                }),
+                ObjectOperation::Change(ObjectChange::SetTerms(file, terms)) => {
+                    self.check_attributes_of_write(&user.name, *file, &terms.attributes)?;
+                    self.leader.state(|state| match state.file(*file) {
+                        Some(file) => check_completion(state, principal, &state.path_of(file), terms),
+                        None => Ok(()),
+                    })
+                }
                 _ => Ok(()),
             },
             Operation::Job(it) => match &**it {
@@ -150,6 +159,37 @@ impl Access {
             },
             _ => Ok(()),
         }
+    }
+
+    /// Checks that a user may replace a file, and give it the attributes of these terms.
+    pub(crate) fn check_replacement(
+        &self,
+        user: &User,
+        path: &NamespacePath,
+        terms: Option<&WriteTerms>,
+    ) -> Result<(), Failure> {
+        self.leader.rights(|rights| {
+            match terms {
+                Some(WriteTerms { is_open: true, .. }) => check_owner_or_writer(rights, user, path)?,
+                _ => rights.check_rights(user, path, WRITE)?,
+            }
+            let attributes = terms.map(|terms| &terms.attributes).filter(|attributes| attributes.has_rights());
+            attributes.map_or(Ok(()), |attributes| check_attributes(rights, user, path, attributes))
+        })
+    }
+
+    /// Checks the attributes that come with a close. Any writer may set times. The log refuses a write that has ended.
+    pub(crate) fn check_attributes_of_write(
+        &self,
+        user: &str,
+        file: FileKey,
+        attributes: &Attributes,
+    ) -> Result<(), Failure> {
+        self.leader.rights(|rights| {
+            let Some(file) = rights.state.file(file).filter(|_| attributes.has_rights()) else { return Ok(()) };
+            let user = rights.state.user(user).ok_or_else(|| denied(format!("the user {user} has been removed")))?;
+            check_attributes(rights, user, &rights.state.path_of(file), attributes)
+        })
     }
 
     /// A TTL deletes only what its user could delete now.
@@ -254,22 +294,44 @@ fn check_upload(state: &State, principal: &Principal, name: &UploadName) -> Resu
     state.upload(name).map_or(Ok(()), |_| check_manages(principal, state.upload_owner(name), "the upload"))
 }
 
+fn check_completion(
+    state: &State,
+    principal: &Principal,
+    path: &NamespacePath,
+    terms: &WriteTerms,
+) -> Result<(), Failure> {
+    terms.completes.map_or(Ok(()), |(id, _)| check_upload(state, principal, &UploadName { path: path.to_string(), id }))
+}
+
 fn check_owner_or_writer(rights: Rights<'_>, user: &User, path: &NamespacePath) -> Result<(), Failure> {
     rights.check_owner(user, path).or_else(|_| rights.check_rights(user, path, WRITE))
 }
 
 /// The rules of chown(2), chmod(2) and utimensat(2).
 fn check_attributes(rights: Rights<'_>, user: &User, path: &NamespacePath, change: &Attributes) -> Result<(), Failure> {
-    if change.owner.is_none() && change.group.is_none() && change.mode.is_none() {
+    if !change.has_rights() {
         return check_owner_or_writer(rights, user, path);
     }
     rights.check_owner(user, path)?;
+    check_owners(user, path, change, rights.permissions(path, false)?.group.as_deref())
+}
+
+/// Checks the owner and the group that the owner of a path, which has this group, gives to it.
+pub(super) fn check_owners(
+    user: &User,
+    path: &NamespacePath,
+    change: &Attributes,
+    group: Option<&str>,
+) -> Result<(), Failure> {
+    if user.is_superuser() {
+        return Ok(());
+    }
     if change.owner.as_ref().is_some_and(|owner| *owner != user.name) {
         return Err(denied(format!("only a superuser gives {path} to another owner")));
     }
     match &change.group {
-        Some(group) if !user.is_in(group) && rights.permissions(path, false)?.group != change.group => {
-            Err(denied(format!("{} cannot give {path} to the group {group} without being in it", user.name)))
+        Some(new) if !user.is_in(new) && group != Some(new) => {
+            Err(denied(format!("{} cannot give {path} to the group {new} without being in it", user.name)))
         }
         _ => Ok(()),
     }

@@ -4,9 +4,12 @@
 
 use std::sync::Arc;
 
-use citius_wire::{EntryKind, Failure, List, ListPage, NamespacePath, Permissions, READ, SEARCH, Status, User, WRITE};
+use citius_wire::{
+    Attributes, EntryKind, Failure, List, ListPage, NamespacePath, Permissions, READ, SEARCH, Status, User, WRITE,
+};
 
 use super::Access;
+use super::checks::check_owners;
 use super::hidden_directories::PathUse;
 use crate::callers::Parts;
 use crate::leader::Leader;
@@ -25,6 +28,8 @@ pub(crate) struct NewName<'a> {
     pub(crate) path: &'a NamespacePath,
     pub(crate) kind: EntryKind,
     pub(crate) parents: Parents,
+    /// Those that it is to get besides its permissions.
+    pub(crate) attributes: Option<&'a Attributes>,
 }
 
 /// The facts known about the directories above a new name.
@@ -59,7 +64,7 @@ impl Access {
     }
 
     async fn log_claims(&self, user: &User, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
-        let NewName { mounted, path, kind, parents } = new;
+        let NewName { mounted, path, kind, parents, attributes } = new;
         let mut names = vec![path.clone()];
         let mut top = path.clone();
         while parents != Parents::Exist
@@ -101,6 +106,8 @@ impl Access {
             let claim = if names.is_empty() { AccessChange::ClaimName } else { AccessChange::ClaimParent };
             commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
         }
+        // Before the claim, which would outlast a refusal.
+        attributes.iter().try_for_each(|attributes| check_owners(user, path, attributes, above.group.as_deref()))?;
         self.leader.propose_all(&commands).await.into_iter().try_for_each(|result| result.map(drop))
     }
 

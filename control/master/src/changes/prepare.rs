@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use citius_understore::Error as StoreError;
-use citius_wire::{EntryKind, Failure, MountId, NamespacePath, Status};
+use citius_wire::{Attributes, EntryKind, Failure, MountId, NamespacePath, Status};
 use futures::StreamExt;
 use futures::future::join;
 
@@ -25,9 +25,11 @@ impl Intents {
         principal: &Principal,
         path: &NamespacePath,
         parents: bool,
+        attributes: Option<&Attributes>,
         batch_cache: &BatchCache,
     ) -> Result<Option<Change>, Failure> {
         let user = &*principal.user;
+        attributes.iter().try_for_each(|attributes| attributes.check())?;
         // An endpoint gives the directory a property afterwards, if its client has asked for that key.
         if !principal.is_s3_endpoint() {
             self.keep_directory(path, parents).await?;
@@ -48,9 +50,15 @@ impl Intents {
         if let Err(refusal) = resolved.mounted.check_writable(path) {
             return if matches!(resolved.entry, PathEntry::Missing) { Err(refusal) } else { Ok(None) };
         }
+        let attributes = attributes.filter(|_| matches!(resolved.entry, PathEntry::Missing));
         if matches!(resolved.entry, PathEntry::Missing) {
-            let new =
-                NewName { mounted: &resolved.mounted, path, kind: EntryKind::Directory, parents: Parents::of(parents) };
+            let new = NewName {
+                mounted: &resolved.mounted,
+                path,
+                kind: EntryKind::Directory,
+                parents: Parents::of(parents),
+                attributes,
+            };
             self.access.claim_name(user, new, batch_cache).await?;
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
             if parents && principal.is_s3_endpoint() {
@@ -59,7 +67,7 @@ impl Intents {
                 self.note_new_directories(principal, made).await?;
             }
         }
-        let action = Action::Mkdir { path: path.as_str().to_owned(), parents };
+        let action = Action::Mkdir { path: path.to_string(), parents, attributes: attributes.cloned().map(Box::new) };
         Ok(Some(begin_intent(resolved.mounted.id, action, PriorVersions::default())))
     }
 

@@ -142,7 +142,17 @@ impl Leader {
     async fn append(&self, caller: Option<Caller>, change: Change) -> Result<Applied, Failure> {
         let _recalled = self.recall_for_changes(std::iter::once(&change)).await;
         let command = Command { caller, change }.encode();
+        self.check_format(&command)?;
         self.raft.propose(command).await.map_err(|error| failure::of_log(&error))?
+    }
+
+    /// Refuses a command that would stop a master of an earlier release.
+    fn check_format(&self, command: &[u8]) -> Result<(), Failure> {
+        let format = Command::format_of(command);
+        if format == 1 || format <= self.state(State::log_format) {
+            return Ok(());
+        }
+        Err(Failure::new(Status::Unavailable, "not all masters are known to run this release: upgrade or start them"))
     }
 
     /// Logs changes in order, in as few entries as their size allows, and applies their effects. If the log fails, all
@@ -150,7 +160,11 @@ impl Leader {
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Failure>> {
         let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change)).await;
         let mut replies = Vec::with_capacity(commands.len());
-        let mut commands = encode_all(commands).peekable();
+        let encoded: Vec<_> = encode_all(commands).collect();
+        if let Err(failure) = encoded.iter().try_for_each(|command| self.check_format(command)) {
+            return vec![Err(failure); commands.len()];
+        }
+        let mut commands = encoded.into_iter().peekable();
         while commands.peek().is_some() {
             let mut entry = Vec::new();
             let mut bytes = 0;

@@ -119,7 +119,14 @@ impl Member {
         // A follower's state may be locked for seconds, while it restores a snapshot.
         let known = is_leader.then(|| self.raft.with_state(|it| (it.state.ring().epoch, it.state.cluster())));
         let (epoch, cluster) = known.unwrap_or_default();
-        let hint = LeaderHint { is_leader, leader: self.raft.leader(), masters: self.master_addresses(), cluster };
+        let masters = self.master_addresses();
+        let hint = LeaderHint {
+            is_leader,
+            leader: self.raft.leader(),
+            masters,
+            cluster,
+            log_format: crate::state::LOG_FORMAT,
+        };
         (Welcome { worker: WorkerId(0), epoch, shards: 0, release: RELEASE.to_owned() }, hint.encode())
     }
 

@@ -68,7 +68,7 @@ impl Reader {
     /// Gives a time to a directory that has none in its under-store.
     fn date_directory(&self, state: &State, store_path: &str, info: &mut FileInfo) {
         let times = &self.resolver.directory_times;
-        let is_set = info.attributes.as_ref().is_some_and(|attributes| attributes.modified_ms.is_some());
+        let is_set = info.attributes.as_ref().is_some_and(|attributes| attributes.modified.is_some());
         let dated_ms = state.directory_dated_ms(info.mount, store_path).filter(|_| is_set || info.modified_ms > 0);
         let changed_ms = match dated_ms {
             // A folder records no time of day with a time that a user has set.
@@ -79,7 +79,7 @@ impl Reader {
         };
         if let Some(changed_ms) = changed_ms {
             info.modified_ms = changed_ms;
-            info.attributes.iter_mut().for_each(|attributes| attributes.modified_ms = None);
+            info.attributes.iter_mut().for_each(|attributes| attributes.modified = None);
         }
     }
 

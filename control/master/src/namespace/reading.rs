@@ -16,7 +16,7 @@ use crate::callers::{Principal, may_be_guarded};
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
 use crate::state::{Presence, Resolution, State};
 
-/// The user in every capability. Workers do not know users: the master has checked the rights.
+/// The user in every capability for reading. Workers do not know users: the master has checked the rights.
 pub(crate) const CAPABILITY_USER: &str = "owner";
 /// Largest batch that is answered on the RPC thread: each operation may be a system call, and other connections wait
 /// meanwhile.

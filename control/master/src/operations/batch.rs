@@ -48,7 +48,17 @@ impl<'a> Item<'a> {
         let (operation, holder) = match operation {
             Operation::CreateReserved(create) => {
                 let ReservedCreate { path, write_type, holder } = *create;
-                (Operation::Create { path, overwrite: false, parents: false, write_type, block_bytes: 0 }, Some(holder))
+                (
+                    Operation::Create {
+                        path,
+                        overwrite: false,
+                        parents: false,
+                        write_type,
+                        block_bytes: 0,
+                        terms: None,
+                    },
+                    Some(holder),
+                )
             }
             other => (other, None),
         };
@@ -122,7 +132,7 @@ impl Service {
                     results.push(
                         async {
                             self.access.authorize(principal, operation).await?;
-                            self.change_backlog(operation).await
+                            self.change_backlog(principal, operation).await
                         }
                         .await,
                     );
@@ -130,7 +140,8 @@ impl Service {
                 results
             }
             Class::Publication => {
-                join_bounded(group.len(), group.len(), |i| self.change_backlog(&group[i].operation)).await
+                join_bounded(group.len(), group.len(), |i| self.change_backlog(group[i].principal, &group[i].operation))
+                    .await
             }
             Class::Job => {
                 let mut results = Vec::new();
@@ -140,7 +151,7 @@ impl Service {
                     results.push(match allowed {
                         Ok(()) => {
                             let answer = self.jobs.execute_job_operation(item.principal, item.caller, *operation);
-                            Box::pin(answer).await.and_then(|answer| self.job_outcome(answer))
+                            Box::pin(answer).await.and_then(|answer| self.job_outcome(item.principal, answer))
                         }
                         Err(refusal) => Err(refusal),
                     });
@@ -151,13 +162,28 @@ impl Service {
                 let mut results = Vec::new();
                 for item in group {
                     let reply = self.mounts.change_mounts(item.caller, item.operation).await;
-                    results.push(reply.and_then(|reply| self.outcome(reply)));
+                    results.push(reply.and_then(|reply| self.outcome(item.principal, reply)));
                 }
                 results
             }
             Class::Name => self.execute_name_changes(group).await,
-            Class::File | Class::Exchange => self.execute_changes(&group).await,
+            Class::File => self.execute_file_changes(&group).await,
+            Class::Exchange => self.execute_changes(&group).await,
         }
+    }
+
+    /// As [`Self::execute_changes`]. A publisher hears of its intent only when the bucket has the rights that came with it.
+    async fn execute_file_changes(&self, group: &[Item<'_>]) -> Outcomes {
+        let results = self.execute_changes(group).await;
+        if !self.leader.stores.has_remote() {
+            return results;
+        }
+        let protect = async |i: usize| match (&group[i].operation, &results[i]) {
+            (Operation::PublishIntent { file, .. }, Ok(_)) => self.writes.protect(*file).await,
+            _ => Ok(()),
+        };
+        let protected = join_bounded(group.len(), CONCURRENT_MAX, protect).await;
+        protected.into_iter().zip(results).map(|(protected, result)| protected.and(result)).collect()
     }
 
     /// As [`Self::execute_changes`], and ends the TTLs of paths that have vanished before or through the changes.
@@ -232,18 +258,18 @@ impl Service {
                         Ok(Outcome::Done)
                     }
                     // For a retried create, the log returns its first reply, whose file key differs from the new one.
-                    (Ok(Reply::Created { file, epoch }), Command { change: Change::Create(create), .. })
-                        if file == create.file =>
+                    (Ok(Reply::Created { file, epoch }), Command { change, .. })
+                        if let Some(create) = change.as_create().filter(|create| create.file == file) =>
                     {
                         let lock_requests =
                             group[i].description.locks.as_ref().expect("a create was logged only if its path is valid");
-                        self.writes.outcome_of_create(&lock_requests[0].path, create, epoch)
+                        self.writes.outcome_of_create(group[i].principal, &lock_requests[0].path, create, epoch)
                     }
                     (Ok(reply), Command { change: Change::Complete { file, .. }, .. }) => {
                         self.writes.completed.record(*file);
-                        self.outcome(reply)
+                        self.outcome(group[i].principal, reply)
                     }
-                    (Ok(reply), _) => self.outcome(reply),
+                    (Ok(reply), _) => self.outcome(group[i].principal, reply),
                     (Err(failure), _) => Err(failure),
                 },
             });
@@ -293,7 +319,7 @@ impl Service {
             Some(Ok(Reply::Intent(_))) => {
                 Err(Failure::new(Status::Unavailable, "the operation is still in progress: try again"))
             }
-            Some(reply) => reply.and_then(|reply| self.outcome(reply)),
+            Some(reply) => reply.and_then(|reply| self.outcome(item.principal, reply)),
         })
     }
 
@@ -303,21 +329,13 @@ impl Service {
         let Item { principal, .. } = *item;
         self.access.authorize(principal, &item.operation).await?;
         let prepared = match &item.operation {
-            Operation::Create { path: _, overwrite, parents, write_type, block_bytes } => {
-                let options = CreateOptions {
-                    overwrite: *overwrite,
-                    parents: *parents,
-                    write_type: *write_type,
-                    block_bytes: *block_bytes,
-                };
+            create if let Some((_, options)) = CreateOptions::of(create) => {
                 self.writes.prepare_create(principal, &lock_requests[0].path, options, batch_cache).await
             }
-            Operation::Mkdir { path: _, parents } => {
-                let Some(mkdir) =
-                    self.intents.prepare_mkdir(principal, &lock_requests[0].path, *parents, batch_cache).await?
-                else {
-                    return Ok(None);
-                };
+            Operation::Mkdir { path: _, parents, attributes } => {
+                let path = &lock_requests[0].path;
+                let mkdir = self.intents.prepare_mkdir(principal, path, *parents, attributes.as_deref(), batch_cache);
+                let Some(mkdir) = mkdir.await? else { return Ok(None) };
                 Ok(mkdir)
             }
             Operation::Delete { path: _, recursive } => {
@@ -357,9 +375,6 @@ impl Service {
             }
             Operation::Lineage(operation) => Box::pin(self.jobs.prepare_lineage(principal, operation)).await,
             Operation::Object(operation) => Box::pin(self.intents.prepare_object(principal, operation)).await,
-            Operation::PublishIntent { file, .. } => {
-                self.writes.protect(*file).await.and_then(|()| self.writes.prepare_file(&item.operation))
-            }
             other => self.writes.prepare_file(other),
         }?;
         self.masters.check_no_former_requests(&prepared)?;
@@ -371,7 +386,7 @@ impl Service {
     }
 
     /// Executes an operation on the backlog, or ends a publication. All of them can be repeated, so none needs its caller's session.
-    async fn change_backlog(&self, operation: &Operation) -> Result<Outcome, Failure> {
+    async fn change_backlog(&self, principal: &Principal, operation: &Operation) -> Result<Outcome, Failure> {
         match operation {
             Operation::Persist { path } => self.writes.request_persist(&NamespacePath::parse(path)?).await,
             Operation::PersistReport(report) => self.writes.answer_persist_report(report).await,
@@ -379,7 +394,10 @@ impl Service {
                 if let Operation::PublishIntent { .. } = operation {
                     self.writes.protect(*file).await?;
                 }
-                self.outcome(self.writes.log_publication_step(*file, self.writes.prepare_file(operation)?).await?)
+                self.outcome(
+                    principal,
+                    self.writes.log_publication_step(*file, self.writes.prepare_file(operation)?).await?,
+                )
             }
             other => unreachable!("{other:?} does not change the backlog"),
         }
@@ -454,7 +472,8 @@ mod tests {
     #[test]
     fn conflicting_paths_start_a_new_group() {
         let delete = |path: &str| lock_requests_of(&Operation::Delete { path: path.into(), recursive: true });
-        let mkdir = |path: &str| lock_requests_of(&Operation::Mkdir { path: path.into(), parents: false });
+        let mkdir =
+            |path: &str| lock_requests_of(&Operation::Mkdir { path: path.into(), parents: false, attributes: None });
         let mut paths = GroupPaths::default();
         assert!(paths.try_add_locks(&mkdir("/a/b").unwrap()) && paths.try_add_locks(&mkdir("/a/c").unwrap()));
         assert!(!paths.try_add_locks(&mkdir("/a//b").unwrap()), "the same path, spelled differently");

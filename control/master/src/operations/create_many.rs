@@ -28,17 +28,17 @@ const _: () = assert!(NAME_BYTES_MAX <= u8::MAX as usize, "the command holds the
 struct Siblings<'a> {
     first_path: NamespacePath,
     directory: NamespacePath,
-    options: CreateOptions,
+    options: CreateOptions<'a>,
     paths: Vec<&'a str>,
     names: Vec<&'a str>,
 }
 
 impl<'a> Siblings<'a> {
-    /// `None` unless there are several operations, all are such creates, their paths are normalized, and none is a
+    /// `None` unless there are several operations, all are such creates without terms, their paths are normalized, and none is a
     /// success marker, which may have to wait, or a guarded path, which may be refused.
     fn of(operations: &'a [Operation]) -> Option<Self> {
         let [first, _, ..] = operations else { return None };
-        let (path, options) = CreateOptions::of(first)?;
+        let (path, options) = CreateOptions::of(first).filter(|(_, options)| options.terms.is_none())?;
         let first_path = NamespacePath::parse(path).ok()?;
         let directory = first_path.parent()?;
         let prefix = first_path.as_str().strip_suffix(first_path.name()?)?;
@@ -87,7 +87,7 @@ impl Service {
         let command = Command { caller: Some(first), change: Change::CreateMany(Box::new(create.clone())) };
         let all_fail = |failure| vec![Err(failure); operations.len()];
         // The capabilities are signed while the log is synced, and handed out only if the files were created.
-        let grant = |epoch| self.grant_writes(&create, epoch, siblings.store_paths(&mounted));
+        let grant = |epoch| self.grant_writes(user, &create, epoch, siblings.store_paths(&mounted));
         let expected = self.leader.state(|state| state.ring().epoch);
         let (logged, granted) = futures::join!(self.leader.raft.propose(command.encode()), async { grant(expected) });
         match logged {
@@ -109,7 +109,7 @@ impl Service {
     /// The command for the first files, as far as neither the state nor the under-store has their names.
     async fn prepare_many(&self, siblings: &Siblings<'_>, mounted: &Mounted) -> Option<CreateMany> {
         let Siblings { first_path, directory, names, .. } = siblings;
-        let CreateOptions { overwrite, write_type, block_bytes, parents: _ } = siblings.options;
+        let CreateOptions { overwrite, write_type, block_bytes, .. } = siblings.options;
         mounted.check_writable(first_path).ok()?;
         if !self.mounts.store_access.faulty_workers(mounted.id).is_empty() {
             return None;
@@ -152,14 +152,15 @@ impl Service {
     /// Issues the capabilities for the files of a command.
     fn grant_writes<'a>(
         &self,
+        user: &citius_wire::User,
         create: &CreateMany,
         epoch: Epoch,
         store_paths: impl Iterator<Item = &'a str>,
     ) -> Result<Vec<Result<Outcome, Failure>>, Failure> {
         let CreateMany { mount, write_type, block_bytes, .. } = *create;
-        let grantor = self.writes.write_grantor()?;
+        let grantor = self.writes.write_grantor(user)?;
         let outcomes = create.files.iter().zip(store_paths).map(|(&NewFile { key: file, place, .. }, path)| {
-            Ok(grantor.grant(StartedWrite {
+            Ok(Outcome::Created(grantor.grant(StartedWrite {
                 file,
                 mount,
                 place,
@@ -167,7 +168,7 @@ impl Service {
                 block_bytes,
                 write_type,
                 path: path.to_owned(),
-            }))
+            })))
         });
         Ok(outcomes.collect())
     }

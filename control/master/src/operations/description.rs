@@ -66,7 +66,9 @@ impl Description {
         match operation {
             // A new file needs the subtree too: a change below its path could make a directory there.
             &Operation::Create { ref path, parents, .. } => on(Purpose::CreateFile { parents }, path, LockScope::Tree),
-            &Operation::Mkdir { ref path, parents } => on(Purpose::CreateDirectory { parents }, path, LockScope::Name),
+            &Operation::Mkdir { ref path, parents, .. } => {
+                on(Purpose::CreateDirectory { parents }, path, LockScope::Name)
+            }
             Operation::Delete { path, .. } => remove(path),
             Operation::Rename { from, to, .. } => named(Purpose::Rename, locks_of_rename(from, to)),
             Operation::Exchange(one, other) => {

@@ -2,23 +2,24 @@
 
 use citius_wire::{Failure, JobOutcome, Outcome};
 
+use crate::callers::Principal;
 use crate::jobs::requests::JobAnswer;
 use crate::service::Service;
 use crate::state::Reply;
 
 impl Service {
-    pub(super) fn job_outcome(&self, answer: JobAnswer) -> Result<Outcome, Failure> {
+    pub(super) fn job_outcome(&self, principal: &Principal, answer: JobAnswer) -> Result<Outcome, Failure> {
         match answer {
-            JobAnswer::Logged(reply) => self.outcome(reply),
+            JobAnswer::Logged(reply) => self.outcome(principal, reply),
             JobAnswer::Read(outcome) => Ok(Outcome::Job(Box::new(outcome))),
         }
     }
 
     /// Converts a reply of the state, new or recorded, to the outcome for the client.
-    pub(super) fn outcome(&self, reply: Reply) -> Result<Outcome, Failure> {
+    pub(super) fn outcome(&self, principal: &Principal, reply: Reply) -> Result<Outcome, Failure> {
         match reply {
             Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),
-            Reply::Created { file, .. } => self.writes.outcome_of_retried_create(file),
+            Reply::Created { file, .. } => self.writes.outcome_of_logged_create(principal, file),
             Reply::Condition { replaces } => Ok(Outcome::Intent { replaces }),
             Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
             Reply::Token(id) => Ok(self.access.issued_token(id)),

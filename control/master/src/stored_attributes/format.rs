@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use citius_understore::{TOKEN_BYTES_MAX, check_component};
-use citius_wire::Attributes;
+use citius_wire::{Attributes, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::state::{Stamp, Stamped, StoredEntry};
@@ -35,9 +35,13 @@ struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     mtime_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    mtime_extra_ns: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     mtime_valid_until_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     atime_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    atime_extra_ns: Option<u32>,
     /// The values are in Base64.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     xattrs: BTreeMap<String, String>,
@@ -88,13 +92,16 @@ pub(super) fn decode(content: &[u8]) -> Result<Entries, String> {
 impl Record {
     fn of(StoredEntry { attributes, time_valid_until_ms, extended, stamp }: StoredEntry) -> Self {
         let text = |token: Vec<u8>| String::from_utf8_lossy(&token).into_owned();
+        let extra_ns = |time: Time| Some(time.extra_ns).filter(|ns| *ns > 0);
         Self {
             owner: attributes.owner,
             group: attributes.group,
             mode: attributes.mode.map(|mode| format!("{mode:o}")),
-            mtime_ms: attributes.modified_ms,
+            mtime_ms: attributes.modified.map(|time| time.ms),
+            mtime_extra_ns: attributes.modified.and_then(extra_ns),
             mtime_valid_until_ms: time_valid_until_ms,
-            atime_ms: attributes.accessed_ms,
+            atime_ms: attributes.accessed.map(|time| time.ms),
+            atime_extra_ns: attributes.accessed.and_then(extra_ns),
             xattrs: extended.into_iter().map(|(name, value)| (name, BASE64.encode(value))).collect(),
             stamp: stamp.map(|stamp| StampRecord {
                 mtime_ms: stamp.modified_ms,
@@ -128,8 +135,8 @@ impl Record {
                 owner: self.owner,
                 group: self.group,
                 mode,
-                modified_ms: self.mtime_ms,
-                accessed_ms: self.atime_ms,
+                modified: self.mtime_ms.map(|ms| Time { ms, extra_ns: self.mtime_extra_ns.unwrap_or(0) }),
+                accessed: self.atime_ms.map(|ms| Time { ms, extra_ns: self.atime_extra_ns.unwrap_or(0) }),
             },
             time_valid_until_ms: self.mtime_ms.map(|_| self.mtime_valid_until_ms.unwrap_or(0)),
             extended: extended.collect::<Option<_>>()?,
@@ -146,7 +153,8 @@ mod tests {
 
     const GOLDEN: &str = concat!(
         r#"{"format":1,"entries":{"d":{"stamp":{"mtime_ms":5,"at_ms":5,"of":"directory"}},"#,
-        r#""run":{"owner":"alice","group":"staff","mode":"750","mtime_ms":1,"mtime_valid_until_ms":2,"atime_ms":3,"#,
+        r#""run":{"owner":"alice","group":"staff","mode":"750","mtime_ms":1,"mtime_extra_ns":6,"#,
+        r#""mtime_valid_until_ms":2,"atime_ms":3,"#,
         r#""xattrs":{"user.a":"AP8="},"stamp":{"mtime_ms":4,"at_ms":5,"of":{"version":"\"etag\""}}}}}"#,
     );
 
@@ -163,6 +171,7 @@ mod tests {
         let changes = [
             (r#""format":1"#, r#""format":2"#),
             (r#""750""#, r#""17777""#),
+            (r#"_ns":6"#, r#"_ns":1000000"#),
             (r#""mode""#, r#""mask""#),
             (r#""run""#, r#""a/b""#),
             (r#""run""#, r#""..""#),

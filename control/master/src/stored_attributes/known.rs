@@ -38,6 +38,8 @@ struct Directory {
     used_ms: u64,
     /// When this leader has last written its attribute object, or has tried to.
     written_ms: u64,
+    /// The number of the last change that such a write has stored. The log may learn that later.
+    stored_change: u64,
 }
 
 /// The attribute object that the log has.
@@ -150,6 +152,14 @@ impl Known {
     /// Records a request that may have changed the attribute object. Earlier listings say nothing about that then.
     pub(super) fn set_written(&mut self, directory: &str, now_ms: u64) {
         self.directories.entry(directory.to_owned()).or_default().written_ms = now_ms;
+    }
+
+    pub(super) fn set_stored(&mut self, directory: &str, change: u64) {
+        self.directories.entry(directory.to_owned()).or_default().stored_change = change;
+    }
+
+    pub(super) fn is_stored(&self, directory: &str, change: u64) -> bool {
+        self.directories.get(directory).is_some_and(|directory| change <= directory.stored_change)
     }
 
     /// The directories at and below `top` that were loaded or written, which a listing may lack.

@@ -5,29 +5,39 @@
 
 use citius_understore::{ATTRIBUTES_TREE, Bucket, Error as StoreError, StorePath, VersionToken};
 use citius_wire::{Failure, NamespacePath, Status};
+use tokio::sync::OwnedMutexGuard;
 
 use super::format::{self, Entries};
 use super::known::Loaded;
 use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
 use crate::join::join_bounded;
-use crate::state::{Action, BucketChange, Changed, Intent, State, StoredEntry, Unstored, split};
+use crate::state::{Action, BucketChange, Intent, State, StoredEntry, Unstored, split};
 
 /// Writes of one directory that other clusters may spoil in a row.
 const ATTEMPTS_MAX: usize = 8;
+
+/// A write of an attribute object that the log does not know of yet.
+struct Written {
+    /// The number of the last change that it has.
+    last_change: Option<u64>,
+    _turn: OwnedMutexGuard<()>,
+}
 
 impl StoredAttributes {
     /// Stores the rights that protect a path, before content appears there. Otherwise a private file would be open in
     /// the next cluster, if this one were lost in between.
     ///
-    /// Budget: one write if the file, or a directory above it, has become private since the last one.
+    /// Budget: one write if the file, or a directory above it, has become private since the last one. Files that
+    /// wait together share it. Only that for a directory costs a log entry: the background stores the file again anyway.
     pub(crate) async fn protect(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
-        let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0, store_path.len()]);
+        let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);
         for (directory, name) in ends.map(|end| split(&store_path[..end])).collect::<Vec<_>>() {
-            let is_due = |unstored: &Unstored| unstored.change_of(name) == Some(Changed::Privacy);
-            bucket.store_if(directory, is_due).await?;
+            bucket.store_if(directory, |unstored| unstored.last_of_private(name).is_some()).await?;
         }
-        Ok(())
+        let (directory, name) = split(&store_path);
+        let is_due = |change| !bucket.state.known.lock().is_stored(directory, change);
+        bucket.write_if(directory, |unstored| unstored.last_of_private(name).is_some_and(is_due)).await.map(drop)
     }
 
     /// The same for all that the intent of a rename is about to move. The log moves the entries only afterwards.
@@ -40,8 +50,8 @@ impl StoredAttributes {
         let directories = self.leader.state(|state| state.directories_of_private_arrivals(intent));
         let store = async |i: usize| {
             let turn = bucket.state.known.lock().turn(&directories[i]);
-            let _turn = turn.lock().await;
-            bucket.write(&directories[i]).await
+            let written = bucket.write(&directories[i], turn.lock_owned().await).await?;
+            bucket.log_stored(&directories[i], Some(written)).await
         };
         join_bounded(directories.len(), CONCURRENT_MAX, store).await.into_iter().collect()
     }
@@ -74,19 +84,30 @@ impl StoredAttributes {
 }
 
 impl MountedBucket {
-    /// Stores the changes of a directory if `is_due` says so, also after the wait for its turn.
+    /// Stores the changes of a directory if `is_due` says so, and logs that.
     pub(super) async fn store_if(&self, directory: &str, is_due: impl Fn(&Unstored) -> bool) -> Result<(), Failure> {
-        let is_due = || self.leader.state(|state| state.unstored(self.mounted.id, directory).is_some_and(&is_due));
-        if !is_due() {
-            return Ok(());
-        }
-        let turn = self.state.known.lock().turn(directory);
-        let _turn = turn.lock().await;
-        if is_due() { self.write(directory).await } else { Ok(()) }
+        let written = self.write_if(directory, is_due).await?;
+        self.log_stored(directory, written).await
     }
 
-    /// Writes the attribute object of a directory. The caller has the directory's turn.
-    async fn write(&self, directory: &str) -> Result<(), Failure> {
+    /// As [`Self::write`], if `is_due` says so, also after the wait for its turn.
+    async fn write_if(&self, directory: &str, is_due: impl Fn(&Unstored) -> bool) -> Result<Option<Written>, Failure> {
+        let is_due = || self.leader.state(|state| state.unstored(self.mounted.id, directory).is_some_and(&is_due));
+        if !is_due() {
+            return Ok(None);
+        }
+        let turn = self.state.known.lock().turn(directory);
+        let turn = turn.lock_owned().await;
+        if is_due() { self.write(directory, turn).await.map(Some) } else { Ok(None) }
+    }
+
+    async fn log_stored(&self, directory: &str, written: Option<Written>) -> Result<(), Failure> {
+        let last_change = written.as_ref().and_then(|written| written.last_change);
+        self.log(last_change.map(|last| BucketChange::Stored(directory.to_owned(), last))).await
+    }
+
+    /// Writes the attribute object of a directory.
+    async fn write(&self, directory: &str, turn: OwnedMutexGuard<()>) -> Result<Written, Failure> {
         let mount = self.mounted.id;
         self.list_if_stale().await?;
         let mut loaded = self.state.known.lock().base_of_write(directory);
@@ -117,7 +138,8 @@ impl MountedBucket {
                         Loaded { version, root, at_ms: now_ms + 1, ..base },
                         now_ms,
                     );
-                    return self.log(last_change.map(|last| BucketChange::Stored(directory.to_owned(), last))).await;
+                    self.state.known.lock().set_stored(directory, last_change.unwrap_or(0));
+                    return Ok(Written { last_change, _turn: turn });
                 }
                 Err(StoreError::Conflict { .. } | StoreError::AlreadyExists { .. }) => {}
                 Err(error @ StoreError::PermissionDenied { .. }) => {

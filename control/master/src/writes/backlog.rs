@@ -91,18 +91,20 @@ impl Writes {
     }
 
     /// Logs the intent of an attempt, or the success of any publication, under the lock on its path.
-    pub(crate) async fn log_publication_step(&self, id: FileKey, step: Change) -> Result<Reply, Failure> {
-        let token = if let Change::PublishDone { token, .. } = &step { Some(token) } else { None };
+    pub(crate) async fn log_publication_step(&self, id: FileKey, mut step: Change) -> Result<Reply, Failure> {
         let mut guard = self.persisting.locks.lock().remove(&id);
         if guard.is_none() {
             let file = self.leader.state(|state| state.backlog().attempt(id).map_or(id, |(file, _)| file));
-            let turn = if token.is_some() { Turn::Ahead } else { Turn::InLine };
+            let turn = if matches!(step, Change::PublishDone { .. }) { Turn::Ahead } else { Turn::InLine };
             guard = self.lock_file(file, turn).await?.map(|(_, guard)| guard);
         }
         // Before the state forgets the file: the metadata cache must not show what was at the path earlier.
-        if let Some(token) = token
-            && let Some(Published { file, store_path, found }) = self.published_file(id, token)?
+        if let Change::PublishDone { token, modified_ms, .. } = &mut step
+            && let Some(published) = self.published_file(id, token)?
         {
+            *modified_ms = self.stored_time_ms(&published).await;
+            let Published { file, store_path, mut found } = published;
+            found.modified_ms = modified_ms.filter(|ms| *ms > 0).unwrap_or(found.modified_ms);
             self.reader.note_published_file(file, &store_path, found.version);
             self.resolver.record_change(file.mount, &store_path, Some(Found::File(found)));
         }

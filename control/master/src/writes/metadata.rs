@@ -3,13 +3,15 @@
 use std::num::NonZeroUsize;
 
 use citius_understore::CONTENT_TYPE_DEFAULT;
-use citius_wire::{Failure, FileKey, ObjectOutcome, Outcome, Status};
+use citius_wire::{Failure, FileKey, ObjectOutcome, Outcome, Properties, Status};
 use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Writes;
 
 const CONTENT_TYPE: &str = "content-type";
+/// Metadata of this length fits into a request to a worker, beside a capability and attributes.
+const PASSED_BYTES_MAX: usize = 4 << 10;
 const ENDPOINT_WRITES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
 
 /// The latest writes of S3 endpoints. Their clients say all that an object has, also if that is nothing. The log does
@@ -25,6 +27,19 @@ impl Default for EndpointWrites {
 impl Writes {
     /// Answers [`citius_wire::ObjectOperation::MetadataOfWrite`].
     pub(crate) fn metadata_of_write(&self, id: FileKey, is_copy: bool) -> Result<Outcome, Failure> {
+        let metadata = self.metadata(id, is_copy)?;
+        Ok(metadata.map_or(Outcome::Done, |metadata| Outcome::Object(Box::new(ObjectOutcome::Properties(metadata)))))
+    }
+
+    /// The same answer in advance, for the writer to pass on, unless it is long.
+    pub(super) fn metadata_for_close(&self, file: FileKey) -> Option<Properties> {
+        let bytes = |(name, value): &(String, String)| size_of::<(String, String)>() + name.len() + value.len();
+        let metadata = self.metadata(file, false).ok()??;
+        (metadata.iter().map(bytes).sum::<usize>() <= PASSED_BYTES_MAX).then_some(metadata)
+    }
+
+    /// `None` for a copy that keeps the metadata of its source.
+    fn metadata(&self, id: FileKey, is_copy: bool) -> Result<Option<Properties>, Failure> {
         let found = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
             Some((file.key, state.path_of(file), state.properties_of_write(file).to_vec()))
@@ -34,12 +49,12 @@ impl Writes {
         })?;
         if !self.endpoint_writes.0.lock().contains(&file) {
             if is_copy && metadata.is_empty() {
-                return Ok(Outcome::Done);
+                return Ok(None);
             }
             let by_name = mime_guess::from_path(path.as_str()).first_raw().filter(|name| *name != CONTENT_TYPE_DEFAULT);
             let has_type = metadata.iter().any(|(name, _)| name == CONTENT_TYPE);
             metadata.extend(by_name.filter(|_| !has_type).map(|name| (CONTENT_TYPE.to_owned(), name.to_owned())));
         }
-        Ok(Outcome::Object(Box::new(ObjectOutcome::Properties(metadata))))
+        Ok(Some(metadata))
     }
 }

@@ -4,7 +4,7 @@ use citius_understore::VersionToken;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
     Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
-    Place, Right, Status, WRITE, WriteType,
+    Place, Right, Status, User, WriteTerms, WriteType,
 };
 
 use super::Writes;
@@ -14,7 +14,6 @@ use crate::changes::hidden_versions::check_replaceable;
 use crate::failure;
 use crate::metadata_cache::FoundFile;
 use crate::namespace::batch_cache::BatchCache;
-use crate::namespace::reading::CAPABILITY_USER;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
 use crate::state::{AbortReason, Change, Create, WorkerIncarnation, WrittenFile};
 
@@ -31,21 +30,22 @@ pub(crate) struct Published {
 
 /// The options of a `create`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CreateOptions {
+pub(crate) struct CreateOptions<'a> {
     pub(crate) overwrite: bool,
     pub(crate) parents: bool,
     pub(crate) write_type: WriteType,
     /// 0 for the default.
     pub(crate) block_bytes: u32,
+    pub(crate) terms: Option<&'a WriteTerms>,
 }
 
-impl CreateOptions {
+impl<'a> CreateOptions<'a> {
     /// The path and the options of an operation, if it is a `create`.
-    pub(crate) fn of(operation: &Operation) -> Option<(&str, Self)> {
-        let Operation::Create { ref path, overwrite, parents, write_type, block_bytes } = *operation else {
+    pub(crate) fn of(operation: &'a Operation) -> Option<(&'a str, Self)> {
+        let Operation::Create { ref path, overwrite, parents, write_type, block_bytes, ref terms } = *operation else {
             return None;
         };
-        Some((path, Self { overwrite, parents, write_type, block_bytes }))
+        Some((path, Self { overwrite, parents, write_type, block_bytes, terms: terms.as_deref() }))
     }
 }
 
@@ -54,7 +54,7 @@ impl Writes {
         &self,
         principal: &Principal,
         path: &NamespacePath,
-        options: CreateOptions,
+        options: CreateOptions<'_>,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
         let block_bytes = if options.block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { options.block_bytes };
@@ -65,8 +65,9 @@ impl Writes {
         if options.write_type == WriteType::AsyncThrough {
             self.check_backlog_room(path)?;
         }
-        let (resolved, replaces) =
-            self.resolve_target(principal, path, options.overwrite, options.parents, batch_cache).await?;
+        // First, because the rights and the writer of another file at this path do not matter.
+        options.terms.iter().try_for_each(|terms| self.leader.state(|state| state.check_id(path, terms.id)))?;
+        let (resolved, replaces) = self.resolve_target(principal, path, options, batch_cache).await?;
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }
@@ -86,6 +87,7 @@ impl Writes {
             overwrite: options.overwrite,
             replaces,
             lease_ms: self.leader.config.lease_ms,
+            terms: options.terms.cloned().map(Box::new),
         };
         if principal.is_s3_endpoint() && resolved.mounted.is_remote() {
             self.endpoint_writes.0.lock().put(create.file, ());
@@ -98,15 +100,21 @@ impl Writes {
         &self,
         principal: &Principal,
         path: &NamespacePath,
-        overwrite: bool,
-        parents: bool,
+        CreateOptions { overwrite, parents, terms, .. }: CreateOptions<'_>,
         batch_cache: &BatchCache,
     ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
         let user = &*principal.user;
+        let attributes = terms.map(|terms| &terms.attributes);
         if let Some(resolved) = self.resolver.resolve_in_burst(path) {
             resolved.mounted.check_writable(path)?;
-            let new = NewName { mounted: &resolved.mounted, path, kind: EntryKind::File, parents: Parents::Exist };
-            return self.access.claim_name(user, new, batch_cache).await.map(|()| (resolved, None));
+            let new = NewName {
+                mounted: &resolved.mounted,
+                path,
+                kind: EntryKind::File,
+                parents: Parents::Exist,
+                attributes,
+            };
+            return self.claim_name(user, new, terms, batch_cache).await.map(|()| (resolved, None));
         }
         let (resolved, directory) = self.resolver.resolve_in_directory(path, batch_cache).await?;
         resolved.mounted.check_writable(path)?;
@@ -123,13 +131,18 @@ impl Writes {
             }
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if !overwrite => return Err(exists()),
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
-                self.leader.check_rights(user, path.as_str(), WRITE)?;
+                self.access.check_replacement(user, path, terms)?;
                 self.intents.version_to_replace(&resolved, path).await?
             }
             PathEntry::Missing => {
-                let new =
-                    NewName { mounted: &resolved.mounted, path, kind: EntryKind::File, parents: Parents::of(parents) };
-                self.access.claim_name(user, new, batch_cache).await?;
+                let new = NewName {
+                    mounted: &resolved.mounted,
+                    path,
+                    kind: EntryKind::File,
+                    parents: Parents::of(parents),
+                    attributes,
+                };
+                self.claim_name(user, new, terms, batch_cache).await?;
                 let made = self.intents.ensure_parent(&resolved, path, directory, parents, batch_cache).await?;
                 if !made.is_empty() {
                     self.intents.note_new_directories(principal, made).await?;
@@ -138,6 +151,20 @@ impl Writes {
             }
         };
         Ok((resolved, replaces))
+    }
+
+    /// The log checks the terms too, but a claim would outlast its refusal.
+    async fn claim_name(
+        &self,
+        user: &User,
+        new: NewName<'_>,
+        terms: Option<&WriteTerms>,
+        batch_cache: &BatchCache,
+    ) -> Result<(), Failure> {
+        if let Some(terms) = terms {
+            self.leader.state(|state| state.check_terms(new.mounted.id, new.path, terms, None))?;
+        }
+        self.access.claim_name(user, new, batch_cache).await
     }
 
     /// Prepares an operation on a file being written.
@@ -151,15 +178,19 @@ impl Writes {
         }
         Ok(match operation.clone() {
             Operation::Renew { file } => Change::Renew { file, lease_ms: self.leader.config.lease_ms },
-            Operation::Complete { file, length } => Change::Complete { file, length },
+            Operation::Complete { file, length, attributes } => Change::Complete { file, length, attributes },
             Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer },
             Operation::RestartWrite { file } => Change::Abort { file, reason: AbortReason::Restarted },
             Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None },
-            Operation::PublishIntent { file, length, record, worker, incarnation } => {
+            Operation::PublishIntent { file, length, record, worker, incarnation, attributes } => {
+                if let Some(given) = &attributes {
+                    self.access.check_attributes_of_write(&given.user, file, &given.attributes)?;
+                }
                 let publisher = WorkerIncarnation { worker, incarnation };
-                Change::PublishIntent { file, length, record, publisher }
+                let attributes = attributes.map(|given| Box::new(given.attributes));
+                Change::PublishIntent { file, length, record, publisher, attributes }
             }
-            Operation::PublishDone { file, token } => Change::PublishDone { file, token },
+            Operation::PublishDone { file, token } => Change::PublishDone { file, token, modified_ms: None },
             Operation::PublishFailed { file } => Change::PublishFailed { file },
             other => {
                 let message = format!("this master does not support {other:?}: it runs an older release");
@@ -188,6 +219,14 @@ impl Writes {
         Ok(Some(Published { file, store_path, found }))
     }
 
+    /// The time that a published file has in its folder, if the log needs that and the folder answers. It is 0 if
+    /// another program has changed the file already.
+    pub(super) async fn stored_time_ms(&self, Published { file, found, .. }: &Published) -> Option<u64> {
+        let path = self.leader.state(|state| state.needs_stored_time(*file).then(|| state.path_of(*file)))?;
+        let stored = Box::pin(self.resolver.stat_uncached(&self.leader.stores.get(file.mount)?, &path)).await.ok()?;
+        Some(stored.file().filter(|stored| stored.token == found.token).map_or(0, |stored| stored.modified_ms))
+    }
+
     /// Stores the rights of a file that is about to appear in its bucket, if they keep some user from reading it.
     pub(crate) async fn protect(&self, id: FileKey) -> Result<(), Failure> {
         let path = self.leader.state(|state| {
@@ -200,49 +239,54 @@ impl Writes {
 
     /// Logs a publication that succeeded although its worker did not report it.
     pub(crate) async fn publish_done(&self, file: FileKey, token: Vec<u8>) -> Result<(), Failure> {
-        self.log_publication_step(file, Change::PublishDone { file, token }).await.map(drop)
+        self.log_publication_step(file, Change::PublishDone { file, token, modified_ms: None }).await.map(drop)
     }
 
-    /// The outcome of a create that was just logged. Everything in it comes from the logged command.
+    /// The outcome of a create that was just logged.
     pub(crate) fn outcome_of_create(
         &self,
+        principal: &Principal,
         path: &NamespacePath,
         create: &Create,
         epoch: Epoch,
     ) -> Result<Outcome, Failure> {
         let mounted = self.leader.stores.find(create.mount)?;
         let Create { file, mount, place, block_bytes, write_type, .. } = *create;
-        let is_upload_overdue = write_type == WriteType::AsyncThrough && self.is_upload_overdue(path);
-        let path = relative_to_mount(&mounted, path).to_owned();
-        let mut outcome =
-            self.grant_write(StartedWrite { file, mount, place, epoch, block_bytes, write_type, path })?;
-        if let Outcome::Created(created) = &mut outcome {
-            created.is_upload_overdue = is_upload_overdue;
+        let store_path = relative_to_mount(&mounted, path).to_owned();
+        let started = StartedWrite { file, mount, place, epoch, block_bytes, write_type, path: store_path };
+        let mut created = self.write_grantor(&principal.user)?.grant(started);
+        created.is_upload_overdue = write_type == WriteType::AsyncThrough && self.is_upload_overdue(path);
+        created.is_new_file = create.terms.is_some() && self.is_new_file(file);
+        if write_type.is_persisted_at_close() && mounted.is_remote() {
+            created.metadata = self.metadata_for_close(file);
         }
-        Ok(outcome)
+        Ok(Outcome::Created(created))
     }
 
-    /// The outcome of a retried create that an earlier attempt logged.
-    pub(crate) fn outcome_of_retried_create(&self, file: FileKey) -> Result<Outcome, Failure> {
+    /// The outcome of a create that the log has answered, perhaps for an earlier attempt.
+    pub(crate) fn outcome_of_logged_create(&self, principal: &Principal, file: FileKey) -> Result<Outcome, Failure> {
         let started = self.leader.state(|state| {
             let WrittenFile { key, mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;
             let path = state.path_of(state.file(file)?);
             let path = path.relative_to(&state.mount(mount)?.path)?.to_owned();
             Some(StartedWrite { file: key, mount, place, epoch, block_bytes, write_type, path })
         });
-        self.grant_write(started.ok_or_else(|| {
+        let started = started.ok_or_else(|| {
             let message = format!("the write of file {file} has been aborted: create the file again");
             Failure::new(Status::Aborted, message)
-        })?)
+        })?;
+        let mut created = self.write_grantor(&principal.user)?.grant(started);
+        created.is_new_file = self.is_new_file(file);
+        Ok(Outcome::Created(created))
     }
 
-    /// Issues a capability to write a file.
-    fn grant_write(&self, started: StartedWrite) -> Result<Outcome, Failure> {
-        Ok(self.write_grantor()?.grant(started))
+    fn is_new_file(&self, file: FileKey) -> bool {
+        self.leader.state(|state| state.file(file).is_some_and(|file| state.replaced_by(file).is_none()))
     }
 
-    pub(crate) fn write_grantor(&self) -> Result<WriteGrantor, Failure> {
+    pub(crate) fn write_grantor<'a>(&self, user: &'a User) -> Result<WriteGrantor<'a>, Failure> {
         Ok(WriteGrantor {
+            user: &user.name,
             key: self.leader.signing_key()?,
             now_ms: self.leader.now_ms(),
             lease_ms: self.leader.config.lease_ms,
@@ -251,14 +295,15 @@ impl Writes {
 }
 
 /// Issues the capabilities of writes that start at the same time.
-pub(crate) struct WriteGrantor {
+pub(crate) struct WriteGrantor<'a> {
+    user: &'a str,
     key: MacKey,
     now_ms: u64,
     lease_ms: u32,
 }
 
-impl WriteGrantor {
-    pub(crate) fn grant(&self, started: StartedWrite) -> Outcome {
+impl WriteGrantor<'_> {
+    pub(crate) fn grant(&self, started: StartedWrite) -> Box<Created> {
         let StartedWrite { file, mount, place, epoch, block_bytes, write_type, path } = started;
         let right = Right {
             file,
@@ -269,14 +314,23 @@ impl WriteGrantor {
             length: 0,
             block_bytes,
             access: Access::Write,
-            user: CAPABILITY_USER.to_owned(),
+            user: self.user.to_owned(),
             expires_ms: self.now_ms + WRITE_MS_MAX,
         };
         let capability = right.sign(&self.key);
         let lease_ms = self.lease_ms;
-        let created =
-            Created { file, place, epoch, block_bytes, write_type, capability, lease_ms, is_upload_overdue: false };
-        Outcome::Created(Box::new(created))
+        Box::new(Created {
+            file,
+            place,
+            epoch,
+            block_bytes,
+            write_type,
+            capability,
+            lease_ms,
+            is_upload_overdue: false,
+            is_new_file: false,
+            metadata: None,
+        })
     }
 }
 

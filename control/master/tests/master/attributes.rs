@@ -9,7 +9,13 @@ use std::time::{Duration, UNIX_EPOCH};
 fn sample() -> Attributes {
     let owner = Some("ada".to_owned());
     let group = Some("staff".to_owned());
-    Attributes { owner, group, mode: Some(0o640), modified_ms: Some(1_000), accessed_ms: Some(2_000) }
+    Attributes {
+        owner,
+        group,
+        mode: Some(0o640),
+        modified: Some(citius_wire::Time::from_ms(1_000)),
+        accessed: Some(citius_wire::Time::from_ms(2_000)),
+    }
 }
 
 fn set(client: &mut Client, path: &str) -> Result<(), Failure> {
@@ -41,7 +47,7 @@ fn attributes_survive_a_rename_and_a_crash() {
         for info in shown {
             assert_eq!((info.modified_ms, info.attributes.as_deref()), (1_000, Some(&sample())), "{}", info.path);
         }
-        let of_mount = Attributes { modified_ms: None, accessed_ms: None, ..sample() };
+        let of_mount = Attributes { modified: None, accessed: None, ..sample() };
         assert_eq!(client.stat("/m/e/plain").unwrap().attributes, Some(of_mount.into()));
     }
 }
@@ -66,6 +72,6 @@ fn the_path_must_exist_or_have_a_writer() {
     assert_eq!(status(set(&mut client, "/f")), Status::NotFound);
     let file = client.create("/f", WriteType::MustCache).unwrap().file;
     set(&mut client, "/f").unwrap();
-    client.done(Operation::Complete { file, length: 0 }).unwrap();
-    assert_eq!(*client.stat("/f").unwrap().attributes.unwrap(), Attributes { modified_ms: None, ..sample() });
+    client.done(Operation::Complete { file, length: 0, attributes: None }).unwrap();
+    assert_eq!(*client.stat("/f").unwrap().attributes.unwrap(), Attributes { modified: None, ..sample() });
 }

@@ -11,7 +11,14 @@ use std::fs;
 use std::io::Write as _;
 
 fn create(path: &str, overwrite: bool, parents: bool) -> Operation {
-    Operation::Create { path: path.into(), overwrite, parents, write_type: WriteType::MustCache, block_bytes: 0 }
+    Operation::Create {
+        path: path.into(),
+        overwrite,
+        parents,
+        write_type: WriteType::MustCache,
+        block_bytes: 0,
+        terms: None,
+    }
 }
 
 fn new(path: impl AsRef<str>) -> Operation {
@@ -122,7 +129,8 @@ fn results_are_in_order_and_survive_a_restart() {
                     Outcome::Created(created) => created.file,
                     other => panic!("{other:?}"),
                 });
-                let complete = files.zip(0..).map(|(file, i)| Operation::Complete { file, length: 1 + i % 7 });
+                let complete =
+                    files.zip(0..).map(|(file, i)| Operation::Complete { file, length: 1 + i % 7, attributes: None });
                 let completed = client.batch(complete.collect());
                 assert!(completed.iter().all(Result::is_ok), "a file is completed under the key it was given");
             })
@@ -146,7 +154,7 @@ fn results_are_in_order_and_survive_a_restart() {
 #[test]
 fn operations_see_directories_created_in_the_same_batch() {
     let (rig, mut client) = rig();
-    let mkdir = |path: &str, parents| Operation::Mkdir { path: path.into(), parents };
+    let mkdir = |path: &str, parents| Operation::Mkdir { path: path.into(), parents, attributes: None };
     let batch = vec![
         mkdir("/d", false),
         new("/d/f"),
@@ -232,7 +240,7 @@ fn pipelined_stats_have_the_results_of_a_batch() {
     }
     client.mount("/mount", folder.path().to_str().unwrap(), Some(-1)).unwrap();
     let Ok(Outcome::Created(created)) = client.one(create("/mount/stored/hidden", true, false)) else { panic!() };
-    client.done(Operation::Complete { file: created.file, length: 1 }).unwrap();
+    client.done(Operation::Complete { file: created.file, length: 1, attributes: None }).unwrap();
     let names = ["store", "store/a", "store/none", "store/deep/b", "store/../stored/c", "stored/c", "stored/hidden"];
     let stats = names.map(|name| Operation::Stat { path: format!("/mount/{name}") });
     let check = |client: &mut Client| {

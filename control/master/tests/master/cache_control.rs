@@ -20,7 +20,7 @@ fn quota(path: &str, bytes: u64) -> Operation {
 fn rules_survive_a_crash_and_sum_the_use_of_live_workers() {
     let mut rig = Rig::new();
     let mut client = rig.client();
-    let mkdir = Operation::Mkdir { path: "/d/e".into(), parents: true };
+    let mkdir = Operation::Mkdir { path: "/d/e".into(), parents: true, attributes: None };
     assert!(client.batch(vec![mkdir, pin("/d", true), quota("/d", 100)]).iter().all(Result::is_ok));
     client.rename("/d", "/to", false).unwrap();
     rig.crash();

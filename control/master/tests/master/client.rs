@@ -143,7 +143,7 @@ impl Client {
     }
 
     pub(crate) fn mkdir(&mut self, path: &str, parents: bool) -> Result<(), Failure> {
-        self.done(Operation::Mkdir { path: path.into(), parents })
+        self.done(Operation::Mkdir { path: path.into(), parents, attributes: None })
     }
 
     pub(crate) fn delete(&mut self, path: &str, recursive: bool) -> Result<(), Failure> {
@@ -165,7 +165,8 @@ impl Client {
         overwrite: bool,
         parents: bool,
     ) -> Result<citius_wire::Created, Failure> {
-        let operation = Operation::Create { path: path.into(), overwrite, parents, write_type, block_bytes: 0 };
+        let operation =
+            Operation::Create { path: path.into(), overwrite, parents, write_type, block_bytes: 0, terms: None };
         match self.one(operation)? {
             Outcome::Created(created) => Ok(*created),
             other => panic!("{other:?}"),
@@ -175,7 +176,7 @@ impl Client {
     /// Creates a complete file that is in worker memory only.
     pub(crate) fn memory_file(&mut self, path: &str, length: u64) -> citius_wire::FileKey {
         let file = self.create(path, WriteType::MustCache).unwrap().file;
-        self.done(Operation::Complete { file, length }).unwrap();
+        self.done(Operation::Complete { file, length, attributes: None }).unwrap();
         file
     }
 

@@ -231,7 +231,7 @@ fn requests_are_pipelined() {
     for i in 0..COUNT {
         let operation = match i % 10 {
             // This operation waits for the log.
-            9 => Operation::Mkdir { path: format!("/d{i}"), parents: false },
+            9 => Operation::Mkdir { path: format!("/d{i}"), parents: false, attributes: None },
             _ => Operation::Stat { path: "/".into() },
         };
         encoder.request(&mut out, i, &Batch { first: Serial(i), operations: vec![operation] }, 0);

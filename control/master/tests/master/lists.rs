@@ -25,12 +25,15 @@ fn merges_a_hundred_thousand_store_names_with_the_state() {
         parents: false,
         write_type: WriteType::MustCache,
         block_bytes: 0,
+        terms: None,
     };
     let over = "f050000".to_owned();
     let all: Vec<_> = in_memory.iter().chain([&over]).map(create).collect();
     let created = client.batch(all);
     let complete = created.into_iter().map(|result| match result.unwrap() {
-        citius_wire::Outcome::Created(created) => Operation::Complete { file: created.file, length: 9 },
+        citius_wire::Outcome::Created(created) => {
+            Operation::Complete { file: created.file, length: 9, attributes: None }
+        }
         other => panic!("{other:?}"),
     });
     let complete = complete.collect();

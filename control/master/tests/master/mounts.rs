@@ -176,12 +176,13 @@ fn store_without_write_support_gets_no_write_requests() {
         parents: true,
         write_type,
         block_bytes: 0,
+        terms: None,
     };
     let changes = [
         create("/web/new", WriteType::Through),
         create("/web/f", WriteType::MustCache),
         create("/web/d/new", WriteType::Through),
-        Operation::Mkdir { path: "/web/d".into(), parents: false },
+        Operation::Mkdir { path: "/web/d".into(), parents: false, attributes: None },
         Operation::Delete { path: "/web/f".into(), recursive: false },
         Operation::Rename { from: "/web/f".into(), to: "/web/g".into(), overwrite: false },
     ];

@@ -93,7 +93,7 @@ fn hidden_old_version_is_deleted_with_its_memory_only_file() {
         fs::write(rig.root().join(name), "old").unwrap();
         let created = client.create_as(&format!("/{name}"), WriteType::MustCache, true, false).unwrap();
         assert_eq!(client.stat(&format!("/{name}")).unwrap().length, 3, "the old file until the new one is complete");
-        client.done(Operation::Complete { file: created.file, length: 10 }).unwrap();
+        client.done(Operation::Complete { file: created.file, length: 10, attributes: None }).unwrap();
         assert_eq!(client.stat(&format!("/{name}")).unwrap().length, 10);
     }
     client.rename("/moves", "/moved", false).unwrap();
@@ -137,16 +137,16 @@ fn batch_operations_see_earlier_changes() {
     let mut client = rig.client();
     let path = |path: &str| path.to_owned();
     let results = client.batch(vec![
-        Operation::Mkdir { path: path("/a"), parents: false },
-        Operation::Mkdir { path: path("/b"), parents: false },
+        Operation::Mkdir { path: path("/a"), parents: false, attributes: None },
+        Operation::Mkdir { path: path("/b"), parents: false, attributes: None },
         Operation::Stat { path: path("/a") },
         Operation::Stat { path: path("bad") },
         Operation::Rename { from: path("/a"), to: path("/c"), overwrite: false },
-        Operation::Mkdir { path: path("/c/d"), parents: false },
+        Operation::Mkdir { path: path("/c/d"), parents: false, attributes: None },
         Operation::Delete { path: path("/c"), recursive: true },
-        Operation::Mkdir { path: path("/c"), parents: false },
+        Operation::Mkdir { path: path("/c"), parents: false, attributes: None },
         Operation::Stat { path: path("/c/d") },
-        Operation::Mkdir { path: path("/nothing/x"), parents: false },
+        Operation::Mkdir { path: path("/nothing/x"), parents: false, attributes: None },
     ]);
     let is_ok: Vec<bool> = results.iter().map(Result::is_ok).collect();
     assert_eq!(is_ok, [true, true, true, false, true, true, true, true, false, false], "{results:?}");
@@ -182,6 +182,6 @@ fn deleting_a_new_file_aborts_its_write() {
     register(&mut client, 1, 1);
     let file = client.create("/new", WriteType::MustCache).unwrap().file;
     rig.client_as(9).delete("/new", false).unwrap();
-    assert_eq!(status(client.done(Operation::Complete { file, length: 0 })), Status::Aborted);
+    assert_eq!(status(client.done(Operation::Complete { file, length: 0, attributes: None })), Status::Aborted);
     client.create("/new", WriteType::MustCache).unwrap();
 }

@@ -55,7 +55,7 @@ impl Race {
 }
 
 fn create(path: &str, write_type: WriteType) -> Operation {
-    Operation::Create { path: path.into(), overwrite: false, parents: true, write_type, block_bytes: 0 }
+    Operation::Create { path: path.into(), overwrite: false, parents: true, write_type, block_bytes: 0, terms: None }
 }
 
 fn create_through(path: &str) -> Operation {
@@ -88,7 +88,7 @@ fn exclusive_create_has_one_winner_whatever_the_write_types() {
 fn no_directory_is_made_at_the_path_of_an_unpersisted_file() {
     let race = Race::new();
     let mut client = race.rig.client();
-    let mkdir = Operation::Mkdir { path: "/b/d".into(), parents: true };
+    let mkdir = Operation::Mkdir { path: "/b/d".into(), parents: true, attributes: None };
     for (name, below) in [("a", create_through("/a/f")), ("b", mkdir)] {
         let winners = race.run(create(&format!("/{name}"), WriteType::AsyncThrough), || client.one(below).is_ok());
         assert_eq!(winners, (true, false), "{name}");
@@ -117,7 +117,7 @@ fn a_batch_that_waits_for_one_path_changes_the_others() {
         false
     });
     let rig = Rig::with(|config| config.fault = Some(hook));
-    let mkdir = |name: &str| Operation::Mkdir { path: format!("/{name}"), parents: true };
+    let mkdir = |name: &str| Operation::Mkdir { path: format!("/{name}"), parents: true, attributes: None };
     let mut first = rig.client_as(2);
     let mut second = rig.client_as(3);
     std::thread::scope(|scope| {
@@ -147,7 +147,9 @@ fn mount_cached(client: &mut Client) -> tempfile::TempDir {
 fn log_intent(client: &mut Client, file: FileKey, length: u64) {
     let worker = WorkerId(1);
     let incarnation = Incarnation(1);
-    client.one(Operation::PublishIntent { file, length, record: Vec::new(), worker, incarnation }).unwrap();
+    client
+        .one(Operation::PublishIntent { file, length, record: Vec::new(), worker, incarnation, attributes: None })
+        .unwrap();
 }
 
 /// Others can see the new file in the under-store before its publication is logged.
@@ -186,7 +188,9 @@ fn readers_never_go_back_while_write_types_overwrite_each_other() {
             let write_type = [WriteType::CacheThrough, WriteType::AsyncThrough][length % 2];
             let created = client.create_as("/cached/f", write_type, true, false).unwrap();
             if write_type == WriteType::AsyncThrough {
-                client.done(Operation::Complete { file: created.file, length: length as u64 }).unwrap();
+                client
+                    .done(Operation::Complete { file: created.file, length: length as u64, attributes: None })
+                    .unwrap();
             } else {
                 log_intent(&mut client, created.file, length as u64);
                 fs::write(folder.path().join("f"), vec![0; length]).unwrap();
@@ -202,7 +206,7 @@ fn close_pending(client: &mut Client, path: &str) {
     // Files are ordered by the millisecond in which they are closed.
     std::thread::sleep(Duration::from_millis(3));
     let file = client.create_as(path, WriteType::AsyncThrough, false, true).unwrap().file;
-    client.done(Operation::Complete { file, length: 0 }).unwrap();
+    client.done(Operation::Complete { file, length: 0, attributes: None }).unwrap();
 }
 
 /// Reports as the worker that no attempt is running, and returns the orders, sorted by their paths.

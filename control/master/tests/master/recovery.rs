@@ -21,13 +21,13 @@ fn retried_change_happens_once_after_a_crash_at_each_step() {
         (
             "mkdir",
             |_, _| {},
-            || Operation::Mkdir { path: "/d".into(), parents: false },
+            || Operation::Mkdir { path: "/d".into(), parents: false, attributes: None },
             |root, client| assert!(root.join("d").is_dir() && client.exists("/d")),
         ),
         (
             "mkdir with parents",
             |_, _| {},
-            || Operation::Mkdir { path: "/d/e/f".into(), parents: true },
+            || Operation::Mkdir { path: "/d/e/f".into(), parents: true, attributes: None },
             |root, client| assert!(root.join("d/e/f").is_dir() && client.exists("/d/e/f")),
         ),
         (

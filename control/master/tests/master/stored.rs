@@ -5,7 +5,7 @@ use crate::rig::{Rig, eventually};
 use citius_control::MasterConfig;
 use citius_testbed::{Bucket, Request, RequestFault};
 use citius_understore::{ATTRIBUTES_TREE, Backend, FOLDERS, Registry};
-use citius_wire::{Attributes, Operation, Status};
+use citius_wire::{Attributes, ExtendedChange, Operation, Status, Time};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -74,6 +74,82 @@ fn evicted_modes_come_back_for_a_stat_a_listing_and_a_rename() {
     let mut client = rig.client_as(2);
     let modes = ["moved/f0", "d3/f0", "d3/f1", "d4/f0"].map(|key| mode_of(&mut client, &format!("/b/{key}")));
     assert_eq!(modes, [0o600, 0o640, 0o600, 0o600].map(Some));
+}
+
+/// perf/record has runs with `CITIUS_ATTRIBUTED_FILES=100000` and `5000000`. Fewer files get a smaller cache.
+#[test]
+fn the_log_keeps_a_bounded_number_of_paths_however_many_have_attributes() {
+    const DIRECTORY_FILES: usize = 500;
+    let files = std::env::var("CITIUS_ATTRIBUTED_FILES").map_or(6000, |count| count.parse().unwrap());
+    let paths_max = if files < 100_000 { 1000 } else { 1 << 16 };
+    let key = |number: usize| format!("d{}/file-{number}", number / DIRECTORY_FILES);
+    let bucket = Bucket::default();
+    (0..files).for_each(|number| bucket.put_object(&key(number), ""));
+    let before_bytes = resident_bytes();
+    let rig = Rig::with(|config| {
+        with_buckets(config);
+        if files < 100_000 {
+            config.cache_entries_max = paths_max;
+            config.snapshot_log_bytes = Some(1 << 20);
+        }
+    });
+    let mut client = rig.client();
+    mount(&mut client, "many", &bucket);
+    let attributes =
+        |number| Attributes { modified: Some(Time::from_ns(number as u64)), ..Attributes::of_mode(Some(0o750)) };
+    let set = |number| Operation::SetAttributes {
+        path: format!("/b/{}", key(number)),
+        attributes: attributes(number).into(),
+    };
+    let mut most_paths = 0;
+    for first in (0..files).step_by(DIRECTORY_FILES) {
+        assert!(client.batch((first..files.min(first + DIRECTORY_FILES)).map(set).collect()).iter().all(Result::is_ok));
+        most_paths = most_paths.max(rig.master().described_paths());
+    }
+    eventually("all are stored", || bucket.object(&attribute_key(files.div_ceil(DIRECTORY_FILES) - 1)).is_some());
+    eventually("most are evicted", || rig.master().described_paths() <= paths_max);
+    let snapshot_bytes = next_snapshot_bytes(&rig, &mut client);
+    assert!(snapshot_bytes < 400_000 + 200 * paths_max, "{snapshot_bytes}");
+    let stored =
+        (0..files.div_ceil(DIRECTORY_FILES)).map(|directory| bucket.object(&attribute_key(directory)).unwrap().len());
+    let stored_bytes: usize = stored.sum();
+    let grown_bytes = resident_bytes() - before_bytes;
+    println!(
+        "at most {most_paths} paths; snapshot of {snapshot_bytes} bytes; grown by {grown_bytes} bytes, {stored_bytes} in the bucket"
+    );
+    for number in (0..files).step_by(files / 10 + 1) {
+        assert_eq!(client.stat(&format!("/b/{}", key(number))).unwrap().attributes, Some(attributes(number).into()));
+    }
+}
+
+fn attribute_key(directory: usize) -> String {
+    format!("{ATTRIBUTES_TREE}/d{directory}/{ATTRIBUTES_TREE}.json")
+}
+
+/// The most memory that this process has had.
+fn resident_bytes() -> usize {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
+    kib.map(|kib: usize| kib << 10).unwrap()
+}
+
+/// Fills the log until a snapshot has begun and ended. One may be under way now.
+fn next_snapshot_bytes(rig: &Rig, client: &mut Client) -> usize {
+    let snapshots = || -> BTreeMap<_, _> {
+        let files = std::fs::read_dir(rig.home.path().join("raft/snapshots")).unwrap().flatten();
+        let complete = files.filter(|file| file.path().extension().is_none_or(|end| end != "tmp"));
+        complete.filter_map(|file| Some((file.file_name(), file.metadata().ok()?.len() as usize))).collect()
+    };
+    let filler = ExtendedChange { path: "/".to_owned(), name: "user.filler".to_owned(), value: Some(vec![0; 60_000]) };
+    let mut seen = Vec::new();
+    while seen.len() < 3 {
+        client.done(Operation::SetExtendedAttribute(filler.clone().into())).unwrap();
+        let now = snapshots();
+        if now.len() == 1 && seen.last().is_none_or(|last: &BTreeMap<_, _>| !last.keys().eq(now.keys())) {
+            seen.push(now);
+        }
+    }
+    seen[2].values().sum()
 }
 
 /// The bucket refuses all requests when a new leader begins, whose log lacks the mode that another cluster has set.

@@ -46,6 +46,7 @@ pub(crate) fn log_publish_intent(
         record: record.encode(),
         worker: WorkerId(1),
         incarnation: Incarnation(1),
+        attributes: None,
     };
     match client.one(intent)? {
         Outcome::Intent { replaces: None } => Ok((record, Condition::MustNotExist)),
@@ -105,18 +106,24 @@ fn a_path_has_one_writer_at_a_time() {
     let mut other = rig.client_as(2);
     let created = client.create("/f", WriteType::MustCache).unwrap();
     assert_eq!(status(other.create("/f", WriteType::MustCache)), Status::FileBusy);
-    assert_eq!(status(other.done(Operation::Complete { file: created.file, length: 1 })), Status::PermissionDenied);
+    assert_eq!(
+        status(other.done(Operation::Complete { file: created.file, length: 1, attributes: None })),
+        Status::PermissionDenied
+    );
     client.done(Operation::Renew { file: created.file }).unwrap();
     client.done(Operation::Abort { file: created.file }).unwrap();
     client.done(Operation::Abort { file: created.file }).unwrap();
-    assert_eq!(status(client.done(Operation::Complete { file: created.file, length: 1 })), Status::Aborted);
+    assert_eq!(
+        status(client.done(Operation::Complete { file: created.file, length: 1, attributes: None })),
+        Status::Aborted
+    );
     other.create("/f", WriteType::MustCache).unwrap();
 
     // A delete aborts the write.
     fs::write(rig.root().join("g"), "old").unwrap();
     let created = client.create_as("/g", WriteType::MustCache, true, false).unwrap();
     other.delete("/g", false).unwrap();
-    let failure = client.done(Operation::Complete { file: created.file, length: 1 }).unwrap_err();
+    let failure = client.done(Operation::Complete { file: created.file, length: 1, attributes: None }).unwrap_err();
     assert!(failure.status == Status::Aborted && failure.message.contains("deleted"), "{failure}");
     assert!(!client.exists("/g"));
 }
@@ -137,6 +144,7 @@ fn create_needs_an_existing_directory_or_parents() {
         parents: false,
         write_type: WriteType::Through,
         block_bytes: 4096,
+        terms: None,
     };
     assert_eq!(status(client.one(odd)), Status::InvalidArgument);
 }
@@ -187,8 +195,9 @@ fn retry_returns_the_recorded_results() {
             parents: false,
             write_type: WriteType::MustCache,
             block_bytes: 0,
+            terms: None,
         },
-        Operation::Mkdir { path: "/d".into(), parents: false },
+        Operation::Mkdir { path: "/d".into(), parents: false, attributes: None },
         Operation::Delete { path: "/x".into(), recursive: false },
         Operation::MountAdd {
             path: "/m".into(),
@@ -229,7 +238,7 @@ fn write_is_aborted_when_its_lease_expires() {
     // A renewal would show the end of the lease too, but would extend it: another writer tries instead.
     let mut other = rig.client_as(2);
     eventually("the lease ends", || other.create("/f", WriteType::MustCache).is_ok());
-    let failure = client.done(Operation::Complete { file: created.file, length: 1 }).unwrap_err();
+    let failure = client.done(Operation::Complete { file: created.file, length: 1, attributes: None }).unwrap_err();
     assert!(failure.status == Status::Aborted && failure.message.contains("lease"), "{failure}");
 }
 
@@ -247,7 +256,7 @@ fn memory_only_files_of_a_gone_worker_are_lost() {
     assert_eq!(client.list("/").unwrap()[0].persistence, Persistence::Lost);
     client.delete("/a", false).unwrap();
     let created = client.create_as("/b", WriteType::MustCache, true, false).unwrap();
-    client.done(Operation::Complete { file: created.file, length: 6 }).unwrap();
+    client.done(Operation::Complete { file: created.file, length: 6, attributes: None }).unwrap();
     assert_eq!(client.stat("/b").unwrap().persistence, Persistence::MemoryOnly);
 }
 

@@ -6,7 +6,7 @@ use crate::command::Reply;
 use crate::permissions::{ACL_NAMES, RESERVED_ATTRIBUTE_PREFIX, TTL_OWNER};
 use crate::write::claimed_failure;
 use citius_wire::{
-    Acl, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE, Status,
+    Acl, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE, Status, Time,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -75,6 +75,24 @@ impl AttributeEntry {
         self.set_text(TTL_OWNER, owner);
     }
 
+    /// Applies a change. A symbolic link stays one.
+    fn set(&mut self, change: &Attributes) {
+        let mode = self.attributes.mode.filter(|mode| *mode == SYMLINK_MODE).or(change.mode);
+        self.attributes = Attributes { mode, ..change.clone() }.or(core::mem::take(&mut self.attributes));
+    }
+
+    /// Applies a change to a path that is being written, which may become a link or cease to be one.
+    pub(super) fn set_for_next_content(&mut self, change: &Attributes) {
+        self.attributes = change.clone().or(core::mem::take(&mut self.attributes));
+        self.details.awaits_target |= change.mode == Some(SYMLINK_MODE);
+    }
+
+    /// Ties the time that a user has just set to the present content.
+    fn date_content(&mut self, modified_ms: u64, stored_ms: Option<u64>) {
+        self.content_modified_ms = modified_ms;
+        self.details.stored_ms = stored_ms;
+    }
+
     /// Unsets what described the previous content.
     pub(super) fn content_changed(&mut self) {
         self.end_set_time();
@@ -84,13 +102,13 @@ impl AttributeEntry {
     }
 
     pub(super) fn end_set_time(&mut self) {
-        self.attributes.modified_ms = None;
+        self.attributes.modified = None;
         self.details.stored_ms = None;
     }
 
     /// See [`StoredEntry::time_valid_until_ms`].
     pub(super) fn time_valid_until_ms(&self) -> Option<u64> {
-        self.attributes.modified_ms.map(|_| self.content_modified_ms.max(self.details.stored_ms.unwrap_or(0)))
+        self.attributes.modified.map(|_| self.content_modified_ms.max(self.details.stored_ms.unwrap_or(0)))
     }
 
     /// The owner of a TTL is left out, because the TTL belongs to this cluster.
@@ -110,26 +128,22 @@ impl AttributeEntry {
     }
 
     /// The time that a user has set, unless another program has changed the content since.
-    pub(crate) fn modified_ms(&self, content_modified_ms: u64) -> Option<u64> {
+    pub(crate) fn modified(&self, content_modified_ms: u64) -> Option<Time> {
         let is_own = self
             .details
             .stored_ms
             .is_some_and(|time_ms| content_modified_ms <= time_ms.saturating_add(CLOCK_SKEW_MS_MAX));
-        self.attributes.modified_ms.filter(|_| is_own || is_same_time(self.content_modified_ms, content_modified_ms))
+        self.attributes.modified.filter(|_| is_own || is_same_time(self.content_modified_ms, content_modified_ms))
     }
 
     pub(super) fn stored_at(&mut self, time_ms: Option<u64>) {
-        self.details.stored_ms = self.attributes.modified_ms.and(time_ms.or(self.details.stored_ms));
+        self.details.stored_ms = self.attributes.modified.and(time_ms.or(self.details.stored_ms));
     }
 }
 
 impl StoredEntry {
     /// Whether it may keep some user from reading the path, or from passing through it.
     pub fn is_private(&self) -> bool {
-        let lacks_rights = |mode: u32| {
-            let owners = ((mode >> 6) & 0o5) | 0o4;
-            (mode >> 3) & mode & owners != owners
-        };
         self.attributes.mode.is_some_and(lacks_rights)
             || self.extended.iter().any(|(name, _)| ACL_NAMES.contains(&&**name))
     }
@@ -150,7 +164,8 @@ impl StoredEntry {
         let invalid = |text: &str| Err(Failure::new(Status::InvalidArgument, text));
         self.attributes.check()?;
         let stamp_ms = self.stamp.as_ref().map(|stamp| stamp.modified_ms.max(stamp.stamped_ms));
-        Attributes { modified_ms: stamp_ms.max(self.time_valid_until_ms), ..Attributes::default() }.check()?;
+        Attributes { modified: stamp_ms.max(self.time_valid_until_ms).map(Time::from_ms), ..Attributes::default() }
+            .check()?;
         if self.extended_bytes() > EXTENDED_BYTES_MAX || !self.extended.is_sorted_by(|one, next| one.0 < next.0) {
             return invalid("the extended attributes are too long, or not sorted");
         }
@@ -221,17 +236,58 @@ impl State {
         change.check()?;
         let store_path = self.check_attributes_of(&path, mount)?;
         let is_written = self.namespace.find(&path).is_some_and(|inode| self.namespace.links(inode).writer.is_some());
+        if change.has_rights() {
+            self.overrule_waiting_rights(&path);
+        }
         // For a file that it has just published, the master knows only its own time.
         let stored_ms = self.remote_time_ms(mount, now_ms);
         self.entries.change_attributes(mount, store_path, |entry| {
-            let mode = entry.attributes.mode.filter(|mode| *mode == SYMLINK_MODE && !is_written).or(change.mode);
-            entry.attributes = Attributes { mode, ..change.clone() }.or(core::mem::take(&mut entry.attributes));
-            entry.details.awaits_target |= is_written && change.mode == Some(SYMLINK_MODE);
-            if change.modified_ms.is_some() {
-                (entry.content_modified_ms, entry.details.stored_ms) = (content_modified_ms, stored_ms);
+            if is_written {
+                entry.set_for_next_content(change)
+            } else {
+                entry.set(change)
+            }
+            if change.modified.is_some() {
+                entry.date_content(content_modified_ms, stored_ms);
             }
         });
         Ok(Reply::Done)
+    }
+
+    /// Checks the attributes that a path is to get with its content.
+    pub(crate) fn check_new_attributes(
+        &self,
+        mount: MountId,
+        path: &NamespacePath,
+        attributes: &Attributes,
+    ) -> Result<(), Failure> {
+        attributes.check()?;
+        if attributes.is_empty() { Ok(()) } else { self.check_room_for_attributes(mount, path) }
+    }
+
+    /// Gives attributes to a file or directory that has just appeared. `modified_ms` is its real time, if that is
+    /// known. They had room when they were checked, and are left out if others have taken it since.
+    pub(super) fn set_initial_attributes(
+        &mut self,
+        mount: MountId,
+        store_path: &str,
+        attributes: &Attributes,
+        modified_ms: Option<u64>,
+        now_ms: u64,
+    ) {
+        if attributes.is_empty() || !self.may_have_attributes(mount, store_path) {
+            return;
+        }
+        let stored_ms = match modified_ms {
+            Some(_) => self.remote_time_ms(mount, now_ms),
+            None => Some(self.time_of_day_ms(now_ms)),
+        };
+        self.entries.change_attributes(mount, store_path, |entry| {
+            entry.set(attributes);
+            if attributes.modified.is_some() {
+                entry.date_content(modified_ms.unwrap_or(0), stored_ms);
+            }
+        });
     }
 
     pub(crate) fn set_extended_attribute(&mut self, mount: MountId, change: &ExtendedChange) -> Result<Reply, Failure> {
@@ -266,14 +322,21 @@ impl State {
         {
             return Err(claimed_failure(path));
         }
-        let store_path = self.store_path(mount, path);
-        if self.entries.attributes(mount, store_path).is_none() && !self.has_room_for_attributes() {
-            let text = format!(
-                "cannot set attributes of {path}: {ATTRIBUTED_PATHS_MAX} paths have some, which is the limit; delete some of them"
-            );
-            return Err(Failure::new(Status::NoSpace, text));
+        self.check_room_for_attributes(mount, path).map(|()| self.store_path(mount, path))
+    }
+
+    fn may_have_attributes(&self, mount: MountId, store_path: &str) -> bool {
+        self.entries.attributes(mount, store_path).is_some() || self.has_room_for_attributes()
+    }
+
+    fn check_room_for_attributes(&self, mount: MountId, path: &NamespacePath) -> Result<(), Failure> {
+        if self.may_have_attributes(mount, self.store_path(mount, path)) {
+            return Ok(());
         }
-        Ok(store_path)
+        let text = format!(
+            "cannot set attributes of {path}: {ATTRIBUTED_PATHS_MAX} paths have some, which is the limit; delete some of them"
+        );
+        Err(Failure::new(Status::NoSpace, text))
     }
 
     pub(super) fn validate_attributes(&self) {
@@ -285,6 +348,12 @@ impl State {
     fn attributed_paths(&self) -> usize {
         self.entries.indexes().attributed_paths.values().sum()
     }
+}
+
+/// Whether a mode keeps some user from reading a path, or from passing through it.
+pub(super) fn lacks_rights(mode: u32) -> bool {
+    let owners = ((mode >> 6) & 0o5) | 0o4;
+    (mode >> 3) & mode & owners != owners
 }
 
 /// Some object stores report milliseconds in listings, but whole seconds for a single object.

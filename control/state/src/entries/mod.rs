@@ -20,7 +20,8 @@
 //! | `attributes` | owner, mode, times and extended attributes |
 //! | `stamps` | the times of files and directories in a bucket |
 //! | `stored` | the attributes and stamps that a bucket keeps, and the changes that it still lacks |
-//! | `properties` | the properties of versions and directories, and the terms of writes |
+//! | `properties` | the properties of versions and directories |
+//! | `terms` | the condition of a write, and what takes effect with its content |
 //! | `stable_ids` | the ids that follow files through renames |
 //! | `cache_rules`, `ttls` | pins and quotas; times to live, which start jobs |
 
@@ -32,6 +33,7 @@ mod stable_ids;
 mod stamps;
 mod stored;
 mod table;
+mod terms;
 mod ttls;
 
 pub(crate) use attributes::{AttributeEntry, Details};
@@ -129,6 +131,9 @@ impl State {
             }
         }
         self.stamp_directories(intent, now_ms);
+        if let Action::Mkdir { attributes: Some(attributes), .. } = &intent.action {
+            self.set_initial_attributes(intent.mount, &intent.store_path, attributes, None, now_ms);
+        }
     }
 
     /// Ends the entries of a mount that is removed.

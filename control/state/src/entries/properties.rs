@@ -1,17 +1,13 @@
-//! Properties, and the terms of writes.
+//! The properties of versions and directories.
 //!
 //! Invariant: a reader gets the properties of the version that it reads. They wait in the terms of their write, and replace the old
 //! ones in the step that replaces the content. An entry names its version, so it does not apply to a file of another program.
 
 use super::Entry;
 use crate::State;
-use crate::command::Caller;
-use crate::files::{WriteOutcome, WrittenFile};
+use crate::files::WrittenFile;
 use crate::objects::{BYTES_MAX, weight};
-use citius_wire::{
-    Expected, Failure, FileKey, IMPLIED_PROPERTY, MountId, NamespacePath, Properties, Status, UploadName, UploadPhase,
-    WriteTerms,
-};
+use citius_wire::{Expected, Failure, FileKey, IMPLIED_PROPERTY, MountId, NamespacePath, Properties};
 use rkyv::{Archive, Deserialize, Serialize};
 
 #[derive(Archive, Serialize, Deserialize, Clone)]
@@ -37,6 +33,10 @@ impl Subject {
 impl PropertyEntry {
     fn of(subject: Subject, properties: Properties) -> Option<Box<Self>> {
         (!properties.is_empty()).then(|| Box::new(Self { subject, properties }))
+    }
+
+    pub(super) fn of_version(version: FileKey, properties: Properties) -> Option<Box<Self>> {
+        Self::of(Subject::Version(version), properties)
     }
 
     /// Its estimated memory at a path.
@@ -93,50 +93,6 @@ impl State {
             && matches!(self.entry_at(path), Some(Entry { attributes: None, rule: None, ttl: None, .. }))
     }
 
-    /// Compares the version at a path with the condition of a change.
-    ///
-    /// # Errors
-    /// As [`Expected`] says.
-    pub fn check_expected(&self, expected: Expected, found: Option<FileKey>) -> Result<(), Failure> {
-        match (expected, found) {
-            (Expected::File | Expected::Version(_), None) => {
-                Err(Failure::new(Status::NotFound, "the expected file does not exist"))
-            }
-            (Expected::Version(version), Some(found))
-                if version != found && self.write_outcomes.get(version) != Some(WriteOutcome::Persisted(found)) =>
-            {
-                Err(Failure::new(Status::VersionChanged, "the file has another version than the expected one"))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Updates the entry of a file whose new content becomes visible as `version`, and carries out the write's terms.
-    pub(crate) fn content_changed(&mut self, file: WrittenFile, version: FileKey, now_ms: u64) {
-        let terms = self.objects.take_terms(file.key);
-        if terms.is_none() && !self.entries.has_mount(file.mount) && !self.is_bucket(file.mount) {
-            return;
-        }
-        let path = self.path_of(file);
-        let terms = terms.unwrap_or_default();
-        let store_path = self.store_path(file.mount, &path);
-        if self.is_bucket(file.mount) && self.replaced_by(file).is_none() {
-            self.stamp_directory_of(file.mount, store_path, now_ms);
-        }
-        self.entries.change(file.mount, store_path, |entry| {
-            entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
-            entry.stamp = None;
-            entry.properties = PropertyEntry::of(Subject::Version(version), terms.properties);
-        });
-        if let Some((id, digest)) = terms.completes {
-            self.objects.set_phase(
-                &UploadName { path: path.into_string(), id },
-                UploadPhase::Completed(version, digest),
-                now_ms,
-            );
-        }
-    }
-
     /// Keeps the time and the properties of a file that has been persisted as `version`.
     pub(crate) fn content_stored(&mut self, mount: MountId, store_path: &str, version: FileKey, now_ms: u64) {
         let stored_ms = Some(self.time_of_day_ms(now_ms));
@@ -144,31 +100,6 @@ impl State {
             entry.attributes.iter_mut().for_each(|attributes| attributes.stored_at(stored_ms));
             entry.properties.iter_mut().for_each(|properties| properties.subject = Subject::Version(version));
         });
-    }
-
-    /// The condition holds until the publication: the write keeps other clients away, and the under-store checks the same version.
-    pub(crate) fn set_terms(
-        &mut self,
-        key: FileKey,
-        terms: &WriteTerms,
-        caller: Option<Caller>,
-        now_ms: u64,
-    ) -> Result<(), Failure> {
-        let slot = self.find_write(key)?;
-        self.check_writer(slot, caller)?;
-        let file = self.files.get(slot);
-        if !file.is_leased() {
-            return Err(Failure::new(Status::InvalidArgument, "the terms of a write must be set before its close"));
-        }
-        let upload = terms.completes.map(|(id, _)| UploadName { path: self.path_of(file).into_string(), id });
-        upload.iter().try_for_each(|name| self.objects.check_open(name))?;
-        self.check_expected(terms.replaces, self.replaced_by(file))?;
-        if !terms.properties.is_empty() {
-            self.check_room_for_properties(&terms.properties)?;
-        }
-        upload.inspect(|name| self.objects.set_phase(name, UploadPhase::Open, now_ms));
-        self.objects.set_terms(key, terms.clone());
-        Ok(())
     }
 
     pub(crate) fn set_properties(
@@ -196,13 +127,5 @@ impl State {
         let properties = PropertyEntry::of(Subject::of(version), properties);
         self.entries.change(mount, self.store_path(mount, &path), |entry| entry.properties = properties);
         Ok(())
-    }
-
-    /// The version that a write will replace.
-    fn replaced_by(&self, file: WrittenFile) -> Option<FileKey> {
-        self.complete_file_at(file.inode).map(|old| old.key).or_else(|| {
-            let token = self.write_of(file)?.replaces.as_deref()?;
-            Some(FileKey::of_version(file.mount, self.store_path(file.mount, &self.path_of(file)), token))
-        })
     }
 }

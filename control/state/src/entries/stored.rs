@@ -135,6 +135,11 @@ impl StoredEntry {
 }
 
 impl Unstored {
+    /// The number of the last change of a name, if that has become private.
+    pub fn last_of_private(&self, name: &str) -> Option<u64> {
+        self.names.get(name).filter(|(_, changed)| *changed == Changed::Privacy).map(|(number, _)| *number)
+    }
+
     /// The change of one name, if it has one.
     pub fn change_of(&self, name: &str) -> Option<Changed> {
         Some(self.names.get(name)?.1)

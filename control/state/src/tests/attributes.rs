@@ -49,17 +49,23 @@ fn new_content_unsets_only_the_modification_time() {
         |fixture| {
             fixture.done(Change::Create(overwrite(key(1), "/f", WriteType::CacheThrough, Some(b"v1"))));
             fixture.done(intend(key(1)));
-            fixture.done(Change::PublishDone { file: key(1), token: b"v2".to_vec() });
+            fixture.done(Change::PublishDone { file: key(1), token: b"v2".to_vec(), modified_ms: None });
         },
     ];
     for write in writes {
         let mut fixture = Fixture::new();
-        fixture.done(set_attributes("/f", Attributes { modified_ms: Some(7), ..Attributes::default() }));
+        fixture.done(set_attributes(
+            "/f",
+            Attributes { modified: Some(citius_wire::Time::from_ms(7)), ..Attributes::default() },
+        ));
         fixture.done(chmod("/f", 0o600));
         let shown = |fixture: &Fixture, later_ms| {
             rights(&fixture.state).attributes(ROOT, "f", citius_wire::EntryKind::File, CONTENT_MS + later_ms).unwrap()
         };
-        assert_eq!([0, 999, 1000].map(|later_ms| shown(&fixture, later_ms).modified_ms), [Some(7), Some(7), None]);
+        assert_eq!(
+            [0, 999, 1000].map(|later_ms| shown(&fixture, later_ms).modified.map(|time| time.ms)),
+            [Some(7), Some(7), None]
+        );
         write(&mut fixture);
         assert_eq!(*shown(&fixture, 0), Attributes { mode: Some(0o600), ..Attributes::default() });
     }
@@ -115,11 +121,11 @@ fn a_symbolic_link_ignores_chmod_and_ends_with_other_content() {
     let mut fixture = Fixture::new();
     fixture.done(Change::Create(create(key(1), "/link", WriteType::MustCache)));
     fixture.done(chmod("/link", SYMLINK_MODE));
-    fixture.done(Change::Complete { file: key(1), length: 1 });
+    fixture.done(Change::Complete { file: key(1), length: 1, attributes: None });
     fixture.done(chmod("/link", 0o600));
     assert_eq!(modes(&fixture), [("link", SYMLINK_MODE)]);
     fixture.done(Change::Create(overwrite(key(2), "/link", WriteType::MustCache, None)));
-    fixture.done(Change::Complete { file: key(2), length: 1 });
+    fixture.done(Change::Complete { file: key(2), length: 1, attributes: None });
     assert_eq!(modes(&fixture), []);
 }
 
@@ -127,14 +133,18 @@ fn a_symbolic_link_ignores_chmod_and_ends_with_other_content() {
 #[test]
 fn a_time_survives_a_rename_in_an_object_store() {
     let mut fixture = Fixture::new();
-    fixture.done(set_attributes("/data/f", Attributes { modified_ms: Some(7), ..Attributes::default() }));
+    fixture.done(set_attributes(
+        "/data/f",
+        Attributes { modified: Some(citius_wire::Time::from_ms(7)), ..Attributes::default() },
+    ));
     fixture.now_ms += 60_000;
     let (renamed, _) = fixture.begun(rename("/data/f", "/data/g", false));
     fixture.finish(renamed, Ok(()));
     let shown = |later_ms| {
         rights(&fixture.state)
             .attributes(DATA, "g", citius_wire::EntryKind::File, fixture.now_ms + later_ms)?
-            .modified_ms
+            .modified
+            .map(|time| time.ms)
     };
     assert_eq!([0, 2000, 2001].map(shown), [Some(7), Some(7), None]);
 }

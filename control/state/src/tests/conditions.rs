@@ -17,7 +17,7 @@ pub(super) fn conflict(file: FileKey, name: &str) -> Change {
 impl Fixture {
     fn pending(&mut self, file: FileKey, at: &str, replaces: Option<&[u8]>) {
         self.done(Change::Create(overwrite(file, at, WriteType::AsyncThrough, replaces)));
-        self.done(Change::Complete { file, length: 5 });
+        self.done(Change::Complete { file, length: 5, attributes: None });
     }
 
     fn kept_paths(&self) -> Vec<String> {
@@ -50,8 +50,8 @@ fn version_that_was_just_persisted_is_no_conflict_for_its_successor() {
     fixture.done(Change::Create(overwrite(key(3), "/f", WriteType::AsyncThrough, None)));
     assert_eq!(fixture.refused(conflict(key(1), "kept")), Status::Unavailable);
     assert_eq!(fixture.refused(set(key(1), None)), Status::Unavailable);
-    fixture.done(Change::PublishDone { file: key(2), token: b"own".to_vec() });
-    fixture.done(Change::Complete { file: key(3), length: 5 });
+    fixture.done(Change::PublishDone { file: key(2), token: b"own".to_vec(), modified_ms: None });
+    fixture.done(Change::Complete { file: key(3), length: 5, attributes: None });
     assert_eq!(*fixture.state.persist_condition(key(3)), version(b"own"));
 }
 

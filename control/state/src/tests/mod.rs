@@ -22,6 +22,7 @@ mod sessions;
 mod snapshot;
 mod stable_ids;
 mod stored;
+mod terms;
 mod users;
 mod write;
 
@@ -123,6 +124,7 @@ fn create(file: FileKey, path: &str, write_type: WriteType) -> Create {
         overwrite: false,
         replaces: None,
         lease_ms: LEASE_MS,
+        terms: None,
     }
 }
 
@@ -135,7 +137,7 @@ fn stage(file: FileKey) -> Change {
 }
 
 fn intend(file: FileKey) -> Change {
-    Change::PublishIntent { file, length: 5, record: RECORD.to_vec(), publisher: publisher(1, 1) }
+    Change::PublishIntent { file, length: 5, record: RECORD.to_vec(), publisher: publisher(1, 1), attributes: None }
 }
 
 fn delete(path: &str, recursive: bool) -> Change {
@@ -147,7 +149,7 @@ fn rename(from: &str, to: &str, overwrite: bool) -> Change {
 }
 
 fn mkdir(path: &str, parents: bool) -> Change {
-    begin(Action::Mkdir { path: path.to_owned(), parents })
+    begin(Action::Mkdir { path: path.to_owned(), parents, attributes: None })
 }
 
 fn begin(action: Action) -> Change {
@@ -235,7 +237,7 @@ impl Fixture {
     /// Creates a complete must-cache file of one block.
     fn file(&mut self, file: FileKey, path: &str) {
         self.done(Change::Create(create(file, path, WriteType::MustCache)));
-        self.done(Change::Complete { file, length: 5 });
+        self.done(Change::Complete { file, length: 5, attributes: None });
     }
 
     /// The visible state of a path.

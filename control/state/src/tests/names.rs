@@ -28,7 +28,7 @@ fn a_delete_aborts_writes_at_once_and_drops_files_when_it_is_done() {
     forgotten.sort();
     assert_eq!(forgotten, [key(1), key(2)]);
     assert_eq!((fixture.seen("/d"), fixture.state.intents().count()), (Seen::None, 0));
-    let close = fixture.refused(Change::Complete { file: key(4), length: 1 });
+    let close = fixture.refused(Change::Complete { file: key(4), length: 1, attributes: None });
     assert_eq!(close, Status::Aborted);
     assert_eq!(fixture.finish(intent, Ok(())), [], "the next leader may repeat it");
 }

@@ -175,9 +175,11 @@ impl Cluster {
             }
             Step::CreateMany(at, ref names) => return Some(self.create_many(PATHS[at], names)),
             Step::Renew(file) => Change::Renew { file: of(self.pick(file)), lease_ms: LEASE_MS },
-            Step::Complete(file, blocks) => {
-                Change::Complete { file: of(self.pick(file)), length: blocks * u64::from(BLOCK_BYTES_MIN) }
-            }
+            Step::Complete(file, blocks) => Change::Complete {
+                file: of(self.pick(file)),
+                length: blocks * u64::from(BLOCK_BYTES_MIN),
+                attributes: None,
+            },
             Step::Abort(file, true) => Change::Abort { file: self.pick(file).0, reason: AbortReason::LeaseExpired },
             Step::Abort(file, false) => Change::Abort { file: of(self.pick(file)), reason: AbortReason::Writer },
             Step::Stage(file) => stage(self.pick(file).0),
@@ -186,8 +188,11 @@ impl Cluster {
                 length: 5,
                 record: RECORD.to_vec(),
                 publisher: publisher(worker, 1),
+                attributes: None,
             },
-            Step::Publish(file) => Change::PublishDone { file: self.pick(file).0, token: vec![file] },
+            Step::Publish(file) => {
+                Change::PublishDone { file: self.pick(file).0, token: vec![file], modified_ms: None }
+            }
             Step::Fail(file) => Change::PublishFailed { file: self.pick(file).0 },
             Step::Persist(at) => Change::PersistRequest { path: PATHS[at].to_owned() },
             Step::Attempt(file, step) => self.attempt(file, step)?,
@@ -204,7 +209,7 @@ impl Cluster {
                 Change::IntentBegin { mount: self.mount_at(PATHS[from]), action, versions: PriorVersions::default() }
             }
             Step::Mkdir(path, parents) => {
-                let action = Action::Mkdir { path: PATHS[path].to_owned(), parents };
+                let action = Action::Mkdir { path: PATHS[path].to_owned(), parents, attributes: None };
                 Change::IntentBegin { mount: self.mount_at(PATHS[path]), action, versions: PriorVersions::default() }
             }
             Step::Finish(number, result) => self.finish(number, result)?,
@@ -285,8 +290,10 @@ impl Cluster {
             (Some(id), 0) => stage(id),
             (Some(id), 1) => Change::PersistFailed { attempt: id, is_lost: false },
             (Some(id), 2) => Change::PublishFailed { file: id },
-            (Some(id), 3..=5) => Change::PublishIntent { file: id, length: 5, record: RECORD.to_vec(), publisher },
-            (Some(id), _) => Change::PublishDone { file: id, token: vec![number] },
+            (Some(id), 3..=5) => {
+                Change::PublishIntent { file: id, length: 5, record: RECORD.to_vec(), publisher, attributes: None }
+            }
+            (Some(id), _) => Change::PublishDone { file: id, token: vec![number], modified_ms: None },
         })
     }
 

@@ -44,7 +44,11 @@ fn fixture_with_rules() -> Fixture {
     let action = Action::Rename { from: "/m/a".to_owned(), to: "/m/b".to_owned(), overwrite: true };
     let versions = PriorVersions { source: Some(b"v1".to_vec()), target: Some(b"v2".to_vec()) };
     fixture.done(Change::IntentBegin { mount: ROOT, action, versions });
-    let attributes = Attributes { owner: Some("ada".to_owned()), modified_ms: Some(7), ..Attributes::default() };
+    let attributes = Attributes {
+        owner: Some("ada".to_owned()),
+        modified: Some(citius_wire::Time::from_ms(7)),
+        ..Attributes::default()
+    };
     fixture.done(set_attributes("/w/4", attributes));
     fixture.done(chmod("/data", 0o750));
     fixture.done(pin("/w", true));
@@ -75,7 +79,7 @@ fn fixture_with_writes_and_intents() -> Fixture {
     fixture.done(Change::Abort { file: key(5), reason: AbortReason::Writer });
     fixture.done(Change::Create(create(key(6), "/w/6", WriteType::CacheThrough)));
     fixture.done(intend(key(6)));
-    fixture.done(Change::PublishDone { file: key(6), token: b"etag".to_vec() });
+    fixture.done(Change::PublishDone { file: key(6), token: b"etag".to_vec(), modified_ms: None });
     fixture.begun(delete("/gone", true));
     fixture.begun(rename("/data/ü #", "/data/to", false));
     fixture.begun(mkdir("/dir", true));
@@ -91,10 +95,10 @@ fn later_commands() -> Vec<(Option<Caller>, Change)> {
     vec![
         (again(4), init()),
         (again(1), mount_add("/elsewhere")),
-        (again(500), Change::Complete { file: key(2), length: 3 }),
+        (again(500), Change::Complete { file: key(2), length: 3, attributes: None }),
         (again(501), Change::Create(create(key(7), "/gone/x", WriteType::MustCache))),
-        (None, Change::PublishDone { file: key(4), token: b"t".to_vec() }),
-        (None, Change::PublishDone { file: key(6), token: b"etag".to_vec() }),
+        (None, Change::PublishDone { file: key(4), token: b"t".to_vec(), modified_ms: None }),
+        (None, Change::PublishDone { file: key(6), token: b"etag".to_vec(), modified_ms: None }),
         (None, intend(key(3))),
         (None, Change::OrphanedUploadCleaned { file: key(5) }),
         (None, Change::IntentDone { intent: intent_id(1), result: Ok(()) }),
@@ -243,7 +247,12 @@ fn many_files_fill_several_sections() {
         let change = Change::Create(create(file, &at, WriteType::MustCache));
         state.apply(&Command { caller, change }, 1_000_000).unwrap();
         if number % 3 == 0 {
-            state.apply(&Command { caller: None, change: Change::Complete { file, length: 1 } }, 1_000_000).unwrap();
+            state
+                .apply(
+                    &Command { caller: None, change: Change::Complete { file, length: 1, attributes: None } },
+                    1_000_000,
+                )
+                .unwrap();
         }
         if number % 5 == 0 {
             let abort = Change::Abort { file, reason: AbortReason::Writer };
@@ -309,5 +318,5 @@ fn commands_of_unknown_formats_are_refused() {
     let status = |bytes: &[u8]| Command::decode(bytes).unwrap_err().status;
     assert_eq!(status(&[]), Status::Corrupt);
     assert_eq!(status(&good[..good.len() - 1]), Status::Corrupt);
-    assert_eq!(status(&[&[2][..], &good[1..]].concat()), Status::Unsupported);
+    assert_eq!(status(&[&[3][..], &good[1..]].concat()), Status::Unsupported);
 }

@@ -8,7 +8,7 @@ fn abort(number: u8, reason: AbortReason) -> Change {
 }
 
 fn published(number: u8) -> Change {
-    Change::PublishDone { file: key(number), token: b"etag".to_vec() }
+    Change::PublishDone { file: key(number), token: b"etag".to_vec(), modified_ms: None }
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn a_must_cache_file_is_visible_once_it_is_complete() {
     assert_eq!(fixture.listed("/", ""), [("data", Seen::Mount(DATA))]);
 
     fixture.now_ms += 5;
-    assert_eq!(fixture.done(Change::Complete { file: key(1), length: 9 }), []);
+    assert_eq!(fixture.done(Change::Complete { file: key(1), length: 9, attributes: None }), []);
     assert_eq!((fixture.seen("/d/f"), fixture.seen("/d")), (Seen::File(key(1)), Seen::Implied));
     assert_eq!(fixture.listed("/", ""), [("d", Seen::Implied), ("data", Seen::Mount(DATA))]);
     let file = fixture.state.file(key(1)).unwrap();
@@ -113,7 +113,7 @@ fn a_must_cache_overwrite_becomes_visible_at_complete() {
     fixture.done(abort(2, AbortReason::Writer));
     assert_eq!(fixture.seen("/f"), Seen::File(key(1)), "an aborted overwrite leaves the old file");
     fixture.done(Change::Create(overwrite(key(3), "/f", WriteType::MustCache, None)));
-    let effects = fixture.done(Change::Complete { file: key(3), length: 1 });
+    let effects = fixture.done(Change::Complete { file: key(3), length: 1, attributes: None });
     assert_eq!(dropped_and_aborted(&effects), (vec![key(1)], vec![]));
     assert_eq!(fixture.seen("/f"), Seen::File(key(3)));
     assert!(fixture.state.file(key(1)).is_none());
@@ -150,8 +150,13 @@ fn publishing_steps_can_be_repeated_with_other_serials() {
     }
     let other_record = Change::StageStarted { file: key(1), record: b"upload 8".to_vec(), publisher: None };
     assert_eq!(fixture.refused(other_record), Status::FileBusy);
-    let other_publisher =
-        Change::PublishIntent { file: key(1), length: 5, record: RECORD.to_vec(), publisher: publisher(1, 9) };
+    let other_publisher = Change::PublishIntent {
+        file: key(1),
+        length: 5,
+        record: RECORD.to_vec(),
+        publisher: publisher(1, 9),
+        attributes: None,
+    };
     assert_eq!(fixture.refused(other_publisher.clone()), Status::Aborted, "this incarnation is not in the ring");
     for _ in 0..2 {
         assert_eq!(fixture.by(BOB, intend(key(1))).unwrap().reply, Reply::Condition { replaces: None });
@@ -193,21 +198,30 @@ fn each_write_type_refuses_the_commands_of_the_others() {
     assert_eq!(fixture.refused(stage(key(1))), Status::InvalidArgument);
     assert_eq!(fixture.refused(intend(key(1))), Status::InvalidArgument);
     assert_eq!(fixture.refused(Change::PublishFailed { file: key(1) }), Status::InvalidArgument);
-    assert_eq!(fixture.refused(Change::Complete { file: key(2), length: 1 }), Status::InvalidArgument);
+    assert_eq!(
+        fixture.refused(Change::Complete { file: key(2), length: 1, attributes: None }),
+        Status::InvalidArgument
+    );
 }
 
 #[test]
 fn complete_is_idempotent_and_final() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/f");
-    assert_eq!(fixture.done(Change::Complete { file: key(1), length: 5 }), []);
+    assert_eq!(fixture.done(Change::Complete { file: key(1), length: 5, attributes: None }), []);
     assert_eq!(fixture.done(Change::Renew { file: key(1), lease_ms: 1 }), []);
-    assert_eq!(fixture.refused(Change::Complete { file: key(1), length: 6 }), Status::InvalidArgument);
+    assert_eq!(
+        fixture.refused(Change::Complete { file: key(1), length: 6, attributes: None }),
+        Status::InvalidArgument
+    );
     assert_eq!(fixture.refused(abort(1, AbortReason::Writer)), Status::InvalidArgument);
     let too_long = u64::from(BLOCK_BYTES_MIN) * (u64::from(u32::MAX) + 1);
     assert!(units::block_count(too_long, BLOCK_BYTES_MIN) > u64::from(u32::MAX));
     fixture.done(Change::Create(create(key(2), "/g", WriteType::MustCache)));
-    assert_eq!(fixture.refused(Change::Complete { file: key(2), length: too_long }), Status::InvalidArgument);
+    assert_eq!(
+        fixture.refused(Change::Complete { file: key(2), length: too_long, attributes: None }),
+        Status::InvalidArgument
+    );
 }
 
 #[test]
@@ -221,7 +235,7 @@ fn complete_fails_if_a_block_is_lost() {
     let other = 1 - ring.owner(place, 0).unwrap().member;
     let other = &ring.members[other];
     fixture.done(Change::WorkerGone { worker: other.worker, incarnation: other.incarnation });
-    assert_eq!(fixture.refused(Change::Complete { file: key(1), length }), Status::Aborted);
+    assert_eq!(fixture.refused(Change::Complete { file: key(1), length, attributes: None }), Status::Aborted);
 }
 
 #[test]
@@ -230,7 +244,7 @@ fn clients_can_change_only_their_own_writes() {
     fixture.done(Change::Create(create(key(1), "/f", WriteType::MustCache)));
     for change in [
         Change::Renew { file: key(1), lease_ms: 1 },
-        Change::Complete { file: key(1), length: 1 },
+        Change::Complete { file: key(1), length: 1, attributes: None },
         abort(1, AbortReason::Writer),
     ] {
         assert_eq!(fixture.by(BOB, change).unwrap_err().status, Status::PermissionDenied);
@@ -247,7 +261,7 @@ fn record_and_token_sizes_are_limited() {
     assert_eq!(fixture.refused(record(RECORD_BYTES_MAX + 1)), Status::InvalidArgument);
     fixture.done(record(RECORD_BYTES_MAX));
     fixture.done(intend(key(1)));
-    let done = |bytes| Change::PublishDone { file: key(1), token: vec![0; bytes] };
+    let done = |bytes| Change::PublishDone { file: key(1), token: vec![0; bytes], modified_ms: None };
     assert_eq!(fixture.refused(done(TOKEN_BYTES_MAX + 1)), Status::InvalidArgument);
     fixture.done(done(TOKEN_BYTES_MAX));
 }

@@ -5,7 +5,13 @@ use citius_wire::*;
 
 pub(super) fn attributes() -> Box<citius_wire::Attributes> {
     let (owner, group) = (Some("ada".into()), Some("engineers".into()));
-    Box::new(citius_wire::Attributes { owner, group, mode: Some(0o640), modified_ms: None, accessed_ms: Some(NOW_MS) })
+    Box::new(citius_wire::Attributes {
+        owner,
+        group,
+        mode: Some(0o640),
+        modified: None,
+        accessed: Some(citius_wire::Time::from_ms(NOW_MS)),
+    })
 }
 
 pub(super) fn file_info() -> FileInfo {
@@ -38,4 +44,25 @@ pub(super) fn directory_info() -> FileInfo {
         attributes: None,
         has_acl: false,
     }
+}
+
+/// The attributes and terms that come with a create, a close and a mkdir.
+pub(super) fn samples(s: &mut super::Samples) {
+    let (file, write_type) = (FileKey([2; 16]), WriteType::Through);
+    let attributes = Attributes { modified: Some(Time::from_ns(1_000_000_007)), ..*attributes() };
+    let terms = Some(WriteTerms { id: Some(StableId(3)), is_open: true, ..attributes.clone().into() }.into());
+    let given = Some(WriterAttributes { user: "ada".into(), attributes: attributes.clone() }.into());
+    let (worker, incarnation) = (WorkerId(1), Incarnation(5));
+    let operations = vec![
+        Operation::Create { path: "/a".into(), overwrite: true, parents: false, write_type, block_bytes: 0, terms },
+        Operation::Complete { file, length: 5, attributes: Some(attributes.clone().into()) },
+        Operation::Mkdir { path: "/d".into(), parents: false, attributes: Some(attributes.clone().into()) },
+        Operation::PublishIntent { file, length: 5, record: vec![], worker, incarnation, attributes: given },
+    ];
+    s.ask("batch.terms", &Batch { first: Serial(1), operations }, &[]);
+    let closing = Closing { attributes, metadata: Some(vec![("content-type".into(), "text/plain".into())]) };
+    let published = closing.reply()(file);
+    s.ask("publish.closing", &Publish { handle: Handle(1), length: 5, closing: closing.clone() }, &[]);
+    s.answer::<Publish>("publish.closing", Ok(published), &[]);
+    s.ask("put.closing", &Put { capability: vec![], incarnation, must_sync: false, content: vec![7], closing }, &[]);
 }

@@ -9,6 +9,7 @@ mod access;
 mod files;
 mod jobs;
 mod lineage;
+mod objects;
 mod users;
 mod workers;
 
@@ -177,12 +178,13 @@ fn master_samples(s: &mut Samples) {
     members_and_writers(s);
     leases(s);
     posix(s);
-    objects(s);
+    objects::samples(s);
     let operations = vec![
         Operation::WallClock { worker: WorkerId(1), time_ms: NOW_MS },
         Operation::WaitReason { path: "/a".into() },
     ];
     s.ask("batch.waits", &Batch { first: Serial(1), operations }, &[]);
+    files::samples(s);
     workers::samples(s);
     users::samples(s);
     s.ask("batch.lineage", &lineage::batch(), &[]);
@@ -262,13 +264,23 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Staged>("staged", Ok(Done {}), &[]);
     s.ask("commit", &Commit { handle, must_sync: true }, &[]);
     s.answer::<Commit>("commit", Ok(Done {}), &[]);
-    s.ask("publish", &Publish { handle, length: 5 }, &[]);
-    s.answer::<Publish>("publish", Ok(Published { file }), &[]);
+    s.ask("publish", &Publish { handle, length: 5, closing: Default::default() }, &[]);
+    s.answer::<Publish>("publish", Ok(Published { file, has_attributes: false }), &[]);
     s.ask("extend", &Extend { handle, source: Attach { capability: vec![7; 40] }, added: b"more".to_vec() }, &[]);
     s.answer::<Extend>("extend", Ok(Done {}), &[]);
     let content = b"content".to_vec();
-    s.ask("put", &Put { capability: vec![7; 40], incarnation: Incarnation(3), must_sync: true, content }, &[]);
-    s.answer::<Put>("put", Ok(Published { file }), &[]);
+    s.ask(
+        "put",
+        &Put {
+            capability: vec![7; 40],
+            incarnation: Incarnation(3),
+            must_sync: true,
+            content,
+            closing: Default::default(),
+        },
+        &[],
+    );
+    s.answer::<Put>("put", Ok(Published { file, has_attributes: false }), &[]);
     s.ask("get", &Get { file: Attach { capability: vec![7; 40] }, length: 7, mode: ReadMode::Refetch }, &[]);
     s.answer::<Get>("get", Err(Failure::unknown_request(Kind::Get)), &[]);
     s.ask("load", &Load { capability: vec![7; 40], index: 1, reason: citius_wire::LoadReason::Requested }, &[]);
@@ -335,6 +347,7 @@ pub(crate) fn batch() -> Batch {
                 parents: false,
                 write_type: WriteType::MustCache,
                 block_bytes: 2 << 20,
+                terms: None,
             },
             Operation::MountList,
         ],
@@ -561,6 +574,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             parents: false,
             write_type: WriteType::CacheThrough,
             block_bytes: 0,
+            terms: None,
         },
         Operation::SetAttributes { path: path(), attributes: attributes() },
         Operation::SetPinned { path: path(), is_pinned: true },
@@ -576,9 +590,9 @@ pub(crate) fn operations() -> Vec<Operation> {
             failed: vec![(FileKey([2; 16]), Failure::new(Status::UnderStore, "refused"))],
         })),
         Operation::Renew { file },
-        Operation::Complete { file, length: 5 },
+        Operation::Complete { file, length: 5, attributes: None },
         Operation::Abort { file },
-        Operation::Mkdir { path: path(), parents: true },
+        Operation::Mkdir { path: path(), parents: true, attributes: None },
         Operation::Delete { path: path(), recursive: true },
         Operation::Rename { from: path(), to: "/data/c".into(), overwrite: false },
         Operation::MountAdd {
@@ -593,7 +607,14 @@ pub(crate) fn operations() -> Vec<Operation> {
         Operation::Cluster,
         Operation::Ring { epoch: Epoch(0) },
         Operation::StageStarted { file, record: b"upload-1".to_vec() },
-        Operation::PublishIntent { file, length: 5, record: vec![], worker: WorkerId(1), incarnation: Incarnation(5) },
+        Operation::PublishIntent {
+            file,
+            length: 5,
+            record: vec![],
+            worker: WorkerId(1),
+            incarnation: Incarnation(5),
+            attributes: None,
+        },
         Operation::PublishDone { file, token: b"etag".to_vec() },
         Operation::PublishFailed { file },
         Operation::MountCheck { path: "/data".into(), may_write: true },
@@ -644,6 +665,8 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
             write_type: WriteType::Through,
             capability: capability(),
             lease_ms: 60_000,
+            is_new_file: false,
+            metadata: None,
         })),
         Outcome::Mount(Box::new(mount_info())),
         Outcome::Mounts(vec![mount_info(), mount_info()]),
@@ -735,62 +758,4 @@ fn posix(s: &mut Samples) {
         Ok(HeartbeatReply { view: None, tasks: vec![], renamed, has_backlog: false, now_ms: NOW_MS }),
         &[],
     );
-}
-
-fn objects(s: &mut Samples) {
-    let (path, id, version) = (|| "/a".to_owned(), UploadId([1; 16]), FileKey([2; 16]));
-    let (name, properties) = (|| UploadName { path: path(), id }, || vec![("n".to_owned(), "v".to_owned())]);
-    let part = Part { number: 1, attempt: id, digest: [5; 8], length: 2, modified_ms: 3, checksum: vec![4] };
-    let key = AccessKey { name: "n".into(), id: "i".into(), secret: "s".into(), is_administrator: true };
-    let terms =
-        WriteTerms { replaces: Expected::Version(version), properties: properties(), completes: Some((id, [3; 16])) };
-    let changes = [
-        ObjectChange::SetTerms(version, terms),
-        ObjectChange::SetProperties { path: path(), version: Some(version), changes: vec![("n".into(), None)] },
-        ObjectChange::BeginUpload(name(), properties()),
-        ObjectChange::AddPart(name(), part.clone()),
-        ObjectChange::AbortUpload(name()),
-        ObjectChange::ForgetUpload(name()),
-        ObjectChange::AddKey(key.clone()),
-        ObjectChange::RemoveKey("n".into()),
-    ];
-    let others = [
-        ObjectOperation::DeleteFile(path(), Expected::File),
-        ObjectOperation::DeleteDirectory(path()),
-        ObjectOperation::PruneDirectory(path()),
-        ObjectOperation::DirectoryProperties(path()),
-        ObjectOperation::Upload(name(), true),
-        ObjectOperation::OpenUploads(path(), name()),
-        ObjectOperation::ExpiredUploads(5),
-        ObjectOperation::Keys,
-    ];
-    let operations =
-        changes.map(ObjectOperation::Change).into_iter().chain(others).map(|it| Operation::Object(Box::new(it)));
-    let report =
-        Operation::ReportTraffic(Box::new(InterfaceTraffic { requests: 1, ..InterfaceTraffic::none(Interface::Fuse) }));
-    s.ask("objects", &Batch { first: Serial(1), operations: operations.chain([report]).collect() }, &[]);
-    let metadata = [
-        ObjectOperation::StoredMetadata(path(), version, citius_wire::TagLookup::Always),
-        ObjectOperation::MetadataOfWrite { id: version, is_copy: true },
-    ];
-    let operations = metadata.map(|query| Operation::Object(Box::new(query))).into();
-    s.ask("metadata", &Batch { first: Serial(1), operations }, &[]);
-    s.ask(
-        "exchange",
-        &Batch { first: Serial(1), operations: vec![Operation::Exchange(path(), "/data/c".into())] },
-        &[],
-    );
-    let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
-    s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
-    let phase = UploadPhase::Completed(version, [3; 16]);
-    let upload =
-        Upload { name: name(), directory: "/".into(), properties: properties(), began_ms: 1, changed_ms: 2, phase };
-    let outcomes = [
-        ObjectOutcome::Properties(properties()),
-        ObjectOutcome::Upload(upload.clone(), vec![part]),
-        ObjectOutcome::Uploads(vec![upload]),
-        ObjectOutcome::Keys(vec![key]),
-    ];
-    let results = outcomes.map(|it| Ok(Outcome::Object(Box::new(it)))).into();
-    s.answer::<Batch>("objects", Ok(BatchReply { results }), &[]);
 }

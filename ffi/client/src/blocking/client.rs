@@ -46,6 +46,7 @@ impl Client {
         async fn stat(path: &str) -> FileInfo;
         async fn read_file(path: &str) -> Vec<u8>;
         async fn mkdir(path: &str, parents: bool) -> ();
+        async fn mkdir_with(path: &str, parents: bool, attributes: &Attributes) -> ();
         async fn delete(path: &str, recursive: bool) -> ();
         async fn rename(from: &str, to: &str, overwrite: bool) -> ();
         async fn set_attributes(path: &str, attributes: Attributes) -> ();
@@ -124,6 +125,11 @@ impl Client {
     /// As [`AsyncClient::create`], blocking. It has the same errors.
     pub fn create(&self, path: &str, options: CreateOptions) -> Result<Writer, Error> {
         wait(self.0.create(path, options))?.map(Writer)
+    }
+
+    /// As [`AsyncClient::create_with`], blocking. It has the same errors.
+    pub fn create_with(&self, path: &str, options: CreateOptions, terms: &crate::WriteTerms) -> Result<Writer, Error> {
+        wait(self.0.create_with(path, options, terms))?.map(Writer)
     }
 
     /// As [`AsyncClient::write_file`], blocking. It has the same errors.

@@ -1,7 +1,7 @@
 //! A draft for blocking code.
 
 use super::{Client, Writer, wait};
-use crate::{CreateOptions, Draft, Error, OpenMode, SpoolSpace};
+use crate::{Attributes, CreateOptions, Draft, Error, OpenMode, SpoolSpace};
 
 /// A [`Draft`] whose calls block, and can be interrupted as those of a [`Client`]. They have the same errors.
 pub struct BlockingDraft(Draft);
@@ -16,6 +16,11 @@ impl BlockingDraft {
         space: SpoolSpace,
     ) -> Result<Self, Error> {
         wait(Draft::open(client.as_async(), path, mode, options, space))?.map(Self)
+    }
+
+    /// As [`Draft::create`].
+    pub fn create(client: &Client, path: &str, options: CreateOptions, attributes: Attributes) -> Result<Self, Error> {
+        wait(Draft::create(client.as_async(), path, options, attributes))?.map(Self)
     }
 
     /// As [`Draft::length`].

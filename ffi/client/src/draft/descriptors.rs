@@ -16,7 +16,7 @@ impl Draft {
 
     /// Creates a file that must not exist. No other client can create it, whatever fails before it is published.
     pub async fn create_exclusively(&mut self) -> Result<(), Error> {
-        self.create(false).await
+        self.take_path(false, &WriteTerms::default()).await
     }
 
     /// The file in the cluster.
@@ -87,9 +87,14 @@ impl Draft {
             return Ok(());
         }
         if self.is_dirty() {
-            self.attributes.modified_ms = change.modified_ms.take().or(self.attributes.modified_ms);
+            self.attributes.modified = change.modified.take().or(self.attributes.modified);
         }
         self.store_attributes(change).await
+    }
+
+    /// Names the rights that the file has. If another client takes it from its path, a publication there gets them too.
+    pub fn keep_rights(&mut self, rights: Attributes) {
+        self.rights = rights;
     }
 
     /// Gives the master the attributes of a new file before its publication. Returns false if the master does not know
@@ -98,7 +103,7 @@ impl Draft {
         if self.file.version().is_some() || !self.holds_path() {
             return Ok(self.file.version().is_some());
         }
-        self.store_attributes(Attributes { modified_ms: None, ..self.attributes.clone() }).await.map(|()| true)
+        self.store_attributes(self.attributes.clone().take_rights()).await.map(|()| true)
     }
 
     /// Publishes a new, empty draft as a copy of a file. The under-store copies it if it can. `on_create` gets the key
@@ -112,9 +117,8 @@ impl Draft {
         self.abort_writer_for_restart().await;
         let copy = async {
             let options = CreateOptions { overwrite: !self.state.is_exclusive(), ..self.options };
-            let terms = WriteTerms::default();
+            let terms = Attributes { modified: None, ..self.attributes.clone() }.into();
             let mut target = CopyTarget::new(&self.file.path, options, &terms);
-            target.attributes = Some(&self.attributes);
             target.on_create = on_create;
             let written = self.file.client.copy_to(source, target, |_| true).await?;
             self.reset(Some(Base::new(FileVersion { key: written.version, length: written.length, series: None })));

@@ -46,7 +46,7 @@ pub use spool::SpoolSpace;
 pub use state::FILE_BYTES_MAX;
 pub use tracked::TrackedFile;
 
-use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status};
+use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms};
 use base::Base;
 use citius_wire::{ClientId, Properties};
 use spool::{Need, Spool};
@@ -85,6 +85,10 @@ pub struct Draft {
     writer: Option<Box<AsyncWriter>>,
     /// To be set with the next publication.
     attributes: Attributes,
+    /// Those of [`Draft::create`], which each writer has from its start.
+    created_with: Attributes,
+    /// See [`Draft::keep_rights`].
+    rights: Attributes,
     /// The metadata of the base, which the writer has been given.
     metadata: Properties,
     /// The state says whether a write may overwrite.
@@ -108,7 +112,7 @@ impl Draft {
     ) -> Result<Self, Error> {
         let mut draft = Self::new(TrackedFile::new(client, path), options, space, Owner::Program);
         match mode {
-            OpenMode::Create => draft.create(options.overwrite).await?,
+            OpenMode::Create => draft.take_path(options.overwrite, &WriteTerms::default()).await?,
             OpenMode::Existing => draft.reset(Some(Base::of(Box::pin(client.open(path)).await?))),
             OpenMode::ExistingOrCreate => match open_if_there(client, path).await? {
                 Some(file) => draft.reset(Some(Base::of(file))),
@@ -117,6 +121,22 @@ impl Draft {
         }
         draft.file.identify().await?;
         Ok(draft)
+    }
+
+    /// As [`Draft::open`] with [`OpenMode::Create`], for a file that appears with these attributes. It has no spool, so
+    /// it takes its bytes in order.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::create_with`].
+    pub async fn create(
+        client: &AsyncClient,
+        path: &str,
+        options: CreateOptions,
+        attributes: Attributes,
+    ) -> Result<Self, Error> {
+        let mut draft = Self::new(TrackedFile::new(client, path), options, SpoolSpace::none(), Owner::Program);
+        draft.created_with = attributes.clone();
+        draft.take_path(options.overwrite, &attributes.into()).await.map(|()| draft)
     }
 
     /// The length in bytes, with all changes.
@@ -214,6 +234,8 @@ impl Draft {
             spool: Spool::new(space),
             writer: None,
             attributes: Attributes::default(),
+            created_with: Attributes::default(),
+            rights: Attributes::default(),
             metadata: Properties::new(),
             options,
             owner,
@@ -279,7 +301,7 @@ impl Draft {
         let count = bytes.len() as u64;
         let progress = Progress { streamed: self.streamed(), spooled_bytes: self.spool.bytes() };
         let route = self.state.write(offset, count, progress).map_err(|refusal| self.explain(refusal))?;
-        self.attributes.modified_ms = None;
+        self.attributes.modified = None;
         if route == Route::RewindAndSpool {
             self.rewind().await?;
         }
@@ -305,7 +327,7 @@ impl Draft {
             Resize::CutSpool => {}
             Resize::RewindAndCutSpool => self.rewind().await?,
         }
-        self.attributes.modified_ms = None;
+        self.attributes.modified = None;
         self.spool.truncate(length)
     }
 

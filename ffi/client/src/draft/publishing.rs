@@ -7,10 +7,8 @@ use super::state::{Found, Phase, State, Verdict};
 use super::{CHUNK_BYTES, Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms};
 use citius_rpc::Runtime;
-use citius_wire::{ClientId, ObjectChange, Properties};
+use citius_wire::{ClientId, Expected};
 use std::time::{Duration, Instant};
-
-const OWNER_WRITES: u32 = 0o200;
 
 /// The attempts of one call, with its clock.
 struct Retries {
@@ -27,9 +25,9 @@ impl Retries {
 
 impl Draft {
     /// Begins a new file, and takes its path at once.
-    pub(super) async fn create(&mut self, overwrite: bool) -> Result<(), Error> {
+    pub(super) async fn take_path(&mut self, overwrite: bool, terms: &WriteTerms) -> Result<(), Error> {
         self.state = State::created(overwrite);
-        self.writer = Some(self.create_writer(overwrite).await?);
+        self.writer = Some(self.create_writer(overwrite, terms).await?);
         Ok(())
     }
 
@@ -38,7 +36,7 @@ impl Draft {
     /// # Errors
     /// As [`Draft::open`].
     pub async fn create_unless_there(&mut self) -> Result<(), Error> {
-        match self.create_writer(false).await {
+        match self.create_writer(false, &WriteTerms::default()).await {
             Ok(writer) => self.writer = Some(writer),
             Err(error) if matches!(error.status(), Status::AlreadyExists | Status::FileBusy) => {
                 let found = open_if_there(&self.file.client, &self.file.path).await?;
@@ -89,11 +87,13 @@ impl Draft {
         self.abort_writer().await;
     }
 
-    pub(super) async fn create_writer(&self, overwrite: bool) -> Result<Box<AsyncWriter>, Error> {
+    pub(super) async fn create_writer(&self, overwrite: bool, terms: &WriteTerms) -> Result<Box<AsyncWriter>, Error> {
         let client = &self.file.client;
         let created = match self.holder() {
             Some(holder) => Box::pin(client.create_reserved(&self.file.path, self.options.write_type, holder)).await,
-            None => Box::pin(client.create(&self.file.path, CreateOptions { overwrite, ..self.options })).await,
+            None => {
+                Box::pin(client.create_with(&self.file.path, CreateOptions { overwrite, ..self.options }, terms)).await
+            }
         };
         created.map(Box::new)
     }
@@ -164,55 +164,64 @@ impl Draft {
         Ok(self.writer.insert(writer))
     }
 
-    /// Path and version are compared once the writer exists, because no other file can take the path then without
-    /// ending it.
+    /// The master checks the terms when it gives the writer its path. No other file can take that without ending it.
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
-        self.file.follow_stable_id().await?;
         while self.file.path().is_some() {
-            let writer = match self.create_in_turn().await {
-                // Its directory may have been renamed.
-                Err(error) if error.status() == Status::NotFound && self.file.follow_stable_id().await? => continue,
-                Err(error) if error.status() == Status::PermissionDenied && matches!(self.owner, Owner::Mount(_)) => {
-                    Box::pin(self.create_as_owner()).await?.ok_or(error)?
+            let terms = self.terms();
+            let overwrite = !self.state.is_exclusive();
+            let mut writer = match self.file.client.in_turn(|| self.create_writer(overwrite, &terms)).await {
+                Ok(writer) => writer,
+                Err(refusal) => {
+                    self.catch_up(&terms, refusal).await?;
+                    continue;
                 }
-                created => created?,
             };
-            let is_in_place = match self.file.follow_stable_id().await {
-                Ok(false) => self.take_over(writer.key()).await.map(|()| true),
-                has_moved => has_moved.map(|_| false),
-            };
-            if matches!(is_in_place, Ok(true)) {
-                return Ok(writer);
-            }
+            let Err(error) = self.take_over(&mut writer).await else { return Ok(writer) };
             writer.abort().await;
-            if let Err(error) = is_in_place
-                && !(error.status() == Status::Conflict && self.file.follow_stable_id().await?)
-            {
+            if !(error.status() == Status::Conflict && self.file.follow_stable_id().await?) {
                 return Err(error);
             }
         }
         Err(changed_by_another_client())
     }
 
-    async fn create_in_turn(&self) -> Result<Box<AsyncWriter>, Error> {
-        self.file.client.in_turn(|| self.create_writer(!self.state.is_exclusive())).await
+    fn terms(&self) -> WriteTerms {
+        let base = self.file.version().filter(|_| self.state.needs_base());
+        WriteTerms {
+            id: self.file.stable_id(),
+            replaces: base.map_or(Expected::Anything, |base| Expected::Version(base.key)),
+            attributes: if self.file.version().is_none() { self.created_with.clone() } else { Attributes::default() },
+            is_open: matches!(self.owner, Owner::Mount(_)),
+            ..WriteTerms::default()
+        }
     }
 
-    /// Lifts the write protection of a file for a moment. `None` if it has none, or if this is not its owner.
-    async fn create_as_owner(&self) -> Result<Option<Box<AsyncWriter>>, Error> {
-        let mode = self.file.client.stat(&self.file.path).await.ok().and_then(|info| info.attributes?.mode);
-        let Some(mode) = mode.filter(|mode| mode & OWNER_WRITES == 0) else { return Ok(None) };
-        let chmod = |mode| self.store_attributes(Attributes { mode: Some(mode), ..Attributes::default() });
-        if chmod(mode | OWNER_WRITES).await.is_err() {
-            return Ok(None);
+    /// Follows the file, after the master has refused these terms. It may have another path, or its content another key.
+    async fn catch_up(&mut self, refused: &WriteTerms, refusal: Error) -> Result<(), Error> {
+        if !matches!(refusal.status(), Status::NotFound | Status::VersionChanged) {
+            return Err(refusal);
         }
-        let created = self.create_in_turn().await;
-        chmod(mode).await.and(created.map(Some))
+        if self.file.follow_stable_id().await? {
+            return Ok(());
+        }
+        if self.state.needs_base() {
+            match self.follow_other_clients().await {
+                Err(error) if error.status() == Status::Conflict && self.file.follow_stable_id().await? => {
+                    return Ok(());
+                }
+                followed => followed?,
+            }
+        }
+        match refusal.status() {
+            _ if self.terms() != *refused => Ok(()),
+            Status::VersionChanged => Err(changed_by_another_client()),
+            _ => Err(refusal),
+        }
     }
 
     /// Prepares a write to take the place of the version that is at the path now. An append or an edit keeps its
     /// metadata.
-    async fn take_over(&mut self, write: FileKey) -> Result<(), Error> {
+    async fn take_over(&mut self, writer: &mut AsyncWriter) -> Result<(), Error> {
         self.metadata.clear();
         self.follow_other_clients().await?;
         if self.state.phase() == Phase::Replacing {
@@ -227,16 +236,11 @@ impl Draft {
         if self.metadata.is_empty() {
             return Ok(());
         }
-        match self.set_properties(write, self.metadata.clone()).await {
+        match writer.set_properties(self.metadata.clone()).await {
             // The content matters more.
             Err(error) if error.status() == Status::NoSpace => Ok(()),
             set => set,
         }
-    }
-
-    async fn set_properties(&self, write: FileKey, properties: Properties) -> Result<(), Error> {
-        let terms = WriteTerms { properties, ..WriteTerms::default() };
-        self.file.client.change_objects(ObjectChange::SetTerms(write, terms)).await
     }
 
     async fn follow_other_clients(&mut self) -> Result<(), Error> {
@@ -303,40 +307,38 @@ impl Draft {
         if self.writer().await?.position() == 0 && self.is_dirty() {
             Box::pin(self.extend_base()).await?;
         }
-        // New content unsets the time. The others come first, so that the file never appears without them.
-        let time = Attributes { modified_ms: self.attributes.modified_ms, ..Attributes::default() };
-        let others = Attributes { modified_ms: None, ..self.attributes.clone() };
         if self.is_dirty() {
             self.stream_until(self.length()).await?;
-            if let Err(error) = self.store_attributes(others).await {
-                // The master forgets the owner of a new file with its write.
-                return Err(Box::pin(self.writer().await?.abort_reason()).await.unwrap_or(error));
-            }
             let write = self.writer().await?.key();
             Box::pin(self.name_series(write)).await;
             before_close(write, self.length());
             let key = self.close_writer(write, retries).await?;
             self.reset(Some(self.published_as(write, key, self.length())));
-        } else {
-            // Another client has created the file too, and this one has added nothing.
-            self.abort_writer().await;
+            self.attributes = Attributes::default();
+            return Ok(());
         }
-        self.attributes = Attributes::default();
-        self.store_attributes(time).await
+        // Another client has created the file too, and this one has added nothing.
+        self.abort_writer().await;
+        let modified = core::mem::take(&mut self.attributes).modified;
+        self.store_attributes(Attributes { modified, ..Attributes::default() }).await
     }
 
     /// Tells readers of the base that they can follow this write. If that fails, they take it for a replacement.
-    async fn name_series(&self, write: FileKey) {
+    async fn name_series(&mut self, write: FileKey) {
         let Some(base) = self.extended_version() else { return };
         let Ok(Some(file)) = self.file.content().await else { return };
         let series = Series::after(base, file, write).to_property();
-        drop(self.set_properties(write, self.metadata.iter().cloned().chain([series]).collect()).await);
+        if let Some(writer) = &mut self.writer {
+            drop(writer.set_properties(self.metadata.iter().cloned().chain([series]).collect()).await);
+        }
     }
 
     /// Returns the key of the new version. The file may have been published in spite of an error, as by a worker just
     /// before it died, so the master has the last word.
     async fn close_writer(&mut self, write: FileKey, retries: &Retries) -> Result<FileKey, Error> {
-        let error = match self.writer().await?.complete().await {
+        let rights = if self.writer().await?.is_new_file() { self.rights.clone() } else { Attributes::default() };
+        let attributes = self.attributes.clone().or(rights);
+        let error = match self.writer().await?.complete(attributes).await {
             Ok(written) => {
                 self.writer = None;
                 return Ok(written.version);

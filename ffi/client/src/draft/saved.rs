@@ -4,8 +4,12 @@
 use super::spool::Spool;
 use super::state::State;
 use super::{Draft, SpoolSpace};
-use crate::{Attributes, Error, FileKey};
-use rkyv::{Archive, Deserialize, Serialize, rancor};
+use crate::{Attributes, Error, FileKey, WriteTerms};
+use citius_wire::{Layout, append_archive, read_archive};
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// Precedes a header that has a table. No other begins so: its first bytes are a name, or the mode in a note.
+const TABLE_MARK: [u8; 4] = [0xff; 4];
 
 /// A draft without its bytes, and without its [`TrackedFile`](super::TrackedFile), which its owner keeps.
 #[derive(Archive, Serialize, Deserialize)]
@@ -15,6 +19,23 @@ struct Header {
     holds_path: bool,
     is_rebased: bool,
     note: Vec<u8>,
+}
+
+impl Header {
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        match append_archive(self, &mut bytes) {
+            Layout::Plain => bytes,
+            Layout::WithTable => [&TABLE_MARK[..], &bytes].concat(),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        match bytes.strip_prefix(&TABLE_MARK) {
+            Some(rest) => read_archive(rest, Layout::WithTable),
+            None => read_archive(bytes, Layout::Plain),
+        }
+    }
 }
 
 /// The changes that an earlier process has saved.
@@ -27,7 +48,7 @@ impl SavedDraft {
     /// `None` if its file is missing or damaged.
     pub fn load(space: &SpoolSpace, number: u64) -> Option<Self> {
         let (spool, header) = Spool::load(space, number)?;
-        Some(Self { header: rkyv::from_bytes::<Header, rancor::Failure>(&header).ok()?, spool })
+        Some(Self { header: Header::decode(&header)?, spool })
     }
 
     /// The bytes that its owner has saved with it.
@@ -63,7 +84,7 @@ impl Draft {
             is_rebased: self.is_rebased,
             note,
         });
-        self.spool.save(header.and_then(|header| rkyv::to_bytes::<rancor::Failure>(&header).ok()).as_deref())
+        self.spool.save(header.map(|header| header.encode()).as_deref())
     }
 
     /// Gives a new draft the saved changes of its base.
@@ -80,13 +101,12 @@ impl Draft {
     /// Goes on after a publication that the earlier process has completed, but not reported.
     ///
     /// # Errors
-    /// If some of its attributes may still be missing. The content is safe.
+    /// As [`Draft::prepare_appends`]. The content is safe.
     pub async fn finish_publication(&mut self, write: FileKey, key: FileKey, length: u64) -> Result<(), Error> {
         let has_appended = self.has_only_appended();
-        let attributes = core::mem::take(&mut self.attributes);
+        self.attributes = Attributes::default();
         self.is_rebased |= length != self.length();
         self.reset(Some(self.published_as(write, key, length)));
-        self.store_attributes(attributes).await?;
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }
 
@@ -94,7 +114,7 @@ impl Draft {
     /// any other meanwhile, the publication decides.
     pub async fn take_path_again(&mut self) {
         if self.file.version().is_none() && self.is_dirty() && self.file.path().is_some() {
-            self.writer = self.create_writer(false).await.ok();
+            self.writer = self.create_writer(false, &WriteTerms::default()).await.ok();
         }
     }
 }

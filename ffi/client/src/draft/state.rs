@@ -298,6 +298,11 @@ impl State {
         Ok(if must_rewind { Resize::RewindAndCutSpool } else { Resize::CutSpool })
     }
 
+    /// Whether its changes are right only on top of its base. That is then the condition of its write.
+    pub(super) fn needs_base(&self) -> bool {
+        self.phase == Phase::Editing && self.kept > 0
+    }
+
     /// Decides whether the draft may replace what its writer has found. A publication must never drop another client's
     /// changes, unless the draft was emptied first.
     pub(super) fn meet(&self, found: Found, has_stable_id: bool) -> Verdict {

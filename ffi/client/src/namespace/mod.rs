@@ -4,7 +4,7 @@ pub(crate) mod cache;
 mod leases;
 pub(crate) mod listing;
 mod objects;
-mod posix;
+pub(crate) mod posix;
 pub(crate) mod watch;
 
 use crate::client::{AsyncClient, ClientInner};
@@ -84,8 +84,17 @@ impl AsyncClient {
     /// # Errors
     /// `AlreadyExists`, `NotFound` if the parent does not exist, or another status that the master returns.
     pub async fn mkdir(&self, path: &str, parents: bool) -> Result<(), Error> {
+        self.mkdir_with(path, parents, &Attributes::default()).await
+    }
+
+    /// As [`AsyncClient::mkdir`], but a new directory appears with these attributes. Its parents do not get them.
+    ///
+    /// # Errors
+    /// Also as [`AsyncClient::set_attributes`].
+    pub async fn mkdir_with(&self, path: &str, parents: bool, attributes: &Attributes) -> Result<(), Error> {
         let path = parse_path(path)?;
-        self.execute_expecting_done(Operation::Mkdir { path: path.to_string(), parents }, &path).await
+        let mkdir = self.operation_of(posix::PathChange::Mkdir { path: path.as_str(), parents, attributes }).await?;
+        self.execute_expecting_done(mkdir, &path).await
     }
 
     /// Deletes a file or an empty directory. With `recursive`, deletes a directory with all its contents.
@@ -109,7 +118,7 @@ impl AsyncClient {
     }
 
     /// Sets owner, group, mode or times of a file or directory, or of a file that is being written. The master enforces
-    /// them. The under-store is not changed.
+    /// them.
     ///
     /// # Errors
     /// `NotFound`, `ReadOnly`, `InvalidArgument` as [`Attributes::check`], or another status that the master returns.

@@ -1,14 +1,23 @@
 //! The calls of a POSIX mount besides those on files: extended attributes, stable ids, advisory locks, and a clean start after a crash.
 
 use super::parse_path;
-use crate::client::AsyncClient;
-use crate::cluster::retry::Retry;
+use crate::client::{AsyncClient, connect_patiently};
 use crate::config::Config;
 use crate::error::Error;
 use citius_wire::{
-    CLOSE_NOTICE, ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX, LockChange, LockedFile,
-    NamespacePath, Operation, Outcome, Serial, StableId, Status,
+    Attributes, CLOSE_NOTICE, ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX, LockChange,
+    LockedFile, NamespacePath, Operation, Outcome, Serial, StableId, Status,
 };
+
+/// A change for [`AsyncClient::change_once`]. Its fields are the arguments of the call with the same name.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "the calls describe them")]
+pub enum PathChange<'a> {
+    Mkdir { path: &'a str, parents: bool, attributes: &'a Attributes },
+    Delete { path: &'a str, recursive: bool },
+    Rename { from: &'a str, to: &'a str, overwrite: bool },
+    Exchange(&'a str, &'a str),
+}
 
 impl AsyncClient {
     /// The names and values of the extended attributes of a path, sorted by name. A path that does not exist has none.
@@ -125,7 +134,8 @@ impl AsyncClient {
     ///
     /// # Errors
     /// Any status that the master returns.
-    pub async fn change_once(&self, (client, serial): (ClientId, Serial), change: Operation) -> Result<(), Error> {
+    pub async fn change_once(&self, (client, serial): (ClientId, Serial), change: PathChange<'_>) -> Result<(), Error> {
+        let change = self.operation_of(change).await?;
         let sender = if client == self.id() { self.clone() } else { Box::pin(self.stand_in_for(client)).await? };
         match Box::pin(sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable)).await? {
             Outcome::Done => Ok(()),
@@ -135,15 +145,25 @@ impl AsyncClient {
 
     async fn stand_in_for(&self, dead: ClientId) -> Result<Self, Error> {
         let config = Config { cached_names_max: 0, cached_listings: false, ..self.config().clone() };
-        let mut retry = Retry::new(self.0.deadline(), &self.0);
-        loop {
-            match Self::connect_as(Some(dead), self.endpoint(), config.clone()).await {
-                Err(error) if error.status().is_retryable() || error.status() == Status::TimedOut => {
-                    retry.wait(error).await?
+        let connect = || Self::connect_as(Some(dead), self.endpoint(), config.clone());
+        connect_patiently(config.runtime, config.timeout, connect, Error::is_absence).await
+    }
+
+    pub(super) async fn operation_of(&self, change: PathChange<'_>) -> Result<Operation, Error> {
+        Ok(match change {
+            PathChange::Mkdir { path, parents, attributes } => {
+                let attributes = (!attributes.is_empty()).then(|| Box::new(attributes.clone()));
+                if attributes.is_some() {
+                    self.0.check_master_knows_terms().await?;
                 }
-                connected => return connected,
+                Operation::Mkdir { path: path.into(), parents, attributes }
             }
-        }
+            PathChange::Delete { path, recursive } => Operation::Delete { path: path.into(), recursive },
+            PathChange::Rename { from, to, overwrite } => {
+                Operation::Rename { from: from.into(), to: to.into(), overwrite }
+            }
+            PathChange::Exchange(one, other) => Operation::Exchange(one.into(), other.into()),
+        })
     }
 
     /// The version that a write has become, by the [key](crate::AsyncWriter::key) of its writer; `None` if it was aborted. Waits until it has ended.

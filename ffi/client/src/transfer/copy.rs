@@ -15,18 +15,16 @@ pub struct CopyTarget<'a> {
     pub(crate) path: &'a str,
     pub(crate) options: CreateOptions,
     pub(crate) terms: &'a WriteTerms,
-    /// It gets them before any content, so that nobody else can read it in between. The time of modification ends then.
-    pub attributes: Option<&'a Attributes>,
-    /// The same for its ACL.
+    /// It gets this ACL before any content, so that nobody else can read it in between.
     pub acl: Option<&'a AclChange>,
     /// Gets the key of each write before that has any content, for [`AsyncClient::outcome_of_write`].
     pub on_create: &'a (dyn Fn(FileKey) + Sync),
 }
 
 impl<'a> CopyTarget<'a> {
-    /// A file with the rights that it has, or inherits.
+    /// A file without an ACL of its own.
     pub fn new(path: &'a str, options: CreateOptions, terms: &'a WriteTerms) -> Self {
-        Self { path, options, terms, attributes: None, acl: None, on_create: &|_| {} }
+        Self { path, options, terms, acl: None, on_create: &|_| {} }
     }
 }
 
@@ -60,14 +58,7 @@ impl AsyncClient {
         mode: Option<u32>,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        let attributes = &Attributes { mode, ..Attributes::default() };
-        let terms = WriteTerms::default();
-        self.copy_to(
-            from,
-            CopyTarget { attributes: Some(attributes), ..CopyTarget::new(to, options, &terms) },
-            on_progress,
-        )
-        .await
+        self.copy_to(from, CopyTarget::new(to, options, &Attributes::of_mode(mode).into()), on_progress).await
     }
 
     /// As [`AsyncClient::copy_to`], but the bytes and the metadata pass through this program. For a cached file that
@@ -110,26 +101,18 @@ impl AsyncClient {
         mode: Option<u32>,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        let terms = WriteTerms::default();
-        let attributes = &Attributes { mode, ..Attributes::default() };
-        let target = CopyTarget { attributes: Some(attributes), ..CopyTarget::new(to, options, &terms) };
+        let terms = Attributes::of_mode(mode).into();
+        let target = CopyTarget::new(to, options, &terms);
         write_copy(self.create_target(target).await?, from, on_progress).await
     }
 
     pub(crate) async fn create_target(&self, target: CopyTarget<'_>) -> Result<AsyncWriter, Error> {
-        let CopyTarget { path, options, terms, attributes, acl, on_create } = target;
+        let CopyTarget { path, options, terms, acl, on_create } = target;
         let writer = Box::pin(self.create_with(path, options, terms)).await?;
         on_create(writer.key());
-        let protect = async {
-            if let Some(acl) = acl {
-                self.change_acl(path, acl.clone()).await?;
-            }
-            match attributes.filter(|attributes| !attributes.is_empty()) {
-                Some(attributes) => self.set_attributes(path, attributes.clone()).await,
-                None => Ok(()),
-            }
-        };
-        if let Err(error) = Box::pin(protect).await {
+        if let Some(acl) = acl
+            && let Err(error) = Box::pin(self.change_acl(path, acl.clone())).await
+        {
             writer.abort().await;
             return Err(error);
         }

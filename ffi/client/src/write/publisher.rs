@@ -10,7 +10,7 @@ use crate::config::STAGES_OUTSTANDING_MAX;
 use crate::error::Error;
 use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file};
 use citius_rpc::{Channel, Checkout, Deadline, Fault, STOP_CHECK_INTERVAL, Usage, race};
-use citius_wire::{Failure, FileKey, Handle, Owner, Publish, Stage, StageCopy, Status};
+use citius_wire::{Closing, Failure, Handle, Owner, Publish, Published, Stage, StageCopy, Status};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -105,14 +105,20 @@ impl Publisher {
         }
     }
 
-    /// Publishes the file once all its blocks are staged. Returns the key of the published file.
-    pub(super) async fn publish(&mut self, target: Target<'_>, length: u64) -> Result<FileKey, Error> {
+    /// Publishes the file once all its blocks are staged.
+    pub(super) async fn publish(
+        &mut self,
+        target: Target<'_>,
+        length: u64,
+        closing: Closing,
+    ) -> Result<Published, Error> {
         let (mut attempts, mut is_interrupted) = (Attempts::new(target)?, false);
         loop {
             let failed = match self.receive_staged(&attempts, 0).await {
                 Ok((channel, handle)) => {
-                    match attempts.deadline().limit(channel.call(&Publish { handle: *handle, length })).await {
-                        Ok(published) => return Ok(published.file),
+                    let publish = Publish { handle: *handle, length, closing: closing.clone() };
+                    match attempts.deadline().limit(channel.call(&publish)).await {
+                        Ok(published) => return Ok(published),
                         Err(fault) => {
                             is_interrupted |= matches!(fault, Fault::Broken(_) | Fault::TimedOut(_));
                             (fault, channel.was_idle())

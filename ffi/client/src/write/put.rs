@@ -9,10 +9,10 @@ use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file, watc
 use crate::write::publisher::with_doubt;
 use crate::write::replication;
 use citius_rpc::{Deadline, Fault, Usage, race};
-use citius_wire::{FileKey, Owner, Put, WriteType};
+use citius_wire::{Closing, Owner, Published, Put, WriteType};
 
-/// Puts a file where its write type requires it, and returns its key: a new one if it was published.
-pub(super) async fn put(target: Target<'_>, content: Vec<u8>) -> Result<FileKey, Error> {
+/// Puts a file where its write type requires it. The reply has a new key if it was published.
+pub(super) async fn put(target: Target<'_>, content: Vec<u8>, closing: Closing) -> Result<Published, Error> {
     let Target { client, routes, created } = target;
     let owner = routes.owner(created.place, 0).ok_or_else(no_worker_for_file)?;
     let holders = match created.write_type {
@@ -22,21 +22,21 @@ pub(super) async fn put(target: Target<'_>, content: Vec<u8>) -> Result<FileKey,
     };
     let incarnation = |holder: Owner| routes.ring().members[holder.member].incarnation;
     let capability = created.capability.clone();
-    let mut request = Put { capability, incarnation: incarnation(owner), must_sync: false, content };
-    let mut key = created.file;
+    let mut request = Put { capability, incarnation: incarnation(owner), must_sync: false, content, closing };
+    let mut published = Published { file: created.file, has_attributes: false };
     for (holder, must_sync) in holders {
         (request.incarnation, request.must_sync) = (incarnation(holder), must_sync);
-        key = put_at(target, holder, &request).await?;
+        published = put_at(target, holder, &request).await?;
         add(&client.stats.frame_write_bytes, request.content.len() as u64);
     }
-    Ok(key)
+    Ok(published)
 }
 
-async fn put_at(target: Target<'_>, holder: Owner, request: &Put) -> Result<FileKey, Error> {
+async fn put_at(target: Target<'_>, holder: Owner, request: &Put) -> Result<Published, Error> {
     let (mut retry, mut is_interrupted) = (Retry::new(target.client.transfer_deadline(), target.client), false);
     loop {
         let failed = match attempt(target, holder, request, retry.deadline()).await {
-            Ok(key) => return Ok(key),
+            Ok(published) => return Ok(published),
             Err(failed) => failed,
         };
         is_interrupted |= matches!(failed.0, Fault::Broken(_) | Fault::TimedOut(_));
@@ -50,10 +50,10 @@ async fn attempt(
     holder: Owner,
     request: &Put,
     deadline: Deadline,
-) -> Result<FileKey, FailedAttempt> {
+) -> Result<Published, FailedAttempt> {
     let checkout = routes.checkout(holder, &client.peers, Usage::SharedWrites, deadline).await;
     let mut channel = checkout.map_err(|fault| (fault, false))?;
     let first_shard = routes.peer(Owner { shard: 0, ..holder }, &client.peers);
     let reply = race(channel.call(request), watch_memory(client, &first_shard, deadline)).await;
-    reply.map(|published| published.file).map_err(|fault| (fault, channel.was_idle()))
+    reply.map_err(|fault| (fault, channel.was_idle()))
 }

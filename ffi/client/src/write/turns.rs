@@ -1,10 +1,10 @@
-//! Writes that take turns and have conditions. A path has one writer at a time, while programs expect concurrent writes to succeed.
+//! Writes that take turns. A path has one writer at a time, while programs expect concurrent writes to succeed.
 
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::write::writer::{AsyncWriter, CreateOptions};
+use crate::write::writer::AsyncWriter;
 use citius_rpc::Backoff;
-use citius_wire::{ObjectChange, Persistence, Status, WriteTerms};
+use citius_wire::{Persistence, Status};
 use core::time::Duration;
 
 /// The pauses while another writer has the path.
@@ -41,25 +41,5 @@ impl AsyncClient {
         while self.stat(path.as_str()).await.is_ok_and(|info| info.persistence == Persistence::Pending)
             && backoff.pause(deadline).await
         {}
-    }
-
-    /// As [`AsyncClient::create`], with a condition and properties. Terms other than the default cost one more log entry.
-    ///
-    /// # Errors
-    /// Also as [`WriteTerms`] says.
-    pub async fn create_with(
-        &self,
-        path: &str,
-        options: CreateOptions,
-        terms: &WriteTerms,
-    ) -> Result<AsyncWriter, Error> {
-        let writer = Box::pin(self.create(path, options)).await?;
-        if *terms != WriteTerms::default()
-            && let Err(error) = self.change_objects(ObjectChange::SetTerms(writer.key(), terms.clone())).await
-        {
-            Box::pin(writer.abort()).await;
-            return Err(error.with_path(path));
-        }
-        Ok(writer)
     }
 }

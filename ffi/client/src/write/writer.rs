@@ -30,8 +30,8 @@ use crate::write::unfinished::{self, Unfinished};
 use citius_rpc::{Deadline, yield_now};
 use citius_wire::units::{block_count, is_block_bytes};
 use citius_wire::{
-    ClientId, Created, EXTEND_BYTES_MAX, FileKey, MountId, NamespacePath, Operation, Outcome, PUT_BYTES_MAX,
-    Persistence, ReservedCreate, Status, WriteTerms, WriteType,
+    Attributes, ClientId, Closing, Created, EXTEND_BYTES_MAX, FileKey, MountId, NamespacePath, ObjectChange, Operation,
+    Outcome, PUT_BYTES_MAX, Persistence, Properties, ReservedCreate, Status, WriteTerms, WriteType,
 };
 use core::fmt;
 use parking_lot::Mutex;
@@ -104,11 +104,30 @@ impl AsyncClient {
     /// `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
     /// `ReadOnly` if the mount is, or another status that the master returns.
     pub async fn create(&self, path: &str, options: CreateOptions) -> Result<AsyncWriter, Error> {
+        self.create_with(path, options, &WriteTerms::default()).await
+    }
+
+    /// As [`AsyncClient::create`], with a condition, attributes and properties. They cost no further request.
+    ///
+    /// # Errors
+    /// Also as [`WriteTerms`] and [`AsyncClient::set_attributes`] say.
+    pub async fn create_with(
+        &self,
+        path: &str,
+        options: CreateOptions,
+        terms: &WriteTerms,
+    ) -> Result<AsyncWriter, Error> {
+        let terms = (*terms != WriteTerms::default()).then_some(terms);
+        if terms.is_some() {
+            self.0.check_master_knows_terms().await.map_err(|error| error.with_path(path))?;
+        }
         let mut may_give_way = true;
         loop {
             let path = parse_path(path)?;
             let CreateOptions { overwrite, parents, write_type, block_bytes } = options;
-            let create = Operation::Create { path: path.to_string(), overwrite, parents, write_type, block_bytes };
+            let terms = terms.cloned().map(Box::new);
+            let create =
+                Operation::Create { path: path.to_string(), overwrite, parents, write_type, block_bytes, terms };
             let writer = self.begin_write(path, write_type, create).await?;
             if !writer.created.is_upload_overdue || !core::mem::take(&mut may_give_way) {
                 return Ok(writer);
@@ -222,7 +241,7 @@ impl AsyncClient {
         self.copy_in_store_with(from, to, options, &WriteTerms::default(), should_continue).await
     }
 
-    /// As [`AsyncClient::copy_in_store`], with a condition and properties.
+    /// As [`AsyncClient::copy_in_store`], with terms.
     ///
     /// # Errors
     /// Also as [`WriteTerms`] says, but a condition that fails gives `Conflict`: `VersionChanged` is about the source.
@@ -377,15 +396,21 @@ impl AsyncWriter {
     /// The first failure of this writer. The file is then not acknowledged. It is discarded, unless it was already
     /// complete when the failure occurred.
     pub async fn close(mut self) -> Result<Written, Error> {
-        let written = self.complete().await;
+        let written = self.complete(Attributes::default()).await;
         self.discard().await;
         written
     }
 
-    /// The error with which the master has aborted this write, as it does when a worker restarts.
-    pub(crate) async fn abort_reason(&self) -> Option<Error> {
-        let outcome = self.client.execute(Operation::PersistedKey { file: self.key() }, self.client.deadline()).await;
-        outcome.err().filter(|error| error.status() == Status::Aborted)
+    /// For a write with terms: whether its path has no file.
+    pub(crate) fn is_new_file(&self) -> bool {
+        self.created.is_new_file
+    }
+
+    /// Replaces the terms of the write by these properties.
+    pub(crate) async fn set_properties(&mut self, properties: Properties) -> Result<(), Error> {
+        self.created.metadata = None;
+        let terms = WriteTerms { properties, ..WriteTerms::default() };
+        AsyncClient(Arc::clone(&self.client)).change_objects(ObjectChange::SetTerms(self.key(), terms)).await
     }
 
     /// Discards the file, and waits briefly until its path is free. Dropping the writer does the same in the background.
@@ -399,11 +424,11 @@ impl AsyncWriter {
         self.unfinished.discard_by(|file| Operation::RestartWrite { file }).await;
     }
 
-    /// As [`AsyncWriter::close`], but leaves it to the caller to discard the file after a failure.
-    pub(crate) async fn complete(&mut self) -> Result<Written, Error> {
+    /// As [`AsyncWriter::close`], with further attributes. It is left to the caller to discard the file after a failure.
+    pub(crate) async fn complete(&mut self, attributes: Attributes) -> Result<Written, Error> {
         self.check_failure()?;
         self.is_interrupted = true;
-        let result = Box::pin(self.finish()).await;
+        let result = Box::pin(self.finish(attributes)).await;
         let version = self.record_failure(result).await?;
         self.unfinished.keep();
         Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
@@ -538,25 +563,51 @@ impl AsyncWriter {
         Ok(())
     }
 
-    async fn finish(&mut self) -> Result<FileKey, Error> {
+    async fn finish(&mut self, attributes: Attributes) -> Result<FileKey, Error> {
+        if !attributes.is_empty() {
+            self.client.check_master_knows_terms().await?;
+        }
         let is_small = self.buffer.len() as u64 == self.length && self.buffer.len() <= PUT_BYTES_MAX;
         if self.block_filled > 0 && !is_small {
             self.end_block().await?;
         }
-        let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
-        let key = match self.created.write_type {
-            _ if is_small => put(target, core::mem::take(&mut self.buffer)).await?,
-            _ if self.is_extended => self.created.file,
-            WriteType::MustCache => self.created.file,
-            WriteType::AsyncThrough => replication::commit(target, self.index).await.map(|()| self.created.file)?,
-            _ => self.publisher.publish(target, self.length).await?,
-        };
-        if self.created.write_type.is_persisted_at_close() {
-            return Ok(key);
+        let content = is_small.then(|| core::mem::take(&mut self.buffer));
+        match self.created.write_type.is_persisted_at_close() {
+            true => self.finish_in_store(content, attributes).await,
+            false => self.finish_on_workers(content, attributes).await.map(|()| self.created.file),
         }
-        let complete = Operation::Complete { file: self.created.file, length: self.length };
+    }
+
+    /// `content` is all of a small file.
+    async fn finish_in_store(&mut self, content: Option<Vec<u8>>, attributes: Attributes) -> Result<FileKey, Error> {
+        let closing = Closing { attributes: attributes.clone(), metadata: self.created.metadata.take() };
+        let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
+        let published = match content {
+            Some(content) => put(target, content, closing).await?,
+            None => self.publisher.publish(target, self.length, closing).await?,
+        };
+        if !attributes.is_empty() && !published.has_attributes {
+            let client = AsyncClient(Arc::clone(&self.client));
+            client.set_attributes(self.path.as_str(), attributes).await.map_err(|error| {
+                let text =
+                    format!("a worker of an earlier release has published it without its mode and times: {error}");
+                Error::new(Status::Unsupported, text)
+            })?;
+        }
+        Ok(published.file)
+    }
+
+    async fn finish_on_workers(&mut self, content: Option<Vec<u8>>, attributes: Attributes) -> Result<(), Error> {
+        let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
+        match content {
+            Some(content) => put(target, content, Closing::default()).await.map(drop)?,
+            None if self.is_extended || self.created.write_type == WriteType::MustCache => {}
+            None => replication::commit(target, self.index).await?,
+        }
+        let attributes = (!attributes.is_empty()).then(|| Box::new(attributes));
+        let complete = Operation::Complete { file: self.created.file, length: self.length, attributes };
         match self.client.execute(complete, self.client.deadline()).await? {
-            Outcome::Done => Ok(self.created.file),
+            Outcome::Done => Ok(()),
             _ => Err(self.client.protocol_error("its reply to completing a file is of another kind")),
         }
     }

@@ -87,7 +87,7 @@ fn a_change_without_a_reply_is_reported_as_uncertain() {
     leave_second_attempt_unanswered();
     assert!(is_uncertain(&client.mkdir("/busy", false).unwrap_err()));
 
-    let mkdir = Operation::Mkdir { path: "/busy".into(), parents: false };
+    let mkdir = Operation::Mkdir { path: "/busy".into(), parents: false, attributes: None };
     let stat = Operation::Stat { path: "/none".into() };
     let uncertain_in_batch = || -> Vec<bool> {
         let results = client.batch(vec![mkdir.clone(), stat.clone()]);
@@ -118,7 +118,7 @@ fn a_batch_keeps_the_order_and_a_result_for_each_operation() {
     server.state.busy.store(1, Ordering::Relaxed);
     let client = client(&server);
     let stat = |path: &str| Operation::Stat { path: path.into() };
-    let mkdir = |path: &str| Operation::Mkdir { path: path.into(), parents: false };
+    let mkdir = |path: &str| Operation::Mkdir { path: path.into(), parents: false, attributes: None };
     let results = client.batch(vec![stat("/a"), mkdir("/busy"), stat("/none"), mkdir("/c")]);
     assert!(matches!(&results[0], Ok(Outcome::Info(info)) if info.length == 5));
     assert!(matches!(results[1], Ok(Outcome::Done)));

@@ -2,12 +2,12 @@
 //!
 //! Budget: the kernel asks for an ACL in most checks of permissions. That costs a request only if `stat` has said that there is one.
 
-use super::metadata::{PERMISSIONS, SET_GID, has_permissions, now_ns};
+use super::metadata::{PERMISSIONS, now_ns};
 use super::path_locks::Access;
 use super::{Accounts, Config, Metadata, MetadataChange, NewNode, NodeId, Vfs};
 use crate::error::Result;
 use citius_client::{Attributes, FileInfo, Status};
-use citius_wire::{Acl, AclChange, AclEdit, AclTag, Permissions};
+use citius_wire::{Acl, AclChange, AclEdit, AclTag, Permissions, SETGID};
 use rustix::fs::FileType;
 use rustix::io::Errno;
 use std::path::Path;
@@ -19,6 +19,7 @@ const NO_ID: u32 = u32::MAX;
 const UNKNOWN_IDS: core::ops::Range<u32> = 4_200_000_000..4_290_000_000;
 /// The bits of a mode that an ACL has too.
 const RIGHTS: u32 = 0o777;
+const GROUP_RIGHTS: u32 = 0o070;
 
 /// One of the two ACLs of a path.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,14 +98,15 @@ impl Vfs {
         if default.is_some() {
             attributes.mode = Some(metadata.mode & PERMISSIONS);
         }
-        let may_inherit = config.acts_for_callers || parent.has_permissions && self.mount_has_permissions(path).await?;
+        let may_inherit =
+            config.acts_for_callers || parent.has_permissions && self.mount_has_permissions(new.parent, path).await?;
         if !may_inherit && attributes.owner.is_none() && attributes.group.is_none() {
             return Ok((metadata, attributes));
         }
         let group = config.groups.name(metadata.gid);
         match self.restricted_user().await? {
             Some(user) => {
-                let is_inherited = parent.mode & SET_GID != 0;
+                let is_inherited = parent.mode & SETGID != 0;
                 if !is_inherited && !user.is_in(&group) {
                     metadata.gid = config.groups.id(user.primary_group()).unwrap_or(config.groups.default_id());
                 }
@@ -122,8 +124,14 @@ impl Vfs {
         Ok((metadata, attributes))
     }
 
-    /// Whether a path without permissions of its own gets some from the mount of its under-store.
-    async fn mount_has_permissions(&self, path: &str) -> Result<bool> {
+    /// Whether a path without permissions of its own gets some from the mount of its under-store. Its directory keeps the
+    /// answer for as long as attributes.
+    async fn mount_has_permissions(&self, directory: NodeId, path: &str) -> Result<bool> {
+        let known = self.nodes.lock().get(directory)?.mount_has_permissions;
+        if let Some((answer, _)) = known.filter(|(_, asked)| self.age(*asked) < self.config.attribute_timeout) {
+            return Ok(answer);
+        }
+        let asked = self.now();
         let above = self
             .client()
             .mounts()
@@ -132,7 +140,8 @@ impl Vfs {
             .map(|mount| mount.path)
             .filter(|root| Path::new(path).starts_with(root));
         let root = above.max_by_key(String::len).ok_or(Errno::NOENT)?;
-        Ok(self.client().stat(&root).await?.attributes.as_deref().is_some_and(has_permissions))
+        let answer = self.client().stat(&root).await?.attributes.as_deref().is_some_and(Attributes::has_rights);
+        self.nodes.lock().update(directory, |node| node.mount_has_permissions = Some((answer, asked))).map(|()| answer)
     }
 
     /// Those attributes of a file that the caller can give to a copy in `parent`, and the ACL that it needs.
@@ -147,12 +156,28 @@ impl Vfs {
             let access = replace_by(self.client().permissions(&source.path).await?.access);
             acl = Some(AclChange { access, ..AclChange::default() });
         }
+        self.keep_givable(&mut attributes).await.map(|()| (attributes, acl))
+    }
+
+    /// Rights for a new file that are no wider than those of a node. Unless it surely gets the same group, and the bits
+    /// of that are no mask of an ACL, its group can do only what all others can.
+    pub(super) async fn rights_like(&self, metadata: Metadata) -> Result<Attributes> {
+        let mut rights = metadata.to_attributes(&self.config);
+        self.keep_givable(&mut rights).await?;
+        let mode = metadata.mode & PERMISSIONS;
+        let of_group = if rights.group.is_some() && !metadata.has_acl { GROUP_RIGHTS } else { (mode & 0o7) << 3 };
+        Ok(Attributes { mode: Some(mode & (!GROUP_RIGHTS | of_group)), ..rights })
+    }
+
+    /// Removes an owner or a group that the caller cannot give to a file.
+    async fn keep_givable(&self, attributes: &mut Attributes) -> Result<()> {
         if (attributes.owner.is_some() || attributes.group.is_some())
             && let Some(user) = self.restricted_user().await?
         {
-            (attributes.owner, attributes.group) = (None, attributes.group.filter(|group| user.is_in(group)));
+            attributes.owner = None;
+            attributes.group.take_if(|group| !user.is_in(group));
         }
-        Ok((attributes, acl))
+        Ok(())
     }
 
     /// An ACL, if it says more than the mode. The caller has locked the path.

@@ -16,7 +16,7 @@ use super::saved::UserClient;
 use super::versions::{Occasion, Standing};
 use super::{Metadata, NodeId, OpenFlags, Vfs};
 use crate::error::{Error, Result};
-use citius_client::{AsyncClient, AsyncFile, Attributes, FileInfo, Status, open_if_there};
+use citius_client::{AsyncClient, AsyncFile, Attributes, FileInfo, Status, connect_patiently, open_if_there};
 use citius_wire::{ADMIN_USER, CLIENT_USER, User};
 use parking_lot::Mutex;
 use rustix::fs::FileType;
@@ -35,8 +35,6 @@ const CACHED_NAMES_MAX: usize = 16 << 10;
 const MAPPED_BLOCKS_MAX: usize = 64;
 /// How long the role and groups of a user, or a refusal to act for one, are remembered.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
-/// How often a new client tries to reach a master.
-const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A user of this host.
 pub(super) struct Caller {
@@ -95,7 +93,8 @@ impl Vfs {
     }
 
     pub(super) async fn connect(&self, uid: u32) -> Result<AsyncClient> {
-        let (name, own, began) = (self.config.users.name(uid), &self.root.client, self.now());
+        let name = self.config.users.name(uid);
+        let own = &self.root.client;
         let refuse = |reason: &str| {
             self.callers.lock().refused.insert(uid, self.now());
             let text = format!("the mount cannot act for {name} (uid {uid}): {reason}");
@@ -110,14 +109,10 @@ impl Vfs {
             mapped_blocks_max: MAPPED_BLOCKS_MAX,
             ..own.config().clone()
         };
-        loop {
-            match AsyncClient::connect(own.endpoint(), config.clone()).await {
-                Err(error) if error.status() == Status::Unauthenticated => return refuse(&error.to_string()),
-                Err(error) if is_absence(&error) && self.age(began) < config.timeout => {
-                    config.runtime.sleep(CONNECT_INTERVAL).await;
-                }
-                client => return Ok(client?),
-            }
+        let connect = || AsyncClient::connect(own.endpoint(), config.clone());
+        match connect_patiently(config.runtime, config.timeout, connect, citius_client::Error::is_absence).await {
+            Err(error) if error.status() == Status::Unauthenticated => refuse(&error.to_string()),
+            client => Ok(client?),
         }
     }
 
@@ -202,10 +197,6 @@ impl Vfs {
             .iter()
             .any(|viewer| viewer.uid == self.caller.uid && is_unchanged(viewer) && self.now() < viewer.until)
     }
-}
-
-fn is_absence(error: &citius_client::Error) -> bool {
-    error.status().is_retryable() || error.status() == Status::TimedOut
 }
 
 fn is_refusal(error: &citius_client::Error) -> bool {

@@ -172,12 +172,23 @@ impl Editor<'_> {
         Some((file.client().clone(), file.path()?.to_owned()))
     }
 
+    /// Another host may take a private file from its path. What is published there instead must be private too.
+    async fn keep_rights(&mut self) -> Result<()> {
+        let record = self.record()?;
+        if record.version.is_some() && record.metadata.has_permissions {
+            let rights = self.vfs.for_user(record.file_uid).await?.rights_like(record.metadata).await?;
+            self.draft()?.keep_rights(rights);
+        }
+        Ok(())
+    }
+
     async fn publish_draft(&mut self) -> Result<()> {
         let vfs = self.vfs;
         let id = self.id;
         let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
         if is_dirty {
             Box::pin(self.confirm_locks()).await?;
+            Box::pin(self.keep_rights()).await?;
         }
         let Some(draft) = self.draft_if_any() else { return Ok(()) };
         let published =

@@ -1,13 +1,13 @@
 //! Opens, creates and writes. All handles of a node share one open file, so each sees the writes of the others at once.
 
 use super::editor::Editor;
-use super::metadata::{NS_PER_MS, now_ns};
+use super::metadata::now_ns;
 use super::open_file::OpenFile;
 use super::path_locks::Access;
 use super::versions::{Occasion, Standing};
 use super::{Attempt, Call, Entry, Handle, Metadata, NewNode, NodeId, OpenFlags, Opened, Vfs};
 use crate::error::{Error, Result};
-use citius_client::{Attributes, Draft, FILE_BYTES_MAX, Status, TrackedFile};
+use citius_client::{Attributes, Draft, FILE_BYTES_MAX, Status, Time, TrackedFile};
 use citius_wire::is_at_or_below;
 use rustix::fs::FileType;
 use rustix::io::Errno;
@@ -234,7 +234,7 @@ impl Editor<'_> {
             let draft = self.draft()?;
             draft.set_length(0).await?;
             if !draft.is_dirty() {
-                let now = Attributes { modified_ms: Some(now_ns() / NS_PER_MS), ..Attributes::default() };
+                let now = Attributes { modified: Some(Time::from_ns(now_ns())), ..Attributes::default() };
                 draft.set_attributes(now).await?;
             }
             vfs.nodes.lock().change(self.id, |node| node.record.metadata.touch())?;

@@ -2,15 +2,13 @@
 
 use super::Config;
 use crate::error::Result;
-use citius_client::{Attributes, EntryKind, FileInfo};
-use citius_wire::SYMLINK_MODE;
+use citius_client::{Attributes, EntryKind, FileInfo, Time};
+use citius_wire::{SETGID, SYMLINK_MODE};
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::fs::FileType;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(super) const NS_PER_MS: u64 = 1_000_000;
 pub(super) const PERMISSIONS: u32 = 0o7777;
-pub(super) const SET_GID: u32 = 0o2000;
 /// The modes of entries that have none of their own. They cost the master nothing.
 const FILE_MODE: u32 = 0o100_644;
 pub(super) const DIRECTORY_MODE: u32 = 0o040_755;
@@ -27,7 +25,8 @@ pub trait Accounts: Send + Sync {
     fn name(&self, id: u32) -> String;
 }
 
-/// The result of `stat`. Times are in nanoseconds since 1970; the cluster keeps milliseconds.
+/// The result of `stat`. Times are in nanoseconds since 1970. Those that no user has set are whole milliseconds
+/// in the cluster.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// File type and permission bits, as in `st_mode`.
@@ -73,25 +72,25 @@ impl Metadata {
             Some(mode) => default & !PERMISSIONS | mode,
         };
         let id = |of: &dyn Accounts, name: Option<&str>| name.and_then(|name| of.id(name)).unwrap_or(of.default_id());
-        let modified_ns = info.modified_ms.saturating_mul(NS_PER_MS);
+        let modified_ns = info.modified().ns();
         Self {
             mode,
             uid: id(&*config.users, set.owner.as_deref()),
             gid: id(&*config.groups, set.group.as_deref()),
             length: info.length,
-            accessed_ns: set.accessed_ms.map_or(modified_ns, |time_ms| time_ms.saturating_mul(NS_PER_MS)),
+            accessed_ns: set.accessed.map_or(modified_ns, Time::ns),
             modified_ns,
             changed_ns: modified_ns.min(now_ns()),
             has_acl: info.has_acl,
-            has_permissions: has_permissions(set),
+            has_permissions: set.has_rights(),
         }
     }
 
     /// Those of a new entry of this directory.
     pub(super) fn of_child(&self, kind: FileType, new: &super::NewNode<'_>) -> Self {
-        let inherited = if kind == FileType::Directory { self.mode & SET_GID } else { 0 };
+        let inherited = if kind == FileType::Directory { self.mode & SETGID } else { 0 };
         let (mode, now) = (kind.as_raw_mode() | new.mode & PERMISSIONS | inherited, now_ns());
-        let gid = if self.mode & SET_GID == 0 { new.gid } else { self.gid };
+        let gid = if self.mode & SETGID == 0 { new.gid } else { self.gid };
         Self {
             mode,
             uid: new.uid,
@@ -137,8 +136,8 @@ impl MetadataChange {
             owner: self.uid.map(|id| config.users.name(id)),
             group: self.gid.map(|id| config.groups.name(id)),
             mode: self.mode.map(|mode| mode & PERMISSIONS),
-            modified_ms: self.modified_ns.map(|time_ns| time_ns / NS_PER_MS),
-            accessed_ms: self.accessed_ns.map(|time_ns| time_ns / NS_PER_MS),
+            modified: self.modified_ns.map(Time::from_ns),
+            accessed: self.accessed_ns.map(Time::from_ns),
         };
         attributes.check().map_err(citius_client::Error::from)?;
         Ok(attributes)
@@ -152,10 +151,6 @@ impl MetadataChange {
         to.accessed_ns = self.accessed_ns.unwrap_or(to.accessed_ns);
         (to.modified_ns, to.changed_ns) = (self.modified_ns.unwrap_or(to.modified_ns), now_ns());
     }
-}
-
-pub(super) fn has_permissions(attributes: &Attributes) -> bool {
-    attributes.owner.is_some() || attributes.group.is_some() || attributes.mode.is_some()
 }
 
 pub(super) fn now_ns() -> u64 {

@@ -8,7 +8,7 @@ use super::path_locks::Access;
 use super::takeover::NameChange;
 use super::{Call, Entry, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Attributes, CopyTarget, EntryKind, Operation, Persistence, Status, WriteTerms};
+use citius_client::{CopyTarget, EntryKind, PathChange, Persistence, Status};
 use citius_rpc::Deadline;
 use citius_wire::is_at_or_below;
 use core::time::Duration;
@@ -36,9 +36,9 @@ impl Vfs {
     pub async fn mkdir(&self, new: NewNode<'_>, call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let (_, attributes) = Box::pin(self.describe_new(&path, FileType::Directory, &new)).await?;
-        let mkdir = Operation::Mkdir { path: path.clone(), parents: false };
+        let mkdir = PathChange::Mkdir { path: &path, parents: false, attributes: &attributes };
         self.name_change(new.parent, call).execute(0, mkdir, &path).await.map_err(exists_if_busy)?;
-        self.finish_new((new.parent, new.name), &path, attributes).await
+        self.finish_new((new.parent, new.name), &path).await
     }
 
     /// Creates a symbolic link: a file whose content is the target, and whose mode says so.
@@ -54,7 +54,7 @@ impl Vfs {
             draft.write(target, None).await?;
             draft.publish_with(|write, _| change.note_write(write)).await.map_err(exists_if_busy)?;
         }
-        self.finish_new((new.parent, new.name), &path, Attributes::default()).await
+        self.finish_new((new.parent, new.name), &path).await
     }
 
     /// The target of a symbolic link.
@@ -87,9 +87,8 @@ impl Vfs {
         let (attributes, acl) = Box::pin(self.permissions_of_copy(source.info(), parent)).await?;
         if !change.is_written().await? {
             let note = |write| change.note_write(write);
-            let terms = WriteTerms::default();
+            let terms = attributes.into();
             let mut target = CopyTarget::new(&to, self.create_options(), &terms);
-            target.attributes = Some(&attributes);
             target.acl = acl.as_ref();
             target.on_create = &note;
             // Only the under-store can give a copy the encryption key of another program's object.
@@ -103,8 +102,7 @@ impl Vfs {
         }
         drop(file);
         self.nodes.lock().change(id, |node| node.record.metadata.changed_ns = now_ns())?;
-        let time = Attributes { modified_ms: attributes.modified_ms, ..Attributes::default() };
-        let copy = self.finish_new((parent, name), &to, time).await?;
+        let copy = self.finish_new((parent, name), &to).await?;
         let mut nodes = self.nodes.lock();
         match nodes.get(copy.node)?.source_of_times {
             Some((version, _)) => nodes.join_as_links((id, source.info().version), (copy.node, version)),
@@ -119,7 +117,7 @@ impl Vfs {
         let victim = self.prepare_removal((parent, name), &path, &change).await?;
         let is_new = victim.as_ref().is_some_and(Editor::is_new);
         let delete =
-            |recursive| change.execute(u8::from(recursive), Operation::Delete { path: path.clone(), recursive }, &path);
+            |recursive| change.execute(u8::from(recursive), PathChange::Delete { path: &path, recursive }, &path);
         match delete(change.has_reached(1)).await {
             Err(missing) if missing.status() == Status::NotFound && is_new => {}
             // The cluster has looked into the target of a link. A recursive delete removes only the link.
@@ -173,7 +171,7 @@ impl Vfs {
         let change = self.name_change(names[0].0, call);
         let mut moved = self.prepare_move([&one, &other], &change).await?;
         moved.extend(self.prepare_move([&other, &one], &change).await?);
-        change.execute(0, Operation::Exchange(one.clone(), other), &one).await?;
+        change.execute(0, PathChange::Exchange(&one, &other), &one).await?;
         self.follow_move(moved).await;
         let mut nodes = self.nodes.lock();
         let [older_first, older_second] = names.map(|name| nodes.older_versions(name));
@@ -216,9 +214,7 @@ impl Vfs {
         kind: FileType,
         overwrite: bool,
     ) -> Result<()> {
-        let rename = |step, overwrite| {
-            change.execute(step, Operation::Rename { from: old.into(), to: new.into(), overwrite }, old)
-        };
+        let rename = |step, overwrite| change.execute(step, PathChange::Rename { from: old, to: new, overwrite }, old);
         if !change.has_reached(1) {
             let refusal = match rename(0, overwrite).await {
                 Err(error) if error.status() == Status::AlreadyExists && overwrite && kind == FileType::Directory => {
@@ -232,15 +228,12 @@ impl Vfs {
             }
         }
         if !change.has_reached(2) {
-            change.execute(1, Operation::Delete { path: new.into(), recursive: false }, new).await?;
+            change.execute(1, PathChange::Delete { path: new, recursive: false }, new).await?;
         }
         Ok(rename(2, false).await?)
     }
 
-    async fn finish_new(&self, (parent, name): Name<'_>, path: &str, attributes: Attributes) -> Result<Entry> {
-        if !attributes.is_empty() {
-            self.client().set_attributes(path, attributes).await?;
-        }
+    async fn finish_new(&self, (parent, name): Name<'_>, path: &str) -> Result<Entry> {
         self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())?;
         Box::pin(self.look_up_locked(parent, name, path)).await
     }

@@ -9,13 +9,13 @@
 use super::callers::Viewer;
 use super::editor::Content;
 use super::links::Link;
-use super::metadata::{DIRECTORY_MODE, NS_PER_MS, now_ns};
+use super::metadata::{DIRECTORY_MODE, now_ns};
 use super::moved_appends::MovedAppends;
 use super::reads::KernelPages;
 use super::saved::{Record, SavedNodes};
 use super::{Entry, Handle, Metadata};
 use crate::error::{Error, Result};
-use citius_client::{SavedDraft, SpoolSpace};
+use citius_client::{SavedDraft, SpoolSpace, Time};
 use citius_wire::{FileInfo, FileKey, Permissions, stable_hash};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -76,7 +76,9 @@ pub(super) struct Node {
     /// Its last change, or that of an entry of it.
     pub(super) changed_at: Stamp,
     /// The version and the set time that its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
-    pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
+    pub(super) source_of_times: Option<(FileKey, Option<Time>)>,
+    /// For a directory: whether the mount of its under-store has permissions, and when that was asked.
+    pub(super) mount_has_permissions: Option<(bool, Instant)>,
     pub(super) content: Arc<Content>,
     pub(super) kernel_pages: KernelPages,
     pub(super) moved_appends: MovedAppends,
@@ -138,12 +140,11 @@ impl Node {
         let (old, set) = (self.record.metadata, info.attributes.as_deref());
         self.link.take_if(|link| link.version != info.version);
         let has_version = info.version != FileKey([0; 16]);
-        let source =
-            (info.version, if has_version { set.and_then(|set| set.modified_ms) } else { Some(info.modified_ms) });
-        if self.source_of_times.replace(source) == Some(source) || old.modified_ns / NS_PER_MS == info.modified_ms {
+        let source = (info.version, if has_version { set.and_then(|set| set.modified) } else { Some(info.modified()) });
+        if self.source_of_times.replace(source) == Some(source) {
             new.modified_ns = old.modified_ns;
         }
-        if set.and_then(|set| set.accessed_ms).is_none_or(|time_ms| time_ms == old.accessed_ns / NS_PER_MS) {
+        if set.is_none_or(|set| set.accessed.is_none()) {
             new.accessed_ns = old.accessed_ns;
         }
         new.length = if self.record.handles > 0 { old.length } else { new.length };

@@ -5,7 +5,7 @@
 //! a new node. Any other is refused, because the readers could neither see its changes nor be told of them.
 
 use super::editor::Editor;
-use super::metadata::{NS_PER_MS, now_ns};
+use super::metadata::now_ns;
 use super::nodes::Nodes;
 use super::open_file::OpenFile;
 use super::{Attempt, NodeId, OpenFlags, Vfs};
@@ -98,7 +98,7 @@ impl Editor<'_> {
             return Ok(());
         }
         let Some(file) = open.published().await? else { return Ok(()) };
-        let age_ms = (now_ns() / NS_PER_MS).saturating_sub(file.info().modified_ms);
+        let age_ms = citius_client::Time::from_ns(now_ns()).ms.saturating_sub(file.info().modified_ms);
         if FileVersion::of(file).series.is_some() && age_ms < LOG_AGE_MS_MAX {
             return Ok(());
         }

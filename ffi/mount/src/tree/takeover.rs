@@ -20,7 +20,7 @@ use super::path_locks::Access;
 use super::saved::{Record, Request, Unanswered};
 use super::{Call, Metadata, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Error, FileKey, Operation, SavedDraft, SpoolSpace, Status, TrackedFile};
+use citius_client::{Error, FileKey, PathChange, SavedDraft, SpoolSpace, Status, TrackedFile};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 
@@ -87,7 +87,12 @@ impl NameChange<'_> {
     }
 
     /// Executes a step, or returns the result that it had.
-    pub(super) async fn execute(&self, step: u8, change: Operation, path: &str) -> core::result::Result<(), Error> {
+    pub(super) async fn execute(
+        &self,
+        step: u8,
+        change: PathChange<'_>,
+        path: &str,
+    ) -> core::result::Result<(), Error> {
         let id = match self.sent {
             Some(Request::Change { step: sent, id }) if sent == step => id,
             _ => self.vfs.client().new_change_id(),
@@ -201,7 +206,7 @@ impl Editor<'_> {
         match published {
             Ok(Some(Published { write, key, length })) => {
                 if let Err(error) = draft.finish_publication(write, key, length).await {
-                    tracing::warn!(%error, "a file that the previous server has published may lack its mode or time");
+                    tracing::warn!(%error, "appends to a file that the previous server has published will not follow a rename");
                 }
             }
             Ok(None) if held_path => draft.take_path_again().await,

@@ -67,7 +67,7 @@ impl Calls {
         self.find_bucket(bucket).await?;
         Ok(Target {
             key: Key::parse(bucket, key)?,
-            terms: WriteTerms { replaces: expected(if_match.as_ref()), properties, completes: None },
+            terms: WriteTerms { replaces: expected(if_match.as_ref()), properties, ..WriteTerms::default() },
             options: CreateOptions {
                 overwrite: if_none_match.is_none(),
                 parents: if_match.is_none(),

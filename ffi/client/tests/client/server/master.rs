@@ -118,9 +118,11 @@ impl State {
                     write_type: *write_type,
                     capability: right.sign(&KEY),
                     lease_ms: self.lease_ms.load(Ordering::Relaxed) as u32,
+                    is_new_file: false,
+                    metadata: None,
                 })))
             }
-            Operation::Complete { file, length } => {
+            Operation::Complete { file, length, .. } => {
                 let mut writing = self.writing.lock().unwrap();
                 let written = writing.get_mut(file).unwrap();
                 assert_eq!(written.write_type, WriteType::MustCache);

@@ -644,7 +644,7 @@ impl Session<'_> {
             };
             self.state.files.lock().unwrap().insert(path.clone(), stored);
         }
-        Ok(Published { file: file.0 })
+        Ok(Published { file: file.0, has_attributes: false })
     }
 
     fn put(&mut self, put: &Put) -> Result<Published, Failure> {
@@ -660,9 +660,9 @@ impl Session<'_> {
         })?;
         match right.origin {
             Origin::Writer { write_type, .. } if write_type.is_persisted_at_close() => {
-                self.publish(&Publish { handle, length: length.into() })
+                self.publish(&Publish { handle, length: length.into(), closing: Default::default() })
             }
-            _ => Ok(Published { file: right.file }),
+            _ => Ok(Published { file: right.file, has_attributes: false }),
         }
     }
 

@@ -169,12 +169,9 @@ public class CitiusFileSystem extends FileSystem {
     private FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, boolean parents)
             throws IOException {
         String type = uploadsAtCommit && isUncommitted(makeQualified(path).getParent()) ? "async-through" : writeType;
-        boolean needsPermission = isChosen(permission, FILE_PERMISSION);
-        CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents, type);
+        int mode = isChosen(permission, FILE_PERMISSION) ? initialMode(path, false, permission) : Native.NO_MODE;
+        CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents, mode, type);
         statistics.incrementWriteOps(1);
-        if (needsPermission) {
-            out.setInitialMode(masked(permission), unmasked(permission));
-        }
         return new HadoopOutputStream(out, statistics, 0, getConf().getBoolean("fs.citius.syncable", false));
     }
 
@@ -301,17 +298,18 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     public boolean mkdirs(Path path, FsPermission permission) throws IOException {
         statistics.incrementWriteOps(1);
-        boolean needsPermission = isChosen(permission, DIRECTORY_PERMISSION) && !exists(path);
         try {
-            Native.mkdirs(client, nameOf(path));
+            int mode = isChosen(permission, DIRECTORY_PERMISSION) ? initialMode(path, true, permission) : Native.NO_MODE;
+            Native.mkdirs(client, nameOf(path), mode);
         } catch (ParentNotDirectoryException error) {
             // Hadoop allows both, but the trash of 3.3 chooses another name only after this one.
             throw new FileAlreadyExistsException(error.getMessage());
         }
-        if (needsPermission) {
-            Native.setInitialMode(client, nameOf(path), true, masked(permission), unmasked(permission));
-        }
         return true;
+    }
+
+    private int initialMode(Path path, boolean isDirectory, FsPermission permission) throws IOException {
+        return Native.initialMode(client, nameOf(path), isDirectory, masked(permission), unmasked(permission));
     }
 
     /**

@@ -43,12 +43,13 @@ final class CitiusOutputStream extends OutputStream {
      * other writer. If that takes too long, as after the crash of a task, it writes a hidden file and renames it at the end,
      * which aborts the other writer.
      */
-    static CitiusOutputStream create(long client, String path, boolean overwrite, boolean parents, String writeType)
+    static CitiusOutputStream create(long client, String path, boolean overwrite, boolean parents, int mode, String writeType)
             throws IOException {
         long start = System.nanoTime();
         do {
             try {
-                return new CitiusOutputStream(client, Native.create(client, path, overwrite, parents, writeType), path, path);
+                long writer = Native.create(client, path, overwrite, parents, mode, writeType);
+                return new CitiusOutputStream(client, writer, path, path);
             } catch (Failures.FileBusyException error) {
                 if (!overwrite) {
                     throw Failures.alreadyExists(error.getMessage());
@@ -62,7 +63,7 @@ final class CitiusOutputStream extends OutputStream {
             }
         } while (System.nanoTime() - start < BUSY_TIMEOUT.toNanos());
         String hidden = path.substring(0, path.lastIndexOf('/')) + "/.overwrite." + UUID.randomUUID();
-        return new CitiusOutputStream(client, Native.create(client, hidden, false, parents, writeType), path, hidden);
+        return new CitiusOutputStream(client, Native.create(client, hidden, false, parents, mode, writeType), path, hidden);
     }
 
     /** Opens an existing file, to append to it. */
@@ -134,16 +135,6 @@ final class CitiusOutputStream extends OutputStream {
     private static boolean isClosedAsLeak() {
         return StackWalker.getInstance().walk(callers -> callers.limit(CALLERS_MAX).anyMatch(
                 caller -> caller.getClassName().startsWith(FLINK_SAFETY_NET) || caller.getMethodName().equals("finalize")));
-    }
-
-    /** Sets the permission bits of the new file, or discards it if that fails. */
-    void setInitialMode(int masked, int unmasked) throws IOException {
-        try {
-            Native.setInitialMode(client, stagingPath, false, masked, unmasked);
-        } catch (IOException error) {
-            discard();
-            throw error;
-        }
     }
 
     /** Discards the file. Returns false, and does nothing, if it was closed or discarded before. */

@@ -57,7 +57,8 @@ final class FlinkFileSystem extends FileSystem {
 
     @Override
     public FlinkOutputStream create(Path path, WriteMode mode) throws IOException {
-        return new FlinkOutputStream(CitiusOutputStream.create(client, nameOf(path), mode == WriteMode.OVERWRITE, true, null));
+        boolean overwrite = mode == WriteMode.OVERWRITE;
+        return new FlinkOutputStream(CitiusOutputStream.create(client, nameOf(path), overwrite, true, Native.NO_MODE, null));
     }
 
     @Override
@@ -67,7 +68,7 @@ final class FlinkFileSystem extends FileSystem {
 
     @Override
     public boolean mkdirs(Path path) throws IOException {
-        Native.mkdirs(client, nameOf(path));
+        Native.mkdirs(client, nameOf(path), Native.NO_MODE);
         return true;
     }
 

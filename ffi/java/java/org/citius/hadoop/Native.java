@@ -97,8 +97,8 @@ final class Native {
     /** Returns all {@link Record} mounts. */
     static native byte[] mounts(long client) throws IOException;
 
-    /** Creates a directory and its missing parents. Does nothing if it exists. */
-    static native void mkdirs(long client, String path) throws IOException;
+    /** Creates a directory and its missing parents. Does nothing if it exists. The mode is as of {@link #initialMode}. */
+    static native void mkdirs(long client, String path, int mode) throws IOException;
 
     /** Returns false if there is nothing at the path. */
     static native boolean delete(long client, String path, boolean recursive) throws IOException;
@@ -112,12 +112,14 @@ final class Native {
     /** Sets the permission bits. */
     static native void setMode(long client, String path, int mode) throws IOException;
 
+    /** The mode of a new path that gets its permission bits from the master. */
+    static final int NO_MODE = -1;
+
     /**
-     * Sets the permission bits of a path that was just created: the masked ones, or, if its directory has a default ACL, the
-     * unmasked ones that the ACL allows.
+     * Returns the permission bits for a new path, or {@link #NO_MODE}: the masked ones, or, if its directory has a default ACL,
+     * the unmasked ones that the ACL allows.
      */
-    static native void setInitialMode(long client, String path, boolean isDirectory, int masked, int unmasked)
-            throws IOException;
+    static native int initialMode(long client, String path, boolean isDirectory, int masked, int unmasked) throws IOException;
 
     /** Returns the {@link Record} permissions that are in force at a path. */
     static native byte[] permissions(long client, String path) throws IOException;
@@ -153,8 +155,8 @@ final class Native {
     /** Returns the {@link Record} locations of the blocks that a range touches. */
     static native byte[] locations(long file, long start, long length) throws IOException;
 
-    /** Creates a file for writing. */
-    static native long create(long client, String path, boolean overwrite, boolean parents, String writeType)
+    /** Creates a file for writing. The mode is as of {@link #initialMode}. */
+    static native long create(long client, String path, boolean overwrite, boolean parents, int mode, String writeType)
             throws IOException;
 
     /** Opens an existing file for writing. */

@@ -1,0 +1,208 @@
+//! The terms of writes: a condition, and what takes effect with the content.
+//!
+//! They come with the create, and further attributes may come with the close. The condition holds until the
+//! publication: the write keeps other clients away, and the under-store checks the same version.
+//!
+//! Invariants:
+//! - New content is never open to more users than its terms allow, although an under-store shows it before the log
+//!   knows. So a new file gets its rights at once, and a replaced one is closed as far as needed by the intent.
+//! - Rights that still wait for their content end with any other change of the path's rights. That is the later one.
+
+use super::PropertyEntry;
+use super::attributes::lacks_rights;
+use crate::State;
+use crate::command::Caller;
+use crate::files::{WriteOutcome, WrittenFile};
+use citius_wire::{
+    Attributes, Expected, Failure, FileKey, MountId, NamespacePath, StableId, Status, UploadName, UploadPhase,
+    WriteTerms,
+};
+
+const ALL_RIGHTS: u32 = 0o777;
+
+impl State {
+    /// Compares the version at a path with the condition of a change.
+    ///
+    /// # Errors
+    /// As [`Expected`] says.
+    pub fn check_expected(&self, expected: Expected, found: Option<FileKey>) -> Result<(), Failure> {
+        match (expected, found) {
+            (Expected::File | Expected::Version(_), None) => {
+                Err(Failure::new(Status::NotFound, "the expected file does not exist"))
+            }
+            (Expected::Version(version), Some(found))
+                if version != found && self.write_outcomes.get(version) != Some(WriteOutcome::Persisted(found)) =>
+            {
+                Err(Failure::new(Status::VersionChanged, "the file has another version than the expected one"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the file with an id, if there is one, is at a path.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub fn check_id(&self, path: &NamespacePath, id: Option<StableId>) -> Result<(), Failure> {
+        if id.is_none_or(|id| self.stable_id(path) == Some(id)) {
+            return Ok(());
+        }
+        Err(Failure::new(Status::NotFound, format!("the open file is no longer at {path}")))
+    }
+
+    /// The version that a write will replace.
+    pub fn replaced_by(&self, file: WrittenFile) -> Option<FileKey> {
+        self.version_at(
+            file.mount,
+            &self.path_of(file),
+            self.write_of(file).and_then(|write| write.replaces.as_deref()),
+        )
+    }
+
+    /// Whether the log needs the modification time that a published file has in its folder. A time in the terms lasts
+    /// until that one changes.
+    pub fn needs_stored_time(&self, file: WrittenFile) -> bool {
+        self.objects.terms(file.key).is_some_and(|terms| terms.attributes.modified.is_some())
+            && self.remote_time_ms(file.mount, 0).is_none()
+    }
+
+    /// The version at a path whose under-store has this token.
+    pub(crate) fn version_at(&self, mount: MountId, path: &NamespacePath, token: Option<&[u8]>) -> Option<FileKey> {
+        let stored = || Some(FileKey::of_version(mount, self.store_path(mount, path), token?));
+        self.file_at(path).map(|file| file.key).or_else(stored)
+    }
+
+    /// Checks the terms of a write that replaces this version, or nothing.
+    ///
+    /// # Errors
+    /// As [`WriteTerms`] says.
+    pub fn check_terms(
+        &self,
+        mount: MountId,
+        path: &NamespacePath,
+        terms: &WriteTerms,
+        replaced: Option<FileKey>,
+    ) -> Result<(), Failure> {
+        if let Some((id, _)) = terms.completes {
+            self.objects.check_open(&UploadName { path: path.to_string(), id })?;
+        }
+        self.check_id(path, terms.id)?;
+        self.check_expected(terms.replaces, replaced)?;
+        if !terms.properties.is_empty() {
+            self.check_room_for_properties(&terms.properties)?;
+        }
+        self.check_new_attributes(mount, path, &terms.attributes)
+    }
+
+    /// Gives a write terms that were checked.
+    pub(crate) fn accept_terms(&mut self, file: WrittenFile, terms: &WriteTerms, now_ms: u64) {
+        if let Some((id, _)) = terms.completes {
+            let path = self.path_of(file).into_string();
+            self.objects.set_phase(&UploadName { path, id }, UploadPhase::Open, now_ms);
+        }
+        let attributes = self.give_rights_to_new_file(file, terms.attributes.clone());
+        self.objects.set_terms(file.key, WriteTerms { attributes, ..terms.clone() });
+    }
+
+    pub(crate) fn set_terms(
+        &mut self,
+        key: FileKey,
+        terms: &WriteTerms,
+        caller: Option<Caller>,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
+        let slot = self.find_write(key)?;
+        self.check_writer(slot, caller)?;
+        let file = self.files.get(slot);
+        if !file.is_leased() {
+            return Err(Failure::new(Status::InvalidArgument, "the terms of a write must be set before its close"));
+        }
+        self.check_terms(file.mount, &self.path_of(file), terms, self.replaced_by(file))?;
+        self.accept_terms(file, terms, now_ms);
+        Ok(())
+    }
+
+    /// Adds the attributes that have come with the close of a write, and checks that the log has room for all.
+    pub(crate) fn add_to_terms(&mut self, file: WrittenFile, attributes: Option<&Attributes>) -> Result<(), Failure> {
+        let earlier = self.objects.terms(file.key).map(|terms| terms.attributes.clone()).unwrap_or_default();
+        let attributes = attributes.cloned().unwrap_or_default().or(earlier);
+        if attributes.is_empty() {
+            return Ok(());
+        }
+        self.check_new_attributes(file.mount, &self.path_of(file), &attributes)?;
+        let attributes = self.give_rights_to_new_file(file, attributes);
+        let terms = self.objects.take_terms(file.key).unwrap_or_default();
+        self.objects.set_terms(file.key, WriteTerms { attributes, ..terms });
+        Ok(())
+    }
+
+    /// Prepares a file to be replaced by private content: it gets the owner and the group of that, and keeps only the
+    /// rights that both modes give. They stay if the publication fails.
+    pub(crate) fn narrow_rights(&mut self, file: WrittenFile) {
+        let terms = self.objects.terms(file.key).filter(|terms| terms.attributes.has_rights());
+        let Some(mut rights) = terms.map(|terms| terms.attributes.clone().take_rights()) else { return };
+        let path = self.path_of(file);
+        let store_path = self.store_path(file.mount, &path);
+        let mode_at = |store_path| self.entries.attributes(file.mount, store_path)?.attributes.mode;
+        let old_mode = mode_at(store_path).or_else(|| mode_at("")).unwrap_or(ALL_RIGHTS);
+        if rights.mode.is_some_and(|mode| !lacks_rights(mode)) {
+            return;
+        }
+        rights.mode = rights.mode.map(|mode| mode & old_mode & ALL_RIGHTS);
+        self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
+    }
+
+    /// Ends the rights in the terms of a path's write, because they have just been set otherwise.
+    pub(crate) fn overrule_waiting_rights(&mut self, path: &NamespacePath) {
+        let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
+        if let Some(key) = writer.map(|slot| self.files.get(slot).key)
+            && let Some(mut terms) = self.objects.take_terms(key)
+        {
+            drop(terms.attributes.take_rights());
+            self.objects.set_terms(key, terms);
+        }
+    }
+
+    /// Returns the attributes that wait for the content. An abort takes the rights back.
+    fn give_rights_to_new_file(&mut self, file: WrittenFile, mut attributes: Attributes) -> Attributes {
+        if attributes.has_rights() && self.replaced_by(file).is_none() {
+            let path = self.path_of(file);
+            let rights = attributes.take_rights();
+            self.entries.change_attributes(file.mount, self.store_path(file.mount, &path), |entry| {
+                entry.set_for_next_content(&rights);
+            });
+        }
+        attributes
+    }
+
+    /// Updates the entry of a file whose new content becomes visible as `version`, and carries out the write's terms.
+    /// `modified_ms` is the real time of that content, if it is known.
+    pub(crate) fn content_changed(
+        &mut self,
+        file: WrittenFile,
+        version: FileKey,
+        modified_ms: Option<u64>,
+        now_ms: u64,
+    ) {
+        let terms = self.objects.take_terms(file.key);
+        if terms.is_none() && !self.entries.has_mount(file.mount) && !self.is_bucket(file.mount) {
+            return;
+        }
+        let path = self.path_of(file);
+        let terms = terms.unwrap_or_default();
+        let store_path = self.store_path(file.mount, &path);
+        if self.is_bucket(file.mount) && self.replaced_by(file).is_none() {
+            self.stamp_directory_of(file.mount, store_path, now_ms);
+        }
+        self.entries.change(file.mount, store_path, |entry| {
+            entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
+            entry.stamp = None;
+            entry.properties = PropertyEntry::of_version(version, terms.properties);
+        });
+        self.set_initial_attributes(file.mount, store_path, &terms.attributes, modified_ms, now_ms);
+        if let Some((id, digest)) = terms.completes {
+            let upload = UploadName { path: path.into_string(), id };
+            self.objects.set_phase(&upload, UploadPhase::Completed(version, digest), now_ms);
+        }
+    }
+}

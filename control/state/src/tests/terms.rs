@@ -1,0 +1,114 @@
+//! Tests of the attributes and conditions that come with a create, a close or a mkdir.
+
+use super::attributes::rights;
+use super::*;
+use citius_wire::{EntryKind, Expected, StableId, Time, WriteTerms};
+
+const TIME: Time = Time::from_ns(1_000_000_007);
+
+fn dated(mode: u32) -> Attributes {
+    Attributes { mode: Some(mode), modified: Some(TIME), ..Attributes::default() }
+}
+
+fn create_with(number: u8, write_type: WriteType, replaces: Option<&[u8]>, terms: WriteTerms) -> Change {
+    Change::Create(Create { terms: Some(terms.into()), ..overwrite(key(number), "/f", write_type, replaces) })
+}
+
+fn publish(number: u8) -> Change {
+    Change::PublishDone { file: key(number), token: vec![number], modified_ms: Some(CONTENT_MS) }
+}
+
+/// Mode and time of `/f`, if its content has this time in the folder.
+fn shown(fixture: &Fixture, content_ms: u64) -> (Option<u32>, Option<Time>) {
+    let attributes = rights(&fixture.state).attributes(ROOT, "f", EntryKind::File, content_ms).unwrap_or_default();
+    (attributes.mode, attributes.modified)
+}
+
+#[test]
+fn narrow_rights_come_before_the_content_and_all_else_with_it() {
+    for (old, new, meanwhile) in [(0o644, 0o600, 0o600), (0o600, 0o644, 0o600), (0o604, 0o640, 0o600)] {
+        let fixture = &mut Fixture::new();
+        fixture.done(chmod("/f", old));
+        fixture.done(create_with(1, WriteType::Through, Some(b"old"), dated(new).into()));
+        assert_eq!(shown(fixture, CONTENT_MS), (Some(old), None));
+        fixture.done(intend(key(1)));
+        fixture.restart();
+        assert_eq!(shown(fixture, CONTENT_MS), (Some(meanwhile), None));
+        fixture.done(publish(1));
+        fixture.restart();
+        assert_eq!(shown(fixture, CONTENT_MS), (Some(new), Some(TIME)));
+        assert_eq!(shown(fixture, CONTENT_MS + 1000), (Some(new), None), "another program has changed it");
+    }
+}
+
+/// Otherwise a writer could undo what an administrator has done meanwhile.
+#[test]
+fn a_chmod_during_a_write_overrules_its_rights() {
+    let fixture = &mut Fixture::new();
+    fixture.done(create_with(1, WriteType::Through, Some(b"old"), dated(0o666).into()));
+    for change in [chmod("/f", 0o600), intend(key(1)), publish(1)] {
+        fixture.done(change);
+    }
+    assert_eq!(shown(fixture, CONTENT_MS), (Some(0o600), Some(TIME)));
+}
+
+#[test]
+fn the_attributes_of_a_close_win_and_end_with_a_failed_publication() {
+    let fixture = &mut Fixture::new();
+    fixture.done(create_with(1, WriteType::Through, None, dated(0o666).into()));
+    let attributes = Some(Attributes::of_mode(Some(0o400)).into());
+    let publisher = publisher(1, 1);
+    fixture.done(Change::PublishIntent { file: key(1), length: 5, record: RECORD.to_vec(), publisher, attributes });
+    assert_eq!(shown(fixture, CONTENT_MS), (Some(0o400), None));
+    fixture.done(Change::PublishFailed { file: key(1) });
+    assert_eq!(shown(fixture, CONTENT_MS), (None, None));
+
+    fixture.done(create_with(2, WriteType::MustCache, None, dated(0o666).into()));
+    assert_eq!(
+        fixture.refused(Change::Complete { file: key(2), length: 1, attributes: Some(dated(!0).into()) }),
+        Status::InvalidArgument
+    );
+    fixture.done(Change::Complete {
+        file: key(2),
+        length: 1,
+        attributes: Some(Attributes::of_mode(Some(0o640)).into()),
+    });
+    let modified_ms = fixture.state.file(key(2)).unwrap().modified_ms;
+    assert_eq!(shown(fixture, modified_ms), (Some(0o640), Some(TIME)));
+}
+
+#[test]
+fn a_create_whose_terms_do_not_hold_takes_no_path() {
+    let fixture = &mut Fixture::new();
+    let Reply::Identified(id) = fixture.by(ALICE, Change::Identify("/f".to_owned())).unwrap().reply else { panic!() };
+    let replaces = Expected::Version(FileKey::of_version(ROOT, "f", b"1"));
+    let create = |id, token: &[u8]| {
+        create_with(1, WriteType::Through, Some(token), WriteTerms { id: Some(id), replaces, ..dated(0o600).into() })
+    };
+    assert_eq!(fixture.refused(create(id, b"2")), Status::VersionChanged);
+    assert_eq!(fixture.refused(create(StableId(id.0 + 1), b"1")), Status::NotFound);
+    assert_eq!(shown(fixture, CONTENT_MS), (None, None));
+    fixture.done(create(id, b"1"));
+}
+
+#[test]
+fn a_directory_gets_its_attributes_only_if_it_is_made() {
+    for (result, mode) in [(Ok(()), Some(0o700)), (Err(Failure::new(Status::AlreadyExists, "it exists")), None)] {
+        let fixture = &mut Fixture::new();
+        let attributes = Some(Attributes::of_mode(Some(0o700)).into());
+        let (intent, _) = fixture.begun(begin(Action::Mkdir { path: "/f".to_owned(), parents: false, attributes }));
+        fixture.restart();
+        fixture.finish(intent, result);
+        assert_eq!(shown(fixture, CONTENT_MS).0, mode);
+    }
+}
+
+#[test]
+fn only_a_command_with_added_fields_needs_the_second_format() {
+    for (time, format) in [(Time::from_ms(7), 1), (TIME, 2)] {
+        let change = set_attributes("/f", Attributes { modified: Some(time), ..Attributes::default() });
+        let command = Command { caller: None, change };
+        let encoded = command.append_to(vec![0; 3]).split_off(3);
+        assert_eq!((Command::format_of(&encoded), Command::decode(&encoded)), (format, Ok(command)));
+    }
+}

@@ -1,0 +1,65 @@
+//! Samples of the operations on objects.
+
+use super::*;
+
+pub(super) fn samples(s: &mut Samples) {
+    let (path, id, version) = (|| "/a".to_owned(), UploadId([1; 16]), FileKey([2; 16]));
+    let (name, properties) = (|| UploadName { path: path(), id }, || vec![("n".to_owned(), "v".to_owned())]);
+    let part = Part { number: 1, attempt: id, digest: [5; 8], length: 2, modified_ms: 3, checksum: vec![4] };
+    let key = AccessKey { name: "n".into(), id: "i".into(), secret: "s".into(), is_administrator: true };
+    let terms = WriteTerms {
+        replaces: Expected::Version(version),
+        properties: properties(),
+        completes: Some((id, [3; 16])),
+        ..WriteTerms::default()
+    };
+    let changes = [
+        ObjectChange::SetTerms(version, terms),
+        ObjectChange::SetProperties { path: path(), version: Some(version), changes: vec![("n".into(), None)] },
+        ObjectChange::BeginUpload(name(), properties()),
+        ObjectChange::AddPart(name(), part.clone()),
+        ObjectChange::AbortUpload(name()),
+        ObjectChange::ForgetUpload(name()),
+        ObjectChange::AddKey(key.clone()),
+        ObjectChange::RemoveKey("n".into()),
+    ];
+    let others = [
+        ObjectOperation::DeleteFile(path(), Expected::File),
+        ObjectOperation::DeleteDirectory(path()),
+        ObjectOperation::PruneDirectory(path()),
+        ObjectOperation::DirectoryProperties(path()),
+        ObjectOperation::Upload(name(), true),
+        ObjectOperation::OpenUploads(path(), name()),
+        ObjectOperation::ExpiredUploads(5),
+        ObjectOperation::Keys,
+    ];
+    let operations =
+        changes.map(ObjectOperation::Change).into_iter().chain(others).map(|it| Operation::Object(Box::new(it)));
+    let report =
+        Operation::ReportTraffic(Box::new(InterfaceTraffic { requests: 1, ..InterfaceTraffic::none(Interface::Fuse) }));
+    s.ask("objects", &Batch { first: Serial(1), operations: operations.chain([report]).collect() }, &[]);
+    let metadata = [
+        ObjectOperation::StoredMetadata(path(), version, citius_wire::TagLookup::Always),
+        ObjectOperation::MetadataOfWrite { id: version, is_copy: true },
+    ];
+    let operations = metadata.map(|query| Operation::Object(Box::new(query))).into();
+    s.ask("metadata", &Batch { first: Serial(1), operations }, &[]);
+    s.ask(
+        "exchange",
+        &Batch { first: Serial(1), operations: vec![Operation::Exchange(path(), "/data/c".into())] },
+        &[],
+    );
+    let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
+    s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
+    let phase = UploadPhase::Completed(version, [3; 16]);
+    let upload =
+        Upload { name: name(), directory: "/".into(), properties: properties(), began_ms: 1, changed_ms: 2, phase };
+    let outcomes = [
+        ObjectOutcome::Properties(properties()),
+        ObjectOutcome::Upload(upload.clone(), vec![part]),
+        ObjectOutcome::Uploads(vec![upload]),
+        ObjectOutcome::Keys(vec![key]),
+    ];
+    let results = outcomes.map(|it| Ok(Outcome::Object(Box::new(it)))).into();
+    s.answer::<Batch>("objects", Ok(BatchReply { results }), &[]);
+}

@@ -1,0 +1,68 @@
+"""A write carries its attributes: they cost no request of their own, and other hosts never see the file without them."""
+
+import os
+import subprocess
+import urllib.request
+
+import pytest
+from conftest import shell
+
+FILES = 30
+TIME_NS = 1_580_608_922_123_456_789
+
+
+def cost_meter(cluster):
+    """Returns a function that runs another, and returns the log entries and the requests to the master meanwhile."""
+    token, address = (cluster.home / "token").read_text().strip(), cluster.json("cluster")["endpoints"]["http"]
+
+    def totals():
+        request = urllib.request.Request(f"http://{address}/metrics", headers={"Authorization": f"Bearer {token}"})
+        values = dict(line.rsplit(" ", 1) for line in urllib.request.urlopen(request).read().decode().splitlines())
+        return [int(values[f"citius_master_{name}_total"]) for name in ("log_entries", "rpc_requests")]
+
+    def measure(work):
+        before = totals()
+        work()
+        return [after - earlier for after, earlier in zip(totals(), before)]
+
+    return measure
+
+
+@pytest.mark.parametrize("mode", [0o755, 0o600], ids=oct)
+def test_a_file_of_tar_costs_three_log_entries_and_four_requests(cluster, here, fuse, tmp_path, mode):
+    """Heartbeats and the background add to some of the counts, so the least one is taken."""
+    names = [f"{number}.txt" for number in range(FILES)]
+    for name in names:
+        (tmp_path / name).write_text("content")
+        os.chmod(tmp_path / name, mode)
+        os.utime(tmp_path / name, ns=(0, TIME_NS))
+    shell("tar cf files.tar --format=posix *.txt", tmp_path)
+    # As tar has made it, until all its files are there.
+    (here / "tree").mkdir(0o700)
+    measure = cost_meter(cluster)
+    costs = [measure(lambda: subprocess.run(["tar", "xf", tmp_path / "files.tar", name], cwd=here / "tree", check=True)) for name in names]
+    assert [min(counts) for counts in zip(*costs)] == [3, 4], costs
+    assert {(found.st_mode & 0o777, found.st_mtime_ns) for found in map(os.stat, (fuse() / "tree").iterdir())} == {(mode, TIME_NS)}
+
+
+@pytest.mark.parametrize("write_type", ["cache-through", "async-through"])
+@pytest.mark.parametrize("length", [1, 5 << 20])
+def test_nanoseconds_outlast_a_crash_a_rename_and_the_upload(cluster, directory, fuse, write_type, length):
+    here = fuse("--write-type", write_type)
+    with open(here / "f", "wb", buffering=0) as file:
+        file.write(bytes(length))
+        os.utime(file.fileno(), ns=(TIME_NS - 1, TIME_NS))
+        here.kill_server()
+    os.rename(here / "f", here / "g")
+    cluster.run("persist", directory)
+    found = os.stat(fuse() / "g")
+    assert (found.st_atime_ns, found.st_mtime_ns) == (TIME_NS - 1, TIME_NS)
+
+
+def test_a_private_file_that_is_moved_away_under_its_writer_comes_back_private(here, there):
+    """Regression: the new content had the mode 644."""
+    shell("umask 077; echo old >f", here.path)
+    with open(there / "f", "w") as file:
+        file.write("secret")
+        os.rename(here / "f", here / "moved")
+    assert shell("stat -c %a f; cat f", there.path) == "600\nsecret"
