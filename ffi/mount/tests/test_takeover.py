@@ -162,6 +162,13 @@ def test_a_change_of_a_name_that_got_no_answer_is_not_repeated(fuse, bucket, clu
 
 
 @on_a_folder
+def test_a_kill_fails_no_write_that_the_kernel_is_copying(here):
+    """Regression: Linux 7.3 answers a request with EIO if its server is killed during a page fault in the buffer."""
+    with open(here / "f", "wb", buffering=0) as file:
+        kill_under(here, lambda _: os.pwrite(file.fileno(), bytes(MIB), 0), kills=100)
+
+
+@on_a_folder
 def test_fsx_notices_no_kill(here, tmp_path):
     command = ["fsx", "-f", Path(__file__).with_name("fsx.toml"), "-N", "200", "-P", tmp_path, here / "f", "-S"]
     kill_under(here, lambda seed: subprocess.run([*command, f"{seed + 1}"], check=True, timeout=TIMEOUT))

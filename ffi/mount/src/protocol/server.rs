@@ -247,8 +247,10 @@ impl Server {
 
     /// Returns when the mount is idle. Budget: a read for each request, and a poll before each sleep.
     fn read_requests(self: &Arc<Self>) -> io::Result<()> {
-        // Only the pages that are used take memory.
-        let (mut buffer, mut spin) = (memmap2::MmapMut::map_anon(REQUEST_BYTES_MAX)?, Spin::default());
+        // The kernel gives up a page fault of a process that is being killed. The request that it was copying would fail
+        // with EIO, and not go to the next server.
+        let mut buffer = memmap2::MmapOptions::new().len(REQUEST_BYTES_MAX).populate().map_anon()?;
+        let mut spin = Spin::default();
         loop {
             match self.device.receive(&mut buffer)? {
                 Some(request) if request.call().is_resent => self.accept_resent(request, &mut buffer)?,
