@@ -6,6 +6,7 @@ import errno
 import mmap
 import os
 import random
+import shutil
 import subprocess
 
 import pytest
@@ -295,3 +296,14 @@ def test_exchange_swaps_files_with_their_modes_and_descriptors(fuse, there, clus
         exchange(here / "a", here / "missing")
     cluster.run("persist", directory)
     assert shell("cat d a/b; ls -A", stored()) == "secondfirst and morea\nd\n"
+
+
+@on_a_folder
+def test_an_open_that_is_refused_does_not_empty_a_running_program(here):
+    """Regression: Linux 7.3 sends this open to the mount before it finds the file busy."""
+    shutil.copy("/bin/cat", here / "cat")
+    with subprocess.Popen([here / "cat"], stdin=subprocess.PIPE), raises(errno.ETXTBSY):
+        os.open(here / "cat", os.O_RDONLY | os.O_TRUNC)
+    assert (here / "cat").read_bytes() == open("/bin/cat", "rb").read()
+    os.close(os.open(here / "cat", os.O_RDONLY | os.O_TRUNC))
+    assert (here / "cat").read_bytes() == b""

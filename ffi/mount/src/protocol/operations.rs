@@ -46,6 +46,8 @@ const WRITE_OF_PAGE_CACHE: u32 = 1;
 const WRITE_HAS_OWNER: u32 = 2;
 /// `O_DSYNC`, which `O_SYNC` includes. rustix gives both the value of `O_SYNC`.
 const SYNCHRONOUS: u32 = 0o10_000;
+/// `__FMODE_EXEC`, which the kernel adds to the flags of an open.
+const FOR_EXECUTION: u32 = 0x20;
 const RELEASE_FLOCK: u32 = 2;
 const LOCK_IS_FLOCK: u32 = 1;
 const WRITE_LOCK: u32 = 1;
@@ -478,6 +480,7 @@ fn open_flags(flags: OFlags, request: &Request, attempt: Attempt) -> OpenFlags {
         appends: flags.contains(OFlags::APPEND),
         truncates: flags.contains(OFlags::TRUNC),
         is_exclusive: flags.contains(OFlags::EXCL),
+        executes: flags.bits() & FOR_EXECUTION != 0,
         is_direct: flags.contains(OFlags::WRONLY) && flags.bits() & SYNCHRONOUS == 0,
         attempt,
         thread: request.thread,

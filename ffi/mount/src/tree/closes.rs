@@ -95,7 +95,8 @@ impl Vfs {
             published = file.publish().await;
         }
         let unlocked = file.unlock_all(|lock| handles == 0 || owners.contains(&lock.owner)).await;
-        self.nodes.lock().update(id, |Node { record, moved_appends, .. }| {
+        self.nodes.lock().update(id, |Node { record, moved_appends, executions, .. }| {
+            executions.retain(|running| *running != handle);
             moved_appends.note_release(handle, handles.saturating_sub(writers));
             record.handles = handles;
             record.writers = writers;

@@ -35,6 +35,10 @@ impl Vfs {
     pub async fn open(&self, id: NodeId, flags: OpenFlags, call: Call) -> Result<Opened> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
+        // The kernel refuses such an open too, but only after this one has emptied the file.
+        if flags.truncates && !flags.can_write && !self.nodes.lock().get(id)?.executions.is_empty() {
+            return Err(Errno::TXTBSY.into());
+        }
         Box::pin(file.authorize(flags)).await?;
         if let Err(error) = file.prepare_open(flags).await {
             if flags.can_write {
@@ -264,6 +268,7 @@ impl Editor<'_> {
             let needs_flush = record.writers > 0 || record.uses_locks || record.is_mutable;
             let handle = Handle::new(vfs.caller.uid, flags, record.epoch, call);
             node.moved_appends.note_open(handle);
+            node.executions.extend(flags.executes.then_some(handle));
             Opened { handle, backing: record.backing, needs_flush }
         })
     }

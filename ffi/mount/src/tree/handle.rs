@@ -96,6 +96,8 @@ pub struct OpenFlags {
     pub appends: bool,
     /// `O_EXCL`.
     pub is_exclusive: bool,
+    /// Whether `execve` opens it.
+    pub executes: bool,
     /// Whether its writes bypass the kernel's page cache.
     pub is_direct: bool,
     /// Whether `ESTALE` would reach the program.

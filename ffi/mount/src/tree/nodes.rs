@@ -77,6 +77,8 @@ pub(super) struct Node {
     pub(super) changed_at: Stamp,
     /// The version and the set time that its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
     pub(super) source_of_times: Option<(FileKey, Option<Time>)>,
+    /// The handles through which it runs as a program.
+    pub(super) executions: Vec<Handle>,
     /// For a directory: whether the mount of its under-store has permissions, and when that was asked.
     pub(super) mount_has_permissions: Option<(bool, Instant)>,
     pub(super) content: Arc<Content>,
