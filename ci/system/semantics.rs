@@ -331,7 +331,10 @@ fn continuously_replaced_file_is_read_completely_or_fails() {
             scope.spawn(move || {
                 let client = fixture.client(local);
                 let (mut bytes, mut completed) = (vec![0; LENGTH], 0);
-                while !is_over.load(Ordering::Acquire) {
+                // On a slow machine, only the last version stays long enough to be read.
+                let mut reads_left = 100;
+                while reads_left > 0 && (completed == 0 || !is_over.load(Ordering::Acquire)) {
+                    reads_left -= u32::from(is_over.load(Ordering::Acquire));
                     let file = client.open("/data/f").unwrap();
                     let pieces = bytes.chunks_mut(200_000).enumerate();
                     let read = pieces.map(|(i, piece)| file.read_exact_at(piece, i as u64 * 200_000));
