@@ -26,7 +26,8 @@ pub struct Created {
     pub capability: Vec<u8>,
     /// Milliseconds from now until the writer lease ends, unless it is renewed.
     pub lease_ms: u32,
-    /// Whether versions of this path have cancelled each other's uploads for minutes. The writer should then give way for a while.
+    /// Whether versions of this path have cancelled each other's uploads for minutes. The writer should then give way
+    /// for a while.
     #[rkyv(with = Added<5>)]
     pub is_upload_overdue: bool,
     /// For a write with terms: whether its path has no file.

@@ -48,17 +48,15 @@ impl<'a> Item<'a> {
         let (operation, holder) = match operation {
             Operation::CreateReserved(create) => {
                 let ReservedCreate { path, write_type, holder } = *create;
-                (
-                    Operation::Create {
-                        path,
-                        overwrite: false,
-                        parents: false,
-                        write_type,
-                        block_bytes: 0,
-                        terms: None,
-                    },
-                    Some(holder),
-                )
+                let create = Operation::Create {
+                    path,
+                    overwrite: false,
+                    parents: false,
+                    write_type,
+                    block_bytes: 0,
+                    terms: None,
+                };
+                (create, Some(holder))
             }
             other => (other, None),
         };
@@ -172,7 +170,8 @@ impl Service {
         }
     }
 
-    /// As [`Self::execute_changes`]. A publisher hears of its intent only when the bucket has the rights that came with it.
+    /// As [`Self::execute_changes`]. A publisher hears of its intent only when the bucket has the rights that came with
+    /// it.
     async fn execute_file_changes(&self, group: &[Item<'_>]) -> Outcomes {
         let results = self.execute_changes(group).await;
         if !self.leader.stores.has_remote() {
@@ -394,10 +393,8 @@ impl Service {
                 if let Operation::PublishIntent { .. } = operation {
                     self.writes.protect(*file).await?;
                 }
-                self.outcome(
-                    principal,
-                    self.writes.log_publication_step(*file, self.writes.prepare_file(operation)?).await?,
-                )
+                let reply = self.writes.log_publication_step(*file, self.writes.prepare_file(operation)?).await?;
+                self.outcome(principal, reply)
             }
             other => unreachable!("{other:?} does not change the backlog"),
         }

@@ -34,8 +34,8 @@ struct Siblings<'a> {
 }
 
 impl<'a> Siblings<'a> {
-    /// `None` unless there are several operations, all are such creates without terms, their paths are normalized, and none is a
-    /// success marker, which may have to wait, or a guarded path, which may be refused.
+    /// `None` unless there are several operations, all are such creates without terms, their paths are normalized, and
+    /// none is a success marker, which may have to wait, or a guarded path, which may be refused.
     fn of(operations: &'a [Operation]) -> Option<Self> {
         let [first, _, ..] = operations else { return None };
         let (path, options) = CreateOptions::of(first).filter(|(_, options)| options.terms.is_none())?;

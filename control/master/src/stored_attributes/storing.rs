@@ -28,7 +28,8 @@ impl StoredAttributes {
     /// the next cluster, if this one were lost in between.
     ///
     /// Budget: one write if the file, or a directory above it, has become private since the last one. Files that
-    /// wait together share it. Only that for a directory costs a log entry: the background stores the file again anyway.
+    /// wait together share it. Only that for a directory costs a log entry: the background stores the file again
+    /// anyway.
     pub(crate) async fn protect(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);

@@ -141,13 +141,13 @@ impl State {
     pub(crate) fn narrow_rights(&mut self, file: WrittenFile) {
         let terms = self.objects.terms(file.key).filter(|terms| terms.attributes.has_rights());
         let Some(mut rights) = terms.map(|terms| terms.attributes.clone().take_rights()) else { return };
+        if rights.mode.is_some_and(|mode| !lacks_rights(mode)) {
+            return;
+        }
         let path = self.path_of(file);
         let store_path = self.store_path(file.mount, &path);
         let mode_at = |store_path| self.entries.attributes(file.mount, store_path)?.attributes.mode;
         let old_mode = mode_at(store_path).or_else(|| mode_at("")).unwrap_or(ALL_RIGHTS);
-        if rights.mode.is_some_and(|mode| !lacks_rights(mode)) {
-            return;
-        }
         rights.mode = rights.mode.map(|mode| mode & old_mode & ALL_RIGHTS);
         self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
     }

@@ -48,11 +48,13 @@ pub(super) fn directory_info() -> FileInfo {
 
 /// The attributes and terms that come with a create, a close and a mkdir.
 pub(super) fn samples(s: &mut super::Samples) {
-    let (file, write_type) = (FileKey([2; 16]), WriteType::Through);
+    let file = FileKey([2; 16]);
+    let write_type = WriteType::Through;
     let attributes = Attributes { modified: Some(Time::from_ns(1_000_000_007)), ..*attributes() };
     let terms = Some(WriteTerms { id: Some(StableId(3)), is_open: true, ..attributes.clone().into() }.into());
     let given = Some(WriterAttributes { user: "ada".into(), attributes: attributes.clone() }.into());
-    let (worker, incarnation) = (WorkerId(1), Incarnation(5));
+    let worker = WorkerId(1);
+    let incarnation = Incarnation(5);
     let operations = vec![
         Operation::Create { path: "/a".into(), overwrite: true, parents: false, write_type, block_bytes: 0, terms },
         Operation::Complete { file, length: 5, attributes: Some(attributes.clone().into()) },

@@ -3,8 +3,11 @@
 use super::*;
 
 pub(super) fn samples(s: &mut Samples) {
-    let (path, id, version) = (|| "/a".to_owned(), UploadId([1; 16]), FileKey([2; 16]));
-    let (name, properties) = (|| UploadName { path: path(), id }, || vec![("n".to_owned(), "v".to_owned())]);
+    let path = || "/a".to_owned();
+    let id = UploadId([1; 16]);
+    let version = FileKey([2; 16]);
+    let name = || UploadName { path: path(), id };
+    let properties = || vec![("n".to_owned(), "v".to_owned())];
     let part = Part { number: 1, attempt: id, digest: [5; 8], length: 2, modified_ms: 3, checksum: vec![4] };
     let key = AccessKey { name: "n".into(), id: "i".into(), secret: "s".into(), is_administrator: true };
     let terms = WriteTerms {
@@ -33,8 +36,11 @@ pub(super) fn samples(s: &mut Samples) {
         ObjectOperation::ExpiredUploads(5),
         ObjectOperation::Keys,
     ];
-    let operations =
-        changes.map(ObjectOperation::Change).into_iter().chain(others).map(|it| Operation::Object(Box::new(it)));
+    let operations = changes
+        .map(ObjectOperation::Change)
+        .into_iter()
+        .chain(others)
+        .map(|operation| Operation::Object(Box::new(operation)));
     let report =
         Operation::ReportTraffic(Box::new(InterfaceTraffic { requests: 1, ..InterfaceTraffic::none(Interface::Fuse) }));
     s.ask("objects", &Batch { first: Serial(1), operations: operations.chain([report]).collect() }, &[]);
@@ -60,6 +66,6 @@ pub(super) fn samples(s: &mut Samples) {
         ObjectOutcome::Uploads(vec![upload]),
         ObjectOutcome::Keys(vec![key]),
     ];
-    let results = outcomes.map(|it| Ok(Outcome::Object(Box::new(it)))).into();
+    let results = outcomes.map(|outcome| Ok(Outcome::Object(Box::new(outcome)))).into();
     s.answer::<Batch>("objects", Ok(BatchReply { results }), &[]);
 }

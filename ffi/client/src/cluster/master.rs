@@ -16,7 +16,8 @@ use std::sync::atomic::Ordering::Relaxed;
 const TERMS_FORMAT: u32 = 2;
 
 impl ClientInner {
-    /// Refuses a master of an earlier release, which would ignore terms: a private file would be open. It takes no request.
+    /// Refuses a master of an earlier release, which would ignore terms: a private file would be open. It takes no
+    /// request.
     pub(crate) async fn check_master_knows_terms(&self) -> Result<(), Error> {
         let mut retry = Retry::new(self.deadline(), self);
         while !self.master_knows_terms.load(Relaxed) {

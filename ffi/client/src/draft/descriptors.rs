@@ -5,7 +5,7 @@ use super::base::{Base, FileVersion};
 use super::spool::Need;
 use super::state::{Phase, Step};
 use super::{CHUNK_BYTES, Draft, Owner, SpoolSpace, TrackedFile};
-use crate::{AsyncFile, Attributes, CopyTarget, CreateOptions, Error, FileKey, WriteTerms, WriteType};
+use crate::{AsyncFile, Attributes, CopyTarget, CreateOptions, Error, FileKey, WriteType};
 use citius_wire::ClientId;
 
 impl Draft {
@@ -16,7 +16,7 @@ impl Draft {
 
     /// Creates a file that must not exist. No other client can create it, whatever fails before it is published.
     pub async fn create_exclusively(&mut self) -> Result<(), Error> {
-        self.take_path(false, &WriteTerms::default()).await
+        self.take_path(false).await
     }
 
     /// The file in the cluster.

@@ -46,7 +46,7 @@ pub use spool::SpoolSpace;
 pub use state::FILE_BYTES_MAX;
 pub use tracked::TrackedFile;
 
-use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms};
+use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status};
 use base::Base;
 use citius_wire::{ClientId, Properties};
 use spool::{Need, Spool};
@@ -112,7 +112,7 @@ impl Draft {
     ) -> Result<Self, Error> {
         let mut draft = Self::new(TrackedFile::new(client, path), options, space, Owner::Program);
         match mode {
-            OpenMode::Create => draft.take_path(options.overwrite, &WriteTerms::default()).await?,
+            OpenMode::Create => draft.take_path(options.overwrite).await?,
             OpenMode::Existing => draft.reset(Some(Base::of(Box::pin(client.open(path)).await?))),
             OpenMode::ExistingOrCreate => match open_if_there(client, path).await? {
                 Some(file) => draft.reset(Some(Base::of(file))),
@@ -135,8 +135,8 @@ impl Draft {
         attributes: Attributes,
     ) -> Result<Self, Error> {
         let mut draft = Self::new(TrackedFile::new(client, path), options, SpoolSpace::none(), Owner::Program);
-        draft.created_with = attributes.clone();
-        draft.take_path(options.overwrite, &attributes.into()).await.map(|()| draft)
+        draft.created_with = attributes;
+        draft.take_path(options.overwrite).await.map(|()| draft)
     }
 
     /// The length in bytes, with all changes.

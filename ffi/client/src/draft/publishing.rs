@@ -25,9 +25,9 @@ impl Retries {
 
 impl Draft {
     /// Begins a new file, and takes its path at once.
-    pub(super) async fn take_path(&mut self, overwrite: bool, terms: &WriteTerms) -> Result<(), Error> {
+    pub(super) async fn take_path(&mut self, overwrite: bool) -> Result<(), Error> {
         self.state = State::created(overwrite);
-        self.writer = Some(self.create_writer(overwrite, terms).await?);
+        self.writer = Some(self.create_writer(overwrite, &self.created_with.clone().into()).await?);
         Ok(())
     }
 
@@ -196,7 +196,8 @@ impl Draft {
         }
     }
 
-    /// Follows the file, after the master has refused these terms. It may have another path, or its content another key.
+    /// Follows the file, after the master has refused these terms. It may have another path, or its content another
+    /// key.
     async fn catch_up(&mut self, refused: &WriteTerms, refusal: Error) -> Result<(), Error> {
         if !matches!(refusal.status(), Status::NotFound | Status::VersionChanged) {
             return Err(refusal);

@@ -424,7 +424,8 @@ impl AsyncWriter {
         self.unfinished.discard_by(|file| Operation::RestartWrite { file }).await;
     }
 
-    /// As [`AsyncWriter::close`], with further attributes. It is left to the caller to discard the file after a failure.
+    /// As [`AsyncWriter::close`], with further attributes. It is left to the caller to discard the file after a
+    /// failure.
     pub(crate) async fn complete(&mut self, attributes: Attributes) -> Result<Written, Error> {
         self.check_failure()?;
         self.is_interrupted = true;

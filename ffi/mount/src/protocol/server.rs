@@ -247,8 +247,8 @@ impl Server {
 
     /// Returns when the mount is idle. Budget: a read for each request, and a poll before each sleep.
     fn read_requests(self: &Arc<Self>) -> io::Result<()> {
-        // The kernel gives up a page fault of a process that is being killed. The request that it was copying would fail
-        // with EIO, and not go to the next server.
+        // The kernel gives up a page fault of a process that is being killed. The request that it was copying would
+        // fail with EIO, and not go to the next server.
         let mut buffer = memmap2::MmapOptions::new().len(REQUEST_BYTES_MAX).populate().map_anon()?;
         let mut spin = Spin::default();
         loop {

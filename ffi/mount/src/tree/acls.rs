@@ -124,8 +124,8 @@ impl Vfs {
         Ok((metadata, attributes))
     }
 
-    /// Whether a path without permissions of its own gets some from the mount of its under-store. Its directory keeps the
-    /// answer for as long as attributes.
+    /// Whether a path without permissions of its own gets some from the mount of its under-store. Its directory keeps
+    /// the answer for as long as attributes.
     async fn mount_has_permissions(&self, directory: NodeId, path: &str) -> Result<bool> {
         let known = self.nodes.lock().get(directory)?.mount_has_permissions;
         if let Some((answer, _)) = known.filter(|(_, asked)| self.age(*asked) < self.config.attribute_timeout) {
