@@ -9,6 +9,8 @@ use citius_client::AsyncClient;
 use core::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
+use std::ffi::OsStr;
+use std::fmt::Display;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -17,10 +19,21 @@ use std::process::{Child, Command, ExitStatus};
 use tokio::signal::unix::{SignalKind, signal};
 
 const DRAFTS_VARIABLE: &str = "CITIUS_DRAFTS_DIR";
+/// The program of this process, also after its file was replaced.
+const OWN_PROGRAM: &str = "/proc/self/exe";
 /// Keeps a server that crashes at its start from taking a whole core.
 const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 /// How often it looks whether the server is stuck, which no signal tells.
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The program that a server runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Program {
+    /// The one that has started the mount, and so can read all that its servers have saved.
+    Original,
+    /// Whatever is at its path now. That may be another release.
+    Installed,
+}
 
 /// A mount with its server. Dropping it unmounts and kills the server, whose drafts are then lost.
 pub struct Supervisor {
@@ -28,56 +41,77 @@ pub struct Supervisor {
     /// Tells this mount from a later one at the same directory.
     number: Option<String>,
     device: OwnedFd,
+    nodes: OwnedFd,
     command: Command,
     server: Child,
+    program: Program,
     /// Earlier servers, until they are reaped.
     replaced: Vec<Child>,
     drafts: DraftsDir,
 }
 
 impl Supervisor {
-    /// Mounts at a canonical path, and starts `command`, which must call [`serve_supervised`]. Calls wait until it does. Drafts are saved
+    /// Mounts at a canonical path, and starts `command`, which must be this program, and call [`serve_supervised`]. Calls wait until it does. Drafts are saved
     /// in a new folder in `spool_dir`.
     ///
     /// # Errors
     /// If either fails.
-    pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, mut command: Command) -> io::Result<Self> {
+    pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, command: Command) -> io::Result<Self> {
         let drafts = DraftsDir::create(spool_dir)?;
         let Session { device, nodes } = mount(dir, options)?;
-        // In a group of its own, so that Ctrl-C reaches only the supervisor.
-        command.stdout(nodes).env(DRAFTS_VARIABLE, drafts.path()).process_group(0);
         let server =
-            device.try_clone().and_then(|input| command.stdin(input).spawn()).inspect_err(|_| drop(unmount(dir)))?;
+            spawn(command.get_program(), &command, [&device, &nodes], &drafts).inspect_err(|_| drop(unmount(dir)))?;
         Ok(Self {
             dir: dir.to_owned(),
             number: device_number(dir),
             device,
+            nodes,
             command,
             server,
+            program: Program::Original,
             replaced: Vec::new(),
             drafts,
         })
     }
 
-    /// Replaces each server that ends, and returns after an unmount. Needs tokio, and can be cancelled.
+    /// Replaces each server that ends, and returns after an unmount. If the installed program cannot serve, the original one
+    /// goes on. Needs tokio, and can be cancelled.
     ///
     /// # Errors
-    /// If a server cannot be started, or reports that it cannot serve.
+    /// If that cannot be started, or reports that it cannot serve.
     pub async fn run(&mut self) -> io::Result<()> {
         loop {
             let status = self.end_of_server().await?;
-            if status.code().is_some_and(|code| code != 0) {
+            let has_refused = status.code().is_some_and(|code| code != 0);
+            if has_refused && self.program == Program::Original {
                 return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
             }
             if self.is_unmounted()? {
                 return Ok(());
             }
+            if has_refused {
+                self.fall_back(&status)?;
+                continue;
+            }
             if !status.success() {
                 tracing::warn!(%status, "the server of the mount has died; the next one goes on");
                 tokio::time::sleep(RESTART_INTERVAL).await;
             }
-            self.replaced.push(core::mem::replace(&mut self.server, self.command.spawn()?));
+            self.start_server(Program::Installed).or_else(|error| self.fall_back(&error))?;
         }
+    }
+
+    fn fall_back(&mut self, reason: &dyn Display) -> io::Result<()> {
+        tracing::warn!(%reason, "the installed program cannot take this mount over, so the one that has started it goes on");
+        self.start_server(Program::Original)
+    }
+
+    fn start_server(&mut self, program: Program) -> io::Result<()> {
+        let path = if program == Program::Original { OWN_PROGRAM.as_ref() } else { self.command.get_program() };
+        let server = spawn(path, &self.command, [&self.device, &self.nodes], &self.drafts)?;
+        self.replaced.push(core::mem::replace(&mut self.server, server));
+        self.program = program;
+        Ok(())
     }
 
     /// Has the server end once that loses nothing. [`Supervisor::run`] then starts the program anew, which may have been upgraded.
@@ -140,6 +174,21 @@ impl Drop for Supervisor {
             drop(std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1"));
         }
     }
+}
+
+/// Starts a server with the arguments and the variables of `template`.
+fn spawn(program: &OsStr, template: &Command, [device, nodes]: [&OwnedFd; 2], drafts: &DraftsDir) -> io::Result<Child> {
+    let mut command = Command::new(program);
+    command.arg0(template.get_program()).args(template.get_args());
+    for (name, value) in template.get_envs() {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    command.stdin(device.try_clone()?).stdout(nodes.try_clone()?).env(DRAFTS_VARIABLE, drafts.path());
+    // In a group of its own, so that Ctrl-C reaches only the supervisor.
+    command.process_group(0).spawn()
 }
 
 /// Runs in the process that a [`Supervisor`] has started, on tokio. SIGTERM ends it at the next moment without a draft, and SIGHUP

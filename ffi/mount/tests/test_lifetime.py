@@ -4,9 +4,11 @@ import contextlib
 import errno
 import os
 import random
+import shutil
 import signal
 import subprocess
 
+import pytest
 import servers
 from conftest import TIMEOUT, children, is_mounted, on_a_folder, raises, shell, stopped, wait_until
 
@@ -26,6 +28,23 @@ def test_an_upgrade_passes_drafts_on_and_a_stop_waits_for_them(here, stored):
         assert not is_mounted(here.path) and not os.listdir(stored())
     assert here.supervisor.wait(TIMEOUT) == 0
     assert (stored() / "f").read_bytes() == b"1" + b"2" * 500 + b"3"
+
+
+@pytest.mark.parametrize("installed", ["refuses", "is missing"])
+def test_a_mount_and_its_drafts_outlast_an_upgrade_to_a_program_that_cannot_take_them_over(fuse, cluster, stored, tmp_path, installed):
+    """A release with another format of the saved nodes ended the mount."""
+    program = tmp_path / "citius"
+    shutil.copy(cluster.program, program)
+    here = fuse(program=program)
+    with open(here / "f", "wb", buffering=0) as file:
+        file.write(b"1")
+        program.unlink()
+        if installed == "refuses":
+            program.write_text("#!/bin/sh\nexit 1\n"), program.chmod(0o755)
+        for replace in here.upgrade, here.kill_server:
+            replace()
+            file.write(b"2")
+    assert (stored() / "f").read_bytes() == b"122" and "cannot take this mount over" in here.log.read_text()
 
 
 def test_an_upgrade_waits_for_a_draft_that_does_not_fit_into_the_spool(fuse, stored):
