@@ -55,6 +55,27 @@ def test_readers_of_appends_that_another_host_overtakes_get_an_error_and_no_wron
                 reader.read(99)
 
 
+@pytest.mark.parametrize("event", ["lock", "new server before", "new server after", "later reader"])
+def test_nothing_gives_an_overtaken_reader_wrong_text(here, there, event):
+    (there / "log").write_text("first\n")
+    with open(here / "log", "rb", buffering=0) as reader:
+        with open(here / "log", "ab", buffering=0) as log:
+            if event == "lock":
+                fcntl.flock(log, fcntl.LOCK_EX)
+            log.write(b"from this host\n")
+            assert reader.read() == b"first\nfrom this host\n"
+            if event == "new server before":
+                here.kill_server()
+            with open(there / "log", "ab") as other:
+                other.write(b"there\n" * 10_000)
+        if event == "new server after":
+            here.kill_server()
+        if event == "later reader":
+            assert (here / "log").read_bytes() == b"first\n" + b"there\n" * 10_000 + b"from this host\n"
+        with raises(errno.ESTALE):
+            reader.read(99)
+
+
 @on_a_folder
 def test_a_reader_follows_overtaken_appends_that_nobody_has_read(here, there):
     (there / "log").write_text("first\n")

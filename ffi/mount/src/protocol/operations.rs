@@ -30,6 +30,7 @@ const FEATURE_POSIX_ACL: u32 = 1 << 20;
 const MORE_FEATURES: u32 = 1 << 30;
 /// In the second word.
 const FEATURE_EXPIRE_ONLY: u32 = 1 << 3;
+const FEATURE_DIRECT_IO_ALLOW_MMAP: u32 = 1 << 4;
 const FEATURE_PASSTHROUGH: u32 = 1 << 5;
 /// Backing files are in no stacked file system, so an overlay can still lie on the mount.
 const STACK_DEPTH: u32 = 1;
@@ -132,10 +133,11 @@ impl Server {
                     self.enable_leases();
                 }
                 let passthrough = if self.wants_passthrough { more & FEATURE_PASSTHROUGH } else { 0 };
+                let more = passthrough | more & FEATURE_DIRECT_IO_ALLOW_MMAP;
                 let acls = if self.callers.common_ids().is_none() { FEATURE_POSIX_ACL } else { 0 };
                 let reply = reply.u32s(&VERSION).u32s(&[u32::MAX, offered & (FEATURES | acls | MORE_FEATURES)]);
                 let reply = reply.u16s(&[BACKGROUND_REQUESTS_MAX; 2]).u32s(&[TRANSFER_BYTES_MAX, 1]);
-                Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[passthrough, STACK_DEPTH]).u32s(&[0; 6]))
+                Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[more, STACK_DEPTH]).u32s(&[0; 6]))
             }
             Opcode::StatFs => Ok(reply.u64s(&[FREE_BLOCKS; 5]).u32s(&[4096, 255, 4096]).u32s(&[0; 7])),
             Opcode::ReleaseDir => {

@@ -10,7 +10,7 @@
 use super::editor::Editor;
 use super::nodes::Node;
 use super::path_locks::Access;
-use super::saved::Record;
+use super::saved::{Record, Usage};
 use super::{Call, Handle, NodeId, Vfs};
 use crate::error::{Error, Result};
 use citius_client::AsyncClient;
@@ -98,6 +98,9 @@ impl Vfs {
         self.nodes.lock().update(id, |Node { record, moved_appends, executions, .. }| {
             executions.retain(|running| *running != handle);
             moved_appends.note_release(handle, handles.saturating_sub(writers));
+            if !moved_appends.has_stale_readers() {
+                record.usage = record.usage.min(Usage::Mutable);
+            }
             record.handles = handles;
             record.writers = writers;
             record.has_editors &= writers > 0;

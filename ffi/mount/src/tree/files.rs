@@ -4,6 +4,7 @@ use super::editor::Editor;
 use super::metadata::now_ns;
 use super::open_file::OpenFile;
 use super::path_locks::Access;
+use super::saved::Usage;
 use super::versions::{Occasion, Standing};
 use super::{Attempt, Call, Entry, Handle, Metadata, NewNode, NodeId, OpenFlags, Opened, Vfs};
 use crate::error::{Error, Result};
@@ -115,8 +116,9 @@ impl Vfs {
             node.record.metadata.touch();
             node.authors.insert(write.author);
             node.written_by = write.call.map_or(node.written_by, |call| call.id);
-            node.record.is_mutable |=
-                !handle.has_truncated() && node.record.version.is_some_and(|version| version.length > 0);
+            if !handle.has_truncated() && node.record.version.is_some_and(|version| version.length > 0) {
+                node.record.make_mutable();
+            }
             node.expects_close
         })?;
         if write.call.is_none() && !expects_close { file.announce_close().await } else { Ok(()) }
@@ -264,9 +266,14 @@ impl Editor<'_> {
             }
             record.has_editors |= flags.can_write && !flags.appends;
             record.has_failed &= !flags.can_write;
-            record.is_mutable = flags.is_appender() || record.is_mutable && !flags.truncates;
-            let needs_flush = record.writers > 0 || record.uses_locks || record.is_mutable;
-            let handle = Handle::new(vfs.caller.uid, flags, record.epoch, call);
+            if flags.is_appender() {
+                record.make_mutable();
+            } else if flags.truncates && record.usage == Usage::Mutable {
+                record.usage = Usage::Plain;
+            }
+            let needs_flush = record.writers > 0 || record.uses_locks || record.is_mutable();
+            let is_direct = flags.is_direct || !flags.can_write && node.moved_appends.has_stale_readers();
+            let handle = Handle::new(vfs.caller.uid, OpenFlags { is_direct, ..flags }, record.epoch, call);
             node.moved_appends.note_open(handle);
             node.executions.extend(flags.executes.then_some(handle));
             Opened { handle, backing: record.backing, needs_flush }

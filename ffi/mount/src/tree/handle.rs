@@ -98,7 +98,7 @@ pub struct OpenFlags {
     pub is_exclusive: bool,
     /// Whether `execve` opens it.
     pub executes: bool,
-    /// Whether its writes bypass the kernel's page cache.
+    /// Whether it bypasses the kernel's page cache.
     pub is_direct: bool,
     /// Whether `ESTALE` would reach the program.
     pub attempt: Attempt,

@@ -59,7 +59,9 @@ impl Vfs {
         self.nodes.lock().update(id, |node| {
             node.record.uses_locks = true;
             // Readers of HDF5 take a shared `flock` on files that never change.
-            node.record.is_mutable |= wanted.is_exclusive || !wanted.is_flock;
+            if wanted.is_exclusive || !wanted.is_flock {
+                node.record.make_mutable();
+            }
             match handle.can_write() || wanted.is_flock {
                 true => node.read_lockers.remove(&wanted.owner),
                 false => node.read_lockers.insert(wanted.owner, handle),
@@ -79,7 +81,10 @@ impl Vfs {
         if revalidated.is_err() {
             file.set_locks(before).await?;
         }
-        revalidated.map(drop)
+        revalidated?;
+        file.update_node();
+        // A program that takes a lock expects the content to have changed.
+        self.nodes.lock().update(id, |node| node.moved_appends.note_open(handle))
     }
 
     /// Gives up what the owner of `range` has locked in it. Fails, though the lock has ended, if bytes that `handle`

@@ -4,10 +4,12 @@
 //! bytes move behind those. For a reader that has seen them, that is a replacement: going on at its offset would skip
 //! some bytes and repeat others. So its reads from there on get `ESTALE`.
 //!
-//! Other handles can bring the new bytes into the page cache, where a read needs no request. So the kernel may not
-//! cache the length meanwhile: it then asks for it, with the handle, before each read that reaches the end of the file.
+//! A read from the page cache needs no request, so later readers bypass that cache meanwhile. Mappings and writers can
+//! still bring the new bytes there. So the kernel may not cache the length either: it then asks for it, with the
+//! handle, before each read that reaches the end of the file.
 
 use super::Handle;
+use super::saved::{Record, Usage};
 use crate::error::{Error, Result};
 use rustix::io::Errno;
 use std::collections::HashSet;
@@ -18,11 +20,20 @@ pub(super) struct MovedAppends {
     shown_from: Option<u64>,
     /// The lowest offset from which such appends have moved, while a reader of that time is open.
     moved_from: Option<u64>,
-    /// The readers that have opened the file since the last move.
+    /// The readers that have opened or locked the file since the last move.
     later_readers: HashSet<Handle>,
 }
 
 impl MovedAppends {
+    /// Assumes the worst of a previous process: it has shown all appends, and all readers are from before a move.
+    pub(super) fn inherited(record: &Record) -> Self {
+        Self {
+            shown_from: record.version.filter(|_| record.is_private).map(|base| base.length),
+            moved_from: (record.usage == Usage::Overtaken).then_some(0),
+            later_readers: HashSet::new(),
+        }
+    }
+
     /// Notes that the kernel has appended bytes, which lie behind `base_length` and are not published.
     pub(super) fn note_shown(&mut self, base_length: u64) {
         self.shown_from = Some(base_length);

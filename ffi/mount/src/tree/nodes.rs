@@ -12,7 +12,7 @@ use super::links::Link;
 use super::metadata::{DIRECTORY_MODE, now_ns};
 use super::moved_appends::MovedAppends;
 use super::reads::KernelPages;
-use super::saved::{Record, SavedNodes};
+use super::saved::{Record, SavedNodes, Usage};
 use super::{Entry, Handle, Metadata};
 use crate::error::{Error, Result};
 use citius_client::{SavedDraft, SpoolSpace, Time};
@@ -133,8 +133,10 @@ impl Node {
     /// Notes that its draft has gone on top of another host's version.
     pub(super) fn note_rebase(&mut self) {
         self.record.has_stale_pages = true;
-        // A program that uses locks expects the content to change between them.
-        self.moved_appends.note_rebase(self.record.handles > self.record.writers && !self.record.uses_locks);
+        self.moved_appends.note_rebase(self.record.handles > self.record.writers);
+        if self.moved_appends.has_stale_readers() {
+            self.record.usage = Usage::Overtaken;
+        }
     }
 
     /// Takes the cluster's metadata. An open file keeps the length of its own version.
@@ -201,7 +203,17 @@ impl Nodes {
             saved.save(records[0].0, &records[0].1);
         }
         let node = |(slot, record): &(_, Record)| {
-            (record.id, Node { record: record.clone(), slot: *slot, written_by: record.written_by, ..Node::default() })
+            let moved_appends = MovedAppends::inherited(record);
+            (
+                record.id,
+                Node {
+                    record: record.clone(),
+                    slot: *slot,
+                    written_by: record.written_by,
+                    moved_appends,
+                    ..Node::default()
+                },
+            )
         };
         let mut nodes = Self {
             by_id: records.iter().map(node).collect(),
@@ -342,10 +354,10 @@ impl Nodes {
 
     /// Gives the name of an open node to a new one for a newer version, with the same inode number.
     pub(super) fn displace(&mut self, id: NodeId, metadata: Metadata) {
-        let Ok(Node { record: Record { place: Some(place), is_mutable, .. }, .. }) = self.get(id) else { return };
+        let Ok(Node { record: Record { place: Some(place), usage, .. }, .. }) = self.get(id) else { return };
         let place = place.clone();
         let next = id.versions().find(|next| !self.by_id.contains_key(next)).unwrap_or_else(|| self.unused_number(id));
-        self.add(Record { id: next, metadata, is_mutable: *is_mutable, ..Record::default() }, place.clone());
+        self.add(Record { id: next, metadata, usage: Usage::Mutable.min(*usage), ..Record::default() }, place.clone());
         self.set_former_place(id, Some(place));
     }
 
@@ -361,7 +373,7 @@ impl Nodes {
     /// Keeps a file from being passed through, also in the node that has taken its name.
     pub(super) fn mark_mutable(&mut self, id: NodeId) {
         for id in self.successor(id).into_iter().chain([id]) {
-            drop(self.update(id, |node| node.record.is_mutable = true));
+            drop(self.update(id, |node| node.record.make_mutable()));
         }
     }
 

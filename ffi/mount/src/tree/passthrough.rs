@@ -70,7 +70,7 @@ impl Editor<'_> {
                 self.vfs.nodes.lock().mark_mutable(self.id);
                 Err(refusal_of_change())
             }
-            OpenFile::Reading(_) if !flags.may_change() && !record.is_mutable && record.handles == 0 => {
+            OpenFile::Reading(_) if !flags.may_change() && !record.is_mutable() && record.handles == 0 => {
                 self.pass_through().await
             }
             _ => Ok(()),

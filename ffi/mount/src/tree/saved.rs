@@ -55,6 +55,17 @@ pub(super) enum Request {
     Write(FileKey),
 }
 
+/// How a file is used.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Usage {
+    #[default]
+    Plain,
+    /// Like a log or a database, whose readers must see changes.
+    Mutable,
+    /// The same, and some of its readers have seen appends that have moved since (`moved_appends`).
+    Overtaken,
+}
+
 /// The part of a node that outlives a process.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
@@ -105,8 +116,7 @@ pub(super) struct Record {
     pub(super) has_stale_pages: bool,
     /// The file that all of its handles are passed through to.
     pub(super) backing: Option<BackingId>,
-    /// Whether it is used like a log or a database, whose readers must see changes.
-    pub(super) is_mutable: bool,
+    pub(super) usage: Usage,
     /// Whether the kernel was ever allowed to cache it, or its listing, under a lease.
     pub(super) was_leased: bool,
 }
@@ -115,6 +125,14 @@ impl Record {
     /// A copy that needs no allocation.
     pub(super) fn without_places(&self) -> Self {
         Self { place: None, former_place: None, ..*self }
+    }
+
+    pub(super) fn is_mutable(&self) -> bool {
+        self.usage >= Usage::Mutable
+    }
+
+    pub(super) fn make_mutable(&mut self) {
+        self.usage = self.usage.max(Usage::Mutable);
     }
 
     /// Whether the end of this process would lose some of its content.
@@ -152,7 +170,11 @@ impl SavedNodes {
     pub(super) fn open(file: File, client: ClientId) -> io::Result<(Self, Inheritance)> {
         let mut bytes = vec![0; file.metadata()?.len() as usize];
         file.read_exact_at(&mut bytes, 0)?;
-        let foreign = || io::Error::other("another release has started this mount: unmount it, and mount it again");
+        let foreign = || {
+            io::Error::other(
+                "this release cannot read what an earlier one has saved of the mount: to upgrade, mount again",
+            )
+        };
         let (mut saved, mut left) =
             (Self { file, slot_count: 1 + USERS_MAX, free_slots: Vec::new() }, Inheritance::default());
         for (slot, bytes) in bytes.chunks(SLOT_BYTES).enumerate() {
