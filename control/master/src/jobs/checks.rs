@@ -3,7 +3,7 @@
 use citius_wire::{Failure, FileKey, JobKind, JobOperation, JobSpec, Moved, NamespacePath, Status, TtlAction};
 
 use super::Jobs;
-use crate::callers::{Links, Principal};
+use crate::callers::Principal;
 use crate::changes::settings::ttl_paths;
 use crate::failure;
 use crate::metadata_cache::FoundFile;
@@ -76,7 +76,7 @@ impl Jobs {
                 Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl))))
             }
             JobOperation::DeleteExpired(_) if self.leader.state(|state| state.is_expired(path)) => {
-                self.intents.prepare_delete(path, true, Links::Followed).await.map(Some)
+                self.intents.prepare_delete(path, true).await.map(Some)
             }
             JobOperation::DeleteExpired(_) => {
                 Err(Failure::new(Status::NotFound, format!("{path} has no TTL that has ended")))

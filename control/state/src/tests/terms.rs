@@ -15,7 +15,7 @@ fn create_with(number: u8, write_type: WriteType, replaces: Option<&[u8]>, terms
 }
 
 fn publish(number: u8) -> Change {
-    Change::PublishDone { file: key(number), token: vec![number] }
+    Change::PublishDone { file: key(number), token: vec![number], modified_ms: Some(CONTENT_MS) }
 }
 
 /// Mode and time of `/f`, if its content has this time in the folder.

@@ -43,10 +43,8 @@ impl Default for CallTimeouts {
 pub(super) enum Call {
     /// Accesses a single file or name.
     Short,
-    /// Writes to an open file, or accesses many names.
+    /// Changes something, or accesses many names.
     Long,
-    /// Changes names or attributes, or opens a file for that. It may [act for a user](crate::act_for).
-    Change,
 }
 
 /// The blocking calls of one mount.
@@ -111,7 +109,7 @@ impl Calls {
         match call {
             _ if self.overdue.load(Ordering::Acquire) > 0 => self.timeouts.overdue,
             Call::Short => self.timeouts.short,
-            Call::Long | Call::Change => self.timeouts.long,
+            Call::Long => self.timeouts.long,
         }
     }
 }

@@ -5,10 +5,9 @@
 //! beside its target instead, with the hidden name `.citius-staging-<id>`, in these cases:
 //! - The target is in another mounted file system below the mount, into which a rename is impossible.
 //! - Its directory passes its group or a default ACL on to new files.
-//! - This process may not write to the mount's root, or acts for users.
+//! - This process may not write to the mount's root.
 //!
-//! No other user can read a temporary file until it gets its attributes. A file that replaces another one gets those of
-//! that, as if it had been written in place.
+//! A file that replaces another one gets its owner, group, permissions and ACL, as if it had been written in place.
 //!
 //! A published write can be recognized later, because the rename keeps the inode and modification time, and the sealed
 //! record contains both.
@@ -24,20 +23,18 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use citius_wire::{AttributeChange, SYMLINK_MODE};
 use rustix::{
-    fs::{self, AtFlags, FileType, Mode, OFlags, RenameFlags},
+    fs::{self, AtFlags, Gid, Mode, OFlags, RenameFlags, Uid},
     io::Errno,
 };
 
 use super::{
-    FolderPermissions, Inner,
-    attributes::{self, DEFAULT_ACL},
+    Inner,
     calls::Call,
     check_version,
     names::Names,
     open_version,
-    root::{io_error, to_token},
+    root::{io_error, to_stat},
 };
 use crate::{
     Condition, Error, FileId, Result, STAGING, Settled, SmallFile, Staged, StagedBody, StagedRecord, StorePath,
@@ -46,10 +43,9 @@ use crate::{
 
 /// Number of bytes to buffer before writing, so that not every small write changes the thread.
 const HELD_BYTES_MAX: usize = 1 << 20;
-/// The end of the name of a symbolic link that is about to take the place of its temporary file.
-const LINK_SUFFIX: &str = ".link";
-/// The longest target of a symbolic link.
-const TARGET_BYTES_MAX: u64 = 4095;
+/// The extended attribute with the ACL of a file, and its longest value that is kept.
+const ACL: &str = "system.posix_acl_access";
+const ACL_BYTES_MAX: usize = 4096;
 /// How long the empty staging folder stays after the last write.
 const FOLDER_IDLE: Duration = Duration::from_millis(200);
 /// Number of bytes copied by one call. Its timeout is short while another call is overdue.
@@ -83,9 +79,7 @@ struct Parent {
 impl Parent {
     fn open(inner: &Inner, target: &StorePath) -> Result<Self> {
         let dir = inner.root().open_parent(target)?;
-        let takes_from_root = inner.permissions == FolderPermissions::OfProcess
-            && inner.root().shares_mount_with(&dir)
-            && !passes_rights_on(&dir);
+        let takes_from_root = inner.root().shares_mount_with(&dir) && !passes_rights_on(&dir);
         Ok(Self { dir, takes_from_root })
     }
 
@@ -93,8 +87,8 @@ impl Parent {
     fn has_no_file_at(&self, inner: &Inner, target: &StorePath) -> bool {
         match fs::statat(&self.dir, target.name(), AtFlags::SYMLINK_NOFOLLOW) {
             Err(_) => false,
-            Ok(stat) => match FileType::from_raw_mode(stat.st_mode) {
-                FileType::RegularFile => false,
+            Ok(stat) => match fs::FileType::from_raw_mode(stat.st_mode) {
+                fs::FileType::RegularFile => false,
                 _ => inner.root().stat(target).is_ok_and(|stat| !stat.is_file()),
             },
         }
@@ -165,7 +159,7 @@ impl LocalStaged {
     }
 
     fn seal_with(&mut self, inode: u64, mtime_ns: i64) -> StagedRecord {
-        let body = StagedBody::Temp { name: self.temp.clone(), inode, mtime_ns, has_attributes: false };
+        let body = StagedBody::Temp { name: self.temp.clone(), inode, mtime_ns };
         let record = StagedRecord { path: self.path.clone(), file_id: self.file_id, len: self.len, body };
         self.sealed.insert(record).clone()
     }
@@ -207,7 +201,7 @@ impl Staged for LocalStaged {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole write");
         let (at, expected) = (from.clone(), token.clone());
         let open = move |inner: &Arc<Inner>| Ok(Arc::new(File::from(open_version(inner, &at, &expected)?)));
-        let source = self.inner.blocking(Call::Change, from.as_str(), open).await?;
+        let source = self.inner.blocking(Call::Short, from.as_str(), open).await?;
         let mut got = 0;
         while got < len {
             let (source, file, path) = (Arc::clone(&source), Arc::clone(&self.file), self.path.clone());
@@ -239,22 +233,11 @@ impl Staged for LocalStaged {
         Ok(self.seal_with(inode, mtime_ns))
     }
 
-    async fn set_attributes(&mut self, change: &AttributeChange) -> Result<()> {
-        let (mut record, change) = (self.seal().await?, change.clone());
-        let set = move |inner: &Arc<Inner>| {
-            let result = set_attributes(inner, &mut record, &change);
-            Ok((record, result))
-        };
-        let (record, result) = self.inner.blocking(Call::Change, self.path.as_str(), set).await?;
-        self.sealed = Some(record);
-        result
-    }
-
     async fn publish(&mut self, condition: &Condition) -> Result<VersionToken> {
         let record = self.seal().await?;
         let condition = condition.clone();
         let publish = move |inner: &Arc<Inner>| publish(inner, &record, &condition);
-        self.inner.blocking(Call::Change, self.path.as_str(), publish).await
+        self.inner.blocking(Call::Long, self.path.as_str(), publish).await
     }
 
     async fn abandon(&mut self) -> Result<()> {
@@ -303,14 +286,13 @@ fn identify(file: &File, path: &StorePath, len: u64) -> Result<(u64, i64)> {
 /// Whether new files in a directory get its group, or a default ACL.
 fn passes_rights_on(dir: &OwnedFd) -> bool {
     fs::fstat(dir).is_ok_and(|stat| Mode::from_raw_mode(stat.st_mode).contains(Mode::SGID))
-        || fs::fgetxattr(dir, DEFAULT_ACL, &mut [0_u8; 0]).is_ok_and(|length| length > 0)
+        || fs::fgetxattr(dir, "system.posix_acl_default", &mut [0_u8; 0]).is_ok_and(|length| length > 0)
 }
 
 fn create_temp(inner: &Inner, temp: &str, in_root: bool) -> Result<OwnedFd, Errno> {
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW;
-    let mode = Mode::from_raw_mode(if in_root { 0o666 } else { 0o600 });
     for _ in 0..CREATE_ATTEMPTS_MAX {
-        match inner.root().resolve(temp, flags, mode) {
+        match inner.root().resolve(temp, flags, Mode::from_raw_mode(0o666)) {
             // Only the owner can read files that are not published yet.
             Err(Errno::NOENT) if in_root => match fs::mkdirat(inner.root().dir(), STAGING, Mode::RWXU) {
                 Ok(()) | Err(Errno::EXIST) => {}
@@ -407,101 +389,30 @@ fn rename_into_place(
     condition: &Condition,
 ) -> Result<Option<VersionToken>> {
     inner.traffic.count_request();
-    let Some(temp) = Temp::open(inner, record)? else {
+    let path = record.path.as_str();
+    let StagedBody::Temp { name, .. } = &record.body else {
+        return Err(Error::BadRecord { reason: "it does not belong to a write to a local file system" });
+    };
+    let Some(temp) = stat_temp(inner, name, path)? else {
         // It is missing: an earlier call renamed it and its answer was lost, or it was deleted.
         return match published(inner, record)? {
             Some(token) => Ok(Some(token)),
             None => Err(lost(record, "the temporary file is missing")),
         };
     };
-    temp.inherit_attributes(parent, record)?;
-    rename_checked(inner, (&temp.dir, &temp.name), (parent, &record.path), condition)?;
+    if !is_same(&temp, record) {
+        return Err(lost(record, "the temporary file was changed after the seal"));
+    }
+    let target = fs::statat(parent, record.path.name(), AtFlags::SYMLINK_NOFOLLOW).ok();
+    if let Some(target) = &target
+        && fs::FileType::from_raw_mode(target.st_mode) == fs::FileType::RegularFile
+        && *condition != Condition::MustNotExist
+    {
+        keep_rights(inner, name, (parent, record.path.name()), target)
+            .map_err(|errno| io_error(path, "chmod", errno))?;
+    }
+    rename_checked(inner, (inner.root().dir(), name), (parent, &record.path), condition)?;
     Ok(None)
-}
-
-/// See [`Staged::set_attributes`]. Updates the record.
-fn set_attributes(inner: &Inner, record: &mut StagedRecord, change: &AttributeChange) -> Result<()> {
-    let mut temp = Temp::open(inner, record)?.ok_or_else(|| lost(record, "the temporary file is missing"))?;
-    temp.inherit_attributes(&inner.root().open_parent(&record.path)?, record)?;
-    let linked = if change.attributes.mode == Some(SYMLINK_MODE) { temp.make_link(record.len) } else { Ok(()) };
-    let result = linked.and(attributes::set(&temp.fd, change));
-    // As on a disk, a user's new file is that user's, whatever else was asked for.
-    let _ = attributes::set_owner(&temp.fd, &change.attributes);
-    let failed = |errno| io_error(record.path.as_str(), "chmod", errno);
-    let stat = fs::fstat(&temp.fd).map_err(failed)?;
-    let result = result.map_err(failed);
-    if let StagedBody::Temp { inode, mtime_ns: sealed_ns, has_attributes, .. } = &mut record.body {
-        *inode = stat.st_ino;
-        *sealed_ns = mtime_ns(&stat);
-        *has_attributes = true;
-    }
-    result
-}
-
-/// The temporary file of a sealed write.
-struct Temp {
-    dir: OwnedFd,
-    name: String,
-    fd: OwnedFd,
-}
-
-impl Temp {
-    /// `None` if it is missing.
-    fn open(inner: &Inner, record: &StagedRecord) -> Result<Option<Self>> {
-        let StagedBody::Temp { name, .. } = &record.body else {
-            return Err(Error::BadRecord { reason: "it does not belong to a write to a local file system" });
-        };
-        let opened = open_directory_of(inner, name).and_then(|(dir, name)| {
-            let fd = open_name(&dir, name)?;
-            Ok((fs::fstat(&fd)?, Self { dir, name: name.to_owned(), fd }))
-        });
-        match opened {
-            Ok((stat, temp)) if is_same(&stat, record) => Ok(Some(temp)),
-            Ok(_) => Err(lost(record, "the temporary file was changed after the seal")),
-            Err(Errno::NOENT) => Ok(None),
-            Err(errno) => Err(io_error(record.path.as_str(), "stat", errno)),
-        }
-    }
-
-    /// Gives it the attributes of the file that it will replace in `parent`, or of a new file there, unless it has some.
-    fn inherit_attributes(&self, parent: &OwnedFd, record: &StagedRecord) -> Result<()> {
-        let StagedBody::Temp { name, has_attributes: false, .. } = &record.body else { return Ok(()) };
-        let is_file = |stat: fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
-        let inherited = match open_name(parent, record.path.name()) {
-            Ok(replaced) if fs::fstat(&replaced).is_ok_and(is_file) => attributes::inherit(&self.fd, &replaced),
-            _ if *name == staging_path(record.file_id) => Ok(()),
-            _ => attributes::set_default_mode(&self.fd, parent),
-        };
-        inherited.map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
-    }
-
-    /// Replaces it by a symbolic link to its content, unless it is one. After a failure it is as before.
-    fn make_link(&mut self, len: u64) -> Result<(), Errno> {
-        if FileType::from_raw_mode(fs::fstat(&self.fd)?.st_mode) == FileType::Symlink {
-            return Ok(());
-        }
-        let mut target = String::new();
-        let read = File::from(attributes::open_readable(&self.fd)?).take(TARGET_BYTES_MAX).read_to_string(&mut target);
-        if read.ok() != usize::try_from(len).ok() {
-            return Err(Errno::INVAL);
-        }
-        let link = format!("{}{LINK_SUFFIX}", self.name);
-        fs::symlinkat(&target, &self.dir, &link)?;
-        let moved = open_name(&self.dir, &link)
-            .and_then(|fd| fs::renameat(&self.dir, &link, &self.dir, &self.name).map(|()| fd));
-        self.fd = moved.inspect_err(|_| _ = fs::unlinkat(&self.dir, &link, AtFlags::empty()))?;
-        Ok(())
-    }
-}
-
-pub(super) fn open_name(dir: &OwnedFd, name: &str) -> Result<OwnedFd, Errno> {
-    fs::openat(dir, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
-}
-
-/// Opens the directory of a temporary file beneath the mount, like all paths, and returns it with the file's name.
-fn open_directory_of<'a>(inner: &Inner, temp: &'a str) -> Result<(OwnedFd, &'a str), Errno> {
-    let (dir, name) = temp.rsplit_once('/').unwrap_or((".", temp));
-    Ok((inner.root().resolve(dir, OFlags::PATH | OFlags::DIRECTORY, Mode::empty())?, name))
 }
 
 /// Returns the version of a file that was just published, whose directory is durable.
@@ -513,7 +424,7 @@ fn published_version(parent: &OwnedFd, record: &StagedRecord) -> Result<VersionT
         // Another program replaced the file after the rename. This write was published, but no longer exists.
         return Err(Error::Conflict { path: path.to_owned(), reason: "it was replaced at once".into() });
     }
-    Ok(to_token(&stat))
+    Ok(to_stat(path, &stat)?.token)
 }
 
 /// Renames a file under a condition. `MustNotExist` is checked in the same step, `Replaces` just before it. If an
@@ -629,7 +540,7 @@ fn published(inner: &Inner, record: &StagedRecord) -> Result<Option<VersionToken
         Ok(stat) if is_same(&stat, record) => {
             // The rename may be visible but not durable yet.
             fs::fsync(&parent).map_err(|errno| io_error(record.path.as_str(), "fsync", errno))?;
-            Ok(Some(to_token(&stat)))
+            Ok(Some(to_stat(record.path.as_str(), &stat)?.token))
         }
         Ok(_) | Err(Errno::NOENT) => Ok(None),
         Err(errno) => Err(io_error(record.path.as_str(), "stat", errno)),
@@ -664,16 +575,20 @@ pub(super) fn remove(inner: &Inner, dead: Vec<FileId>) -> Result<u64> {
 }
 
 fn remove_temp(inner: &Inner, temp: &str) -> Result<()> {
-    for name in [temp, &format!("{temp}{LINK_SUFFIX}")] {
-        unlink_temp(inner, name).map_err(|errno| io_error(temp, "delete", errno))?;
-    }
+    unlink_temp(inner, temp).map_err(|errno| io_error(temp, "delete", errno))?;
     remove_empty_folder(inner);
     Ok(())
 }
 
-/// Deletes a temporary file if it exists.
+/// Deletes a temporary file if it exists. Its directory is resolved beneath the mount, like all paths.
 fn unlink_temp(inner: &Inner, temp: &str) -> Result<(), Errno> {
-    match open_directory_of(inner, temp).and_then(|(dir, name)| fs::unlinkat(dir, name, AtFlags::empty())) {
+    let (dir, name) = temp.rsplit_once('/').unwrap_or((".", temp));
+    let dir = match inner.root().resolve(dir, OFlags::PATH | OFlags::DIRECTORY, Mode::empty()) {
+        Ok(dir) => dir,
+        Err(Errno::NOENT) => return Ok(()),
+        Err(errno) => return Err(errno),
+    };
+    match fs::unlinkat(&dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(errno) => Err(errno),
     }
@@ -712,9 +627,43 @@ impl Drop for Inner {
     }
 }
 
-pub(super) fn remove_empty_folder(inner: &Inner) {
+fn remove_empty_folder(inner: &Inner) {
     // The folder is not empty, does not exist, or may not be deleted. None of these needs handling.
     let _ = fs::unlinkat(inner.root().dir(), STAGING, AtFlags::REMOVEDIR);
+}
+
+fn stat_temp(inner: &Inner, name: &str, path: &str) -> Result<Option<fs::Stat>> {
+    match fs::statat(inner.root().dir(), name, AtFlags::SYMLINK_NOFOLLOW) {
+        Ok(stat) => Ok(Some(stat)),
+        Err(Errno::NOENT) => Ok(None),
+        Err(errno) => Err(io_error(path, "stat", errno)),
+    }
+}
+
+/// Gives the new file the owner, group, permission bits and ACL of the file that it replaces. Setuid and setgid end, as with any
+/// write by a user: the new content would run with the rights of that owner.
+///
+/// # Errors
+/// `ACCESS` if this process may neither keep the owner nor write to the file: then no program like it could replace the
+/// content.
+fn keep_rights(inner: &Inner, temp: &str, target: NameIn<'_>, stat: &fs::Stat) -> Result<(), Errno> {
+    let fd = inner.root().resolve(temp, OFlags::RDONLY | OFlags::NOFOLLOW, Mode::empty())?;
+    let own = fs::fstat(&fd)?;
+    let (owner, group) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
+    if (own.st_uid, own.st_gid) != (stat.st_uid, stat.st_gid) && fs::fchown(&fd, Some(owner), Some(group)).is_err() {
+        if own.st_uid != stat.st_uid {
+            fs::accessat(target.0, target.1, fs::Access::WRITE_OK, AtFlags::EACCESS)?;
+        }
+        // The group at least can be kept by its members.
+        let _ = fs::fchown(&fd, None, Some(group));
+    }
+    fs::fchmod(&fd, Mode::from_raw_mode(stat.st_mode) - Mode::SUID - Mode::SGID)?;
+    let mut acl = [0; ACL_BYTES_MAX];
+    let replaced = fs::openat(target.0, target.1, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK, Mode::empty());
+    if let Ok(length @ 1..) = replaced.and_then(|file| fs::fgetxattr(&file, ACL, &mut acl[..])) {
+        fs::fsetxattr(&fd, ACL, &acl[..length], fs::XattrFlags::empty())?;
+    }
+    Ok(())
 }
 
 fn is_same(stat: &fs::Stat, record: &StagedRecord) -> bool {
@@ -726,7 +675,7 @@ fn is_same(stat: &fs::Stat, record: &StagedRecord) -> bool {
     }
 }
 
-pub(super) fn mtime_ns(stat: &fs::Stat) -> i64 {
+fn mtime_ns(stat: &fs::Stat) -> i64 {
     stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(stat.st_mtime_nsec as i64)
 }
 
