@@ -108,6 +108,7 @@ fn stat_batch(c: &mut Criterion) {
         is_mount: false,
         attributes: None,
         has_acl: false,
+        own: Default::default(),
     };
     let reply: Result<BatchReply, _> =
         Ok(BatchReply { results: (0..STATS).map(|i| Ok(Outcome::Info(info(i)))).collect() });

@@ -1,13 +1,27 @@
 //! The permissions of files that have none in the log: those of their mount, or those that they have in a folder.
 
-use crate::users::{Team, write};
-use citius_client::{Client, Config, Endpoint, FileInfo, Status};
+use crate::users::{Team, mode, write};
+use citius_client::{Client, Config, CreateOptions, Endpoint, FileInfo, Status, WriteType};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use std::path::Path;
 use std::process::Command;
 
 fn shown(info: FileInfo) -> String {
     let attributes = info.attributes.unwrap();
     format!("{}:{} {:o}", attributes.owner.unwrap(), attributes.group.unwrap(), attributes.mode.unwrap())
+}
+
+fn shell_in(folder: &Path, script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Mounts a folder at `/nfs` for writing, and returns a client of the user `daemon`.
+fn mount_for_daemon(team: &Team, folder: &Path) -> Client {
+    team.local.run(&["mount", "add", "/nfs", folder.to_str().unwrap(), "--option=permissions=folder"]);
+    team.local.run(&["user", "add", "daemon"]);
+    team.client("daemon")
 }
 
 #[test]
@@ -24,8 +38,7 @@ fn stat_and_listings_show_the_permissions_of_the_mount() {
 #[test]
 fn a_folder_is_guarded_by_its_own_modes_and_acls() {
     let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
-    let shell =
-        |script| assert!(Command::new("sh").args(["-ec", script]).current_dir(&folder).status().unwrap().success());
+    let shell = |script| shell_in(folder.path(), script);
     shell(
         "umask 022; chmod 755 .; mkdir closed own; touch open private granted denied own/f; echo secret >closed/f
         chmod 700 closed; chmod 600 private granted; chown nobody private; ln -s closed/f link; ln -s closed swap
@@ -72,13 +85,84 @@ fn a_folder_is_guarded_by_its_own_modes_and_acls() {
 }
 
 #[test]
-fn the_option_needs_a_read_only_folder_and_a_known_value() {
+fn users_write_a_folder_as_themselves() {
+    let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let shell = |script| shell_in(folder.path(), script);
+    shell("chmod 755 .; mkdir -m 755 own; chown daemon own; echo kept >own/theirs; chmod 644 own/theirs");
+    let daemon = mount_for_daemon(&team, folder.path());
+    write(&daemon, "/nfs/own/d/f").unwrap();
+    daemon.set_attributes("/nfs/own/d/f", mode(0o4710)).unwrap();
+    write(&daemon, "/nfs/own/d/f").unwrap();
+    daemon.rename("/nfs/own/d/f", "/nfs/own/g", false).unwrap();
+    assert_eq!(shell("stat -c %U own/d; stat -c '%U %a' own/g"), "daemon\ndaemon 710\n");
+    team.local.run(&["chown", "nobody", "/nfs/own/g"]);
+    assert_eq!(shell("stat -c %U own/g"), "nobody\n");
+
+    let refusals = ["/nfs/new", "/nfs/own/theirs", "/nfs/own/g"].map(|path| write(&daemon, path).unwrap_err().status());
+    assert_eq!(refusals, [Status::PermissionDenied; 3]);
+    shell("chmod 777 own");
+    let unknown = write(&team.client("ada"), "/nfs/own/new").unwrap_err();
+    assert!(unknown.to_string().contains("no such account"), "{unknown}");
+    let later = CreateOptions { write_type: WriteType::AsyncThrough, ..CreateOptions::default() };
+    assert_eq!(daemon.write_file("/nfs/own/later", b"", later).unwrap_err().status(), Status::Unsupported);
+}
+
+/// The servers are root. The owner of a directory swaps what the master has checked for a link, and for root's
+/// directory.
+#[test]
+fn a_user_who_races_links_and_renames_changes_nothing_beyond_their_rights() {
+    let (team, top) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let shell = |script| shell_in(top.path(), script);
+    shell(
+        "umask 022; mkdir -p outside folder/closed folder/own/d folder/own/theirs; chown daemon folder/own folder/own/d
+        for guarded in outside folder/closed folder/own/theirs; do echo kept >$guarded/f; done
+        ln -s ../../outside folder/own/out; ln -s ../closed folder/own/in",
+    );
+    let describe = "find outside folder/closed folder/own/theirs -printf '%p %u %m %s %T@\\n' | sort";
+    let before = shell(describe);
+    let daemon = mount_for_daemon(&team, &top.path().join("folder"));
+    let swap = |name: &str| {
+        let [own, other] = ["d", name].map(|name| top.path().join("folder/own").join(name));
+        renameat_with(CWD, own, CWD, other, RenameFlags::EXCHANGE).unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    };
+    let attack = || {
+        let results = [
+            write(&daemon, "/nfs/own/d/f"),
+            daemon.set_attributes("/nfs/own/d/f", mode(0o777)),
+            daemon.set_attributes("/nfs/own/d", mode(0o777)),
+            daemon.rename("/nfs/own/d/f", "/nfs/own/d/g", true),
+            write(&daemon, "/nfs/own/d/sub/f"),
+            daemon.delete("/nfs/own/d/f", false),
+        ];
+        results.iter().flatten().count()
+    };
+    let successes = std::thread::scope(|scope| {
+        let attacker = scope.spawn(|| (0..100).map(|_| attack()).sum::<usize>());
+        while !attacker.is_finished() {
+            ["out", "out", "in", "in", "theirs", "theirs"].into_iter().for_each(swap);
+        }
+        attacker.join().unwrap()
+    });
+    assert!(successes > 0);
+    assert_eq!(shell(describe), before);
+}
+
+#[test]
+fn the_links_of_users_lead_nowhere_where_citius_follows_links() {
+    let team = Team::start(&[]);
+    write(&team.client("ada"), "/data/team/secret").unwrap();
+    let (eve, terms) = (team.client("eve"), mode(citius_client::raw::wire::SYMLINK_MODE).into());
+    let mut writer = eve.create_with("/data/link", CreateOptions::default(), &terms).unwrap();
+    std::io::Write::write_all(&mut writer, b"team/secret").unwrap();
+    writer.close().unwrap();
+    assert_eq!(eve.read_file("/data/link").unwrap(), b"team/secret");
+}
+
+#[test]
+fn the_option_needs_a_folder_and_a_known_value() {
     let local = crate::support::Process::local(&[]);
-    for (uri, value, flag) in [
-        ("file:///", "files", "--read-only"),
-        ("hdfs://127.0.0.1:1/", "folder", "--read-only"),
-        ("file:///", "folder", "--quiet"),
-    ] {
+    for (uri, value, flag) in [("file:///", "files", "--read-only"), ("hdfs://127.0.0.1:1/", "folder", "--read-only")] {
         let output = local.try_run(&["mount", "add", "/m", uri, &format!("--option=permissions={value}"), flag]);
         assert!(
             !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("permissions"),

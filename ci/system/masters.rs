@@ -1,10 +1,11 @@
 //! Several masters: failover under load, changes of members, upgrades, and the playground.
 
-use crate::support::{Process, TIMEOUT, citius, noise, poll};
+use crate::support::{Process, TIMEOUT, citius, noise, poll, put};
 use citius_client::raw::wire::LEADER_PROBE_INTERVAL;
 use citius_client::{Client, Config, CreateOptions, Endpoint, Error, Status, WriteType};
 use citius_testbed::servers::Ports;
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
@@ -365,6 +366,37 @@ fn a_cluster_is_upgraded_process_by_process() {
         }
     });
     cluster.masters[0].run(&["masters", "verify"]);
+}
+
+/// Earlier releases kept the modes of a folder's files only in the log.
+#[test]
+fn an_upgrade_keeps_rights_and_changes_nothing_in_a_folder() {
+    let folder = tempfile::tempdir().unwrap();
+    put(folder.path().join("d/private"), b"secret");
+    put(folder.path().join("d/shared"), b"text");
+    let mount = format!("--mount=/data={}", folder.path().display());
+    let previous = std::env::var("CITIUS_PREVIOUS_BIN").ok();
+    let arguments = ["local", "--listen=127.0.0.1:0", "--memory=64MiB", "--shards=1", &mount];
+    let mut local = Process::start_program(previous.as_deref(), &arguments);
+    local.run(&["chmod", "600", "/data/d/private"]);
+    local.run(&["setfacl", "-m", "user:ada:rw,other::-", "/data/d/shared"]);
+    local.run(&["setfacl", "-m", "group:staff:rx,default:user:ada:r", "/data/d"]);
+    let names = ["d", "d/private", "d/shared"];
+    let observe = |local: &Process| {
+        names.map(|name| {
+            let rights = local.text(&["getfacl", &format!("/data/{name}")]);
+            let own = std::fs::metadata(folder.path().join(name)).unwrap();
+            (rights, own.mode(), own.ctime(), own.ctime_nsec())
+        })
+    };
+    let before = observe(&local);
+    assert!(before[2].0.contains("user:ada:rw-"), "{before:?}");
+    assert_eq!(local.terminate(), Some(0));
+    local.program = None;
+    local.restart();
+    local.run(&["ls", "-l", "/data/d"]);
+    assert_eq!(local.text(&["cat", "/data/d/private"]), "secret");
+    assert_eq!(observe(&local), before);
 }
 
 #[test]

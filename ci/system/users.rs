@@ -329,15 +329,18 @@ fn a_move_to_another_mount_opens_a_file_to_nobody() {
     ["/data/shared", "/data/given"].iter().for_each(|path| write(&ada, path).unwrap());
     team.local.run(&["chmod", "600", "/data/shared"]);
     team.local.run(&["setfacl", "-m", "user:eve:rw", "/data/shared"]);
+    let dated = Attributes { modified: Some(citius_client::Time::from_ms(7000)), ..Attributes::default() };
+    ada.set_attributes("/data/shared", dated).unwrap();
     let before = ada.permissions("/data/shared").unwrap();
     assert_eq!(moved(&ada, "/data/shared", "/shared").unwrap(), JobState::Succeeded);
     assert_eq!(ada.permissions("/shared").unwrap(), before);
+    assert_eq!(ada.stat("/shared").unwrap().modified_ms, 7000);
     assert_eq!([&bo, &eve].map(|it| status(it.read_file("/shared"))), [DENIED, None]);
     assert_eq!(moved(&eve, "/data/given", "/given").unwrap(), JobState::Succeeded);
     assert_eq!(eve.permissions("/given").unwrap().owner.as_deref(), Some("eve"));
 
-    ada.copy_with_mode(&ada.open("/shared").unwrap(), "/copy", CreateOptions::default(), Some(0o600), &|_| true)
-        .unwrap();
+    let shared = ada.open("/shared").unwrap();
+    ada.copy_with_attributes(&shared, "/copy", CreateOptions::default(), &mode(0o600), &|_| true).unwrap();
     assert_eq!(status(bo.read_file("/copy")), DENIED);
 }
 

@@ -17,7 +17,7 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
 use citius_understore::{
-    Capabilities, Condition, ConditionalWrite, Depth, Entry, Error, FileId, Kind, OrphanedWrite, PAGE_ENTRIES_MAX,
+    Capabilities, Condition, ConditionalWrite, Depth, Entry, Error, FileId, OrphanedWrite, PAGE_ENTRIES_MAX,
     PATH_BYTES_MAX, Page, Pages, Part, ReadSink, Result, Settled, Staged, StagedBody, StagedRecord, Stat, StorePath,
     SweepReport, Traffic, UnderStore, VersionToken, ordered_parts,
 };
@@ -127,7 +127,7 @@ impl State {
 
 fn to_stat(object: &Object) -> Stat {
     let token = VersionToken::new(&object.serial.to_le_bytes()).expect("8 bytes are within the limit");
-    Stat { kind: Kind::File, len: object.len, token, mtime_ms: object.mtime_ms }
+    Stat::file(object.len, token, object.mtime_ms)
 }
 
 fn length(content: &[Bytes]) -> u64 {

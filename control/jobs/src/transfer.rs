@@ -8,7 +8,8 @@ use crate::error;
 use crate::modes::{closed_mode, copy_directory, mode_of_copy};
 use crate::share::{self, Entry};
 use citius_client::{
-    Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType,
+    Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, Time,
+    WriteType,
 };
 use citius_wire::{JobKind, JobOperation, Moved, Tally, is_at_or_below};
 use std::cell::{Cell, RefCell};
@@ -125,10 +126,17 @@ fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
 
 /// Like mv(1), it leaves out an owner or a group that the user cannot give.
 fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Error> {
-    let (client, Some(mut attributes)) = (&attempt.client, from.info.attributes.as_deref().cloned()) else {
+    let mut attributes = from.info.attributes.as_deref().cloned().unwrap_or_default();
+    if from.info.kind == EntryKind::File {
+        // Its times have come with its content.
+        attributes = attributes.take_rights();
+    }
+    if attributes.is_empty() {
         return Ok(());
-    };
-    let (source, user) = (client.permissions(&from.path)?, client.whoami()?);
+    }
+    let client = &attempt.client;
+    let source = client.permissions(&from.path)?;
+    let user = client.whoami()?;
     if !user.is_superuser() {
         attributes.owner = None;
         attributes.group.take_if(|group| !user.is_in(group));
@@ -138,7 +146,7 @@ fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Erro
         let replace = |acl: Acl| AclEdit { strip: true, set: acl.0, remove: Vec::new() };
         client.change_acl(to, AclChange { access: replace(source.access), default: replace(source.default) })?;
     }
-    if attributes == Attributes::default() { Ok(()) } else { client.set_attributes(to, attributes) }
+    if attributes.is_empty() { Ok(()) } else { client.set_attributes(to, attributes) }
 }
 
 fn delete_source(
@@ -220,12 +228,7 @@ impl Transfer<'_> {
             write_type: write_type.unwrap_or_default(),
             ..CreateOptions::default()
         };
-        let mode = self.file.info.attributes.as_ref().and_then(|it| it.mode);
-        let mode = match attempt.job.kind {
-            // It stays closed to others until it has all of its attributes.
-            JobKind::Move => closed_mode(mode).map(|_| 0o600),
-            _ => mode_of_copy(&attempt.client, mode, &self.to)?,
-        };
+        let attributes = self.attributes_of_copy(source)?;
         let counted = Cell::from_mut(&mut self.bytes_counted);
         let on_progress = |bytes| {
             attempt.recount(counted.replace(bytes), bytes);
@@ -233,12 +236,23 @@ impl Transfer<'_> {
         };
         let written = match write_type {
             Some(WriteType::CacheThrough) => {
-                attempt.client.copy_by_reading(source, &self.to, options, mode, &on_progress)
+                attempt.client.copy_by_reading(source, &self.to, options, &attributes, &on_progress)
             }
-            _ => attempt.client.copy_with_mode(source, &self.to, options, mode, &on_progress),
+            _ => attempt.client.copy_with_attributes(source, &self.to, options, &attributes, &on_progress),
         }?;
         self.set_progress(written.length);
         Ok(written.version)
+    }
+
+    /// A moved file keeps its times, and stays closed to others until it has all of its rights.
+    fn attributes_of_copy(&self, source: &File) -> Result<Attributes, Error> {
+        let info = source.info();
+        let Attributes { mode, modified, accessed, .. } = info.attributes.as_deref().cloned().unwrap_or_default();
+        if self.attempt.job.kind != JobKind::Move {
+            return Ok(Attributes::of_mode(mode_of_copy(&self.attempt.client, mode, &self.to)?));
+        }
+        let modified = modified.or(Some(Time::from_ms(info.modified_ms)));
+        Ok(Attributes { modified, accessed, ..Attributes::of_mode(closed_mode(mode).map(|_| 0o600)) })
     }
 
     /// Fails with `different` unless the files have the same bytes.

@@ -517,7 +517,7 @@ pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountS
     let sync_interval_ms =
         spec.sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(resolve_home_root(&uri, home_root)));
     SyncInterval::from_ms(sync_interval_ms).map_err(Error::Refused)?;
-    check_options(&uri, &spec.options, false).map_err(Error::Refused)?;
+    check_options(&uri, &spec.options).map_err(Error::Refused)?;
     Ok(MountSpec { uri, options: MountOptions(spec.options), read_only: false, sync_interval_ms })
 }
 

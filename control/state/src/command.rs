@@ -147,9 +147,6 @@ pub enum Change {
         file: FileKey,
         /// Its version token in the under-store.
         token: Vec<u8>,
-        /// Its modification time there, in milliseconds since 1970; see [`super::State::needs_stored_time`].
-        #[rkyv(with = Added<37>)]
-        modified_ms: Option<u64>,
     },
     /// Records that publishing failed for good and left nothing in the under-store. Returns [`Reply::Done`].
     PublishFailed {
@@ -282,6 +279,8 @@ pub enum Change {
     Bucket(MountId, Box<BucketChange>),
     /// Swaps two paths. It needs the format 2.
     Exchange(Box<super::ExchangeChange>),
+    /// Returns [`Reply::Done`]. It needs the format 2.
+    SetOnFile(Box<super::SetOnFile>),
 }
 
 impl Change {
@@ -349,6 +348,13 @@ pub enum Action {
         to: String,
         /// Whether a file at `to` is replaced.
         overwrite: bool,
+    },
+    /// Gives a file of a folder a second name. It needs the format 2.
+    Link {
+        /// The file, which is not claimed.
+        from: String,
+        /// The new name.
+        to: String,
     },
 }
 

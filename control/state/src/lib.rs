@@ -85,7 +85,9 @@ pub use command::{
 pub use conditions::{ConditionChange, Conflict, PersistCondition};
 pub use copies::{CopyTarget, Exposure, WorkerChange};
 pub use create_many::{CreateMany, NewFile};
-pub use entries::{BucketChange, Changed, CopiedFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split};
+pub use entries::{
+    BucketChange, Changed, CopiedFile, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split,
+};
 pub use exchanges::{Exchange, ExchangeChange};
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
@@ -256,9 +258,7 @@ impl State {
             Change::PublishIntent { file, length, record, publisher, attributes } => {
                 self.publish_intent(*file, *length, record, *publisher, attributes.as_deref(), out)?
             }
-            Change::PublishDone { file, token, modified_ms } => {
-                self.publish_done(*file, token, *modified_ms, now_ms, out)?
-            }
+            Change::PublishDone { file, token } => self.publish_done(*file, token, now_ms, out)?,
             Change::PublishFailed { file } => self.publish_failed(*file, out)?,
             Change::PersistRequest { path } => self.persist_request(path, now_ms)?,
             Change::PersistBegin { file, attempt, publisher } => self.persist_begin(*file, *attempt, *publisher)?,
@@ -297,6 +297,7 @@ impl State {
             }
             Change::Bucket(mount, change) => self.change_bucket(*mount, change, now_ms)?,
             Change::Exchange(change) => self.change_exchange(change, command.caller)?,
+            Change::SetOnFile(set) => self.note_set_on_file(set),
             Change::Workers(change) => self.change_workers(change, now_ms, out)?,
         };
         Ok(Applied { reply, effects })

@@ -79,7 +79,7 @@ impl LockTable {
         let (moved, gone) = match action {
             Action::Delete { path, .. } => (None, path),
             Action::Rename { from, to, .. } => (Some(from), to),
-            Action::Mkdir { .. } => return,
+            Action::Mkdir { .. } | Action::Link { .. } => return,
         };
         for held in self.0.values_mut() {
             held.path = held.path.take().and_then(|path| match moved {

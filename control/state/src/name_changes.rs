@@ -1,11 +1,11 @@
-//! Commands that change names: mkdir, delete and rename.
+//! Commands that change names: mkdir, link, delete and rename.
 //!
 //! Each one is an intent: it is logged, executed in the under-store, and then logged as done. The state changes in
 //! these steps:
 //!
 //! | | at `IntentBegin` | at `IntentDone`, if the under-store succeeded |
 //! |---|---|---|
-//! | mkdir | the name is claimed | |
+//! | mkdir, link | the name is claimed | |
 //! | delete | the name is claimed; writes at and below it are aborted | files in memory at and below it are dropped |
 //! | rename | both names are claimed; writes at and below both are aborted | files at and below move |
 //!
@@ -27,7 +27,7 @@ impl Action {
     /// The purpose for which the action claims its names.
     pub(super) fn purpose(&self) -> Purpose {
         match self {
-            Self::Mkdir { .. } => Purpose::Mkdir,
+            Self::Mkdir { .. } | Self::Link { .. } => Purpose::Mkdir,
             Self::Delete { .. } => Purpose::Delete,
             Self::Rename { .. } => Purpose::Rename,
         }
@@ -36,7 +36,7 @@ impl Action {
     /// The names that the action claims. The source of a rename comes first.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         let (first, second) = match self {
-            Self::Mkdir { path, .. } | Self::Delete { path, .. } => (path, None),
+            Self::Mkdir { path, .. } | Self::Delete { path, .. } | Self::Link { to: path, .. } => (path, None),
             Self::Rename { from, to, .. } => (from, Some(to)),
         };
         std::iter::once(first).chain(second).map(String::as_str)
@@ -86,6 +86,14 @@ impl State {
                     Action::Mkdir { path: path.to_string(), parents: *parents, attributes: attributes.clone() };
                 Ok(self.claim(begun, action, &[path], false))
             }
+            Action::Link { from, to } => {
+                let [from, to] = [NamespacePath::parse(from)?, NamespacePath::parse(to)?];
+                self.find_writable(&from, mount)?;
+                self.check_mkdir(&to, mount, false)?;
+                self.check_not_reserved(&to, begun.now_ms)?;
+                self.check_room_for_attributes(mount, &to)?;
+                Ok(self.claim(begun, Action::Link { from: from.to_string(), to: to.to_string() }, &[to], false))
+            }
             Action::Delete { path, recursive } => {
                 let path = NamespacePath::parse(path)?;
                 let affected = self.check_delete(&path, mount, *recursive)?;
@@ -122,7 +130,7 @@ impl State {
             return Err(claimed_failure(path));
         }
         if links.writer.is_some() {
-            let text = format!("{path} is being written as a file: make the directory elsewhere");
+            let text = format!("{path} is being written as a file: choose another name");
             return Err(Failure::new(Status::FileBusy, text));
         }
         let is_directory = self.namespace.has_children(inode);

@@ -2,7 +2,8 @@
 //!
 //! A path that lacks an owner, a group or a mode of its own has that of the root of its mount, and with the mode its ACL. A root that
 //! lacks them belongs to nobody and is open to all. So the files that other programs have stored take no room in the log.
-//! In a folder that is mounted with `permissions=folder`, those of its file come before those of the root. The caller reads them.
+//! In a folder that is mounted with `permissions=folder`, a file has only its own, which the caller reads. The log has
+//! those of new files until they exist, and may override those of the root.
 //!
 //! ACLs are extended attributes with reserved names, and so follow renames and deletions. The mode overrides their three entries
 //! that it shows, so a chmod need not touch them.
@@ -120,7 +121,7 @@ impl InForce<'_> {
     }
 }
 
-fn acl_in(entry: &AttributeEntry, name: &str) -> Option<Acl> {
+pub(super) fn acl_in(entry: &AttributeEntry, name: &str) -> Option<Acl> {
     entry.text(name)?.parse().ok()
 }
 
@@ -146,7 +147,12 @@ impl Rights<'_> {
             return InForce { own: entry(store_path), folder: None, root: entry("") };
         }
         match (self.folders)(mount.id, store_path) {
-            Some(found) => InForce { own: entry(store_path), folder: Some(found), root: None },
+            Some(found) => {
+                // Users can put any file at a path that they own.
+                let own =
+                    entry(store_path).filter(|_| store_path.is_empty() || *found == Permissions::of_missing_path());
+                InForce { own, folder: Some(found), root: None }
+            }
             None => InForce { own: None, folder: Some(Permissions::closed().into()), root: None },
         }
     }
@@ -180,12 +186,13 @@ impl Rights<'_> {
         content_modified_ms: u64,
     ) -> Option<Box<Attributes>> {
         let found = self.in_force(self.state.mount(mount)?, store_path);
+        let own = self.state.entries.attributes(mount, store_path);
         let attributes = Attributes {
             owner: found.owner().map(str::to_owned),
             group: found.group().map(str::to_owned),
             mode: found.shown_mode(kind == EntryKind::Directory),
-            modified: found.own.and_then(|entry| entry.modified(content_modified_ms)),
-            accessed: found.own.and_then(|entry| entry.attributes.accessed),
+            modified: own.and_then(|entry| entry.modified(content_modified_ms)),
+            accessed: own.and_then(|entry| entry.attributes.accessed),
         };
         (!attributes.is_empty()).then(|| attributes.into())
     }
@@ -304,7 +311,9 @@ impl Rights<'_> {
     pub fn is_tree_open_to(&self, user: &User, path: &NamespacePath) -> bool {
         self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let found = self.in_force(mount, "");
-            let is_open = found.allows(user, 7) && (found.mode() & STICKY == 0 || found.is_owner(user));
+            let is_open = !mount.has_folder_permissions()
+                && found.allows(user, 7)
+                && (found.mode() & STICKY == 0 || found.is_owner(user));
             let entries = &self.state.entries;
             is_open
                 && !store_path.is_empty()
@@ -376,6 +385,7 @@ impl State {
             (entry.attributes.owner, entry.attributes.group) = (owner.clone(), group.clone());
             entry.attributes.mode =
                 entry.attributes.mode.filter(|mode| *mode == SYMLINK_MODE).or(Some(permissions.mode()));
+            entry.is_mode_on_file = false;
             entry.set_text(ACCESS_ACL, access);
             entry.set_text(DEFAULT_ACL, default);
         });

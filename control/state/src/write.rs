@@ -328,7 +328,6 @@ impl State {
         &mut self,
         key: FileKey,
         token: &[u8],
-        modified_ms: Option<u64>,
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
@@ -349,7 +348,7 @@ impl State {
         let store_path = self.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
 
-        self.content_changed(file, to, modified_ms, now_ms);
+        self.content_changed(file, to, None, now_ms);
         self.stamp_file(file.mount, store_path, token, self.time_of_day_ms(now_ms), now_ms);
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());

@@ -96,7 +96,7 @@ impl Attempt {
             Ok(token) => token,
             Err(error) => {
                 // No further request is sent, so the master keeps the path locked only for those in flight.
-                let _ = publication.log_intent(record.after_failure(&error), source.length, None).await;
+                let _ = publication.send_intent(&record.after_failure(&error), source.length, None, None).await;
                 return Err(failure_of(StepError::Store(publication.failure(PUBLISHING, &error))));
             }
         };
@@ -118,8 +118,8 @@ impl Attempt {
             let written = if is_small { publication.write_whole(bytes).await } else { publication.write(bytes).await };
             written.map_err(failure_of)?;
         }
-        let record = publication.seal().await.map_err(failure_of)?;
-        publication.log_intent(record.clone(), source.length, None).await.map_err(failure_of)?;
+        let mut record = publication.seal().await.map_err(failure_of)?;
+        publication.log_intent(&mut record, source.length, None).await.map_err(failure_of)?;
         Ok(record)
     }
 }

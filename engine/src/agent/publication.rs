@@ -15,8 +15,8 @@ use super::group_commit::{GroupCommit, Turn};
 use super::master::unexpected_outcome;
 use bytes::Bytes;
 use citius_understore::{
-    Condition, Error as StoreError, FileId, SmallFile, Staged, StagedBody, StagedRecord, StorePath, UnderStore,
-    VersionToken,
+    AttributeChange, Condition, Error as StoreError, FileId, KeptAttributes, SmallFile, Staged, StagedBody,
+    StagedRecord, StorePath, UnderStore, VersionToken,
 };
 use citius_wire::{
     Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Properties, Status, WriterAttributes,
@@ -149,7 +149,7 @@ impl<'a> Publication<'a> {
     /// Writes all of a small file.
     pub(super) async fn write_whole(&mut self, content: Bytes) -> Result<(), StepError> {
         let (store, path) = self.target().await?;
-        if store.local().is_none() {
+        if !shares_syncs(&*store) {
             self.length = Some(content.len() as u64);
             return self.write(content).await;
         }
@@ -183,15 +183,51 @@ impl<'a> Publication<'a> {
         Ok(record)
     }
 
-    /// Logs that the file is about to appear. The log may have the intent even if this fails.
+    /// Logs that the file is about to appear, once it has the attributes that its store keeps. That changes `record`.
+    /// The log may have the intent even if this fails.
     pub(super) async fn log_intent(
-        &self,
-        record: StagedRecord,
+        &mut self,
+        record: &mut StagedRecord,
         length: u64,
         attributes: Option<Box<WriterAttributes>>,
     ) -> Result<Outcome, StepError> {
-        let (worker, incarnation, record) = (self.node.worker, self.node.incarnation, self.export(record));
-        let intent = Operation::PublishIntent { file: self.id, length, record, worker, incarnation, attributes };
+        let keeps_any = |(store, _): &(Arc<dyn UnderStore>, _)| store.kept_attributes() != KeptAttributes::Nothing;
+        let mut staged_attributes = self.staged.as_ref().is_some_and(keeps_any).then(Box::default);
+        loop {
+            let outcome = self.send_intent(record, length, attributes.clone(), staged_attributes).await?;
+            let Outcome::AttributesToSet(wanted) = outcome else { return Ok(outcome) };
+            let set = self.begin().await?.set_attributes(&wanted).await;
+            if let Err(error) = &set {
+                if error.is_transient() {
+                    return Err(self.store_error(WRITING, error));
+                }
+                tracing::info!(path = self.path, %error, "cannot set attributes in the under-store; the masters keep them");
+            }
+            staged_attributes = set.is_ok().then_some(wanted);
+            let sealed = self.begin().await?.seal().await;
+            *record = self.relative_to_mount(sealed.map_err(|error| self.store_error(WRITING, &error))?).await?;
+        }
+    }
+
+    /// One request of [`Self::log_intent`].
+    pub(super) async fn send_intent(
+        &self,
+        record: &StagedRecord,
+        length: u64,
+        attributes: Option<Box<WriterAttributes>>,
+        staged_attributes: Option<Box<AttributeChange>>,
+    ) -> Result<Outcome, StepError> {
+        let Node { worker, incarnation, .. } = **self.node;
+        let record = self.export(record.clone());
+        let intent = Operation::PublishIntent {
+            file: self.id,
+            length,
+            record,
+            worker,
+            incarnation,
+            attributes,
+            staged_attributes,
+        };
         self.node.master.operate(intent, MASTER_TIMEOUT).await.map_err(StepError::Master)
     }
 
@@ -211,7 +247,7 @@ impl<'a> Publication<'a> {
         let cancelled = || StoreError::Cancelled { path: self.path.to_owned() };
         let _turn = std::mem::take(&mut self.turn);
         let (store, mut staged) = self.staged.take().ok_or_else(cancelled)?;
-        let (staged, published) = if store.local().is_some() {
+        let (staged, published) = if shares_syncs(&*store) {
             let publishing = &self.node.shared_syncs.publishing;
             let published = publishing.run(self.mount, (staged, condition), |files| publish_all(&*store, files)).await;
             published.map_err(|_| cancelled())?.0
@@ -305,6 +341,11 @@ impl<'a> Publication<'a> {
         let status = if error.is_not_found() { Status::VersionChanged } else { failure.status };
         StepError::Store(Failure { status, ..failure })
     }
+}
+
+/// A group of files is written by one thread, which has the rights of only one user.
+fn shares_syncs(store: &dyn UnderStore) -> bool {
+    store.local().is_some() && store.kept_attributes() != KeptAttributes::All
 }
 
 /// Publishes files together, and hands each back with its result.

@@ -123,7 +123,8 @@ impl Publisher {
                 let (node, right) = (Arc::clone(node), Arc::clone(right));
                 node.runtime.clone().spawn(async move {
                     let file = right.file;
-                    run(&node, &right, steps).await;
+                    let user = Some(right.user.as_str()).filter(|user| *user != citius_wire::ADMIN_USER);
+                    citius_understore::act_for(user, run(&node, &right, steps)).await;
                     let mut files = node.publisher.files.lock().unwrap_or_else(PoisonError::into_inner);
                     if files.get(&file).is_some_and(mpsc::Sender::is_closed) {
                         files.remove(&file);
@@ -335,12 +336,14 @@ impl WrittenFile<'_> {
                 format!("{} bytes are staged, but the file should have {length}", self.length),
             ));
         }
-        let (file, record) = (self.right.file, self.publication.seal().await?);
+        let file = self.right.file;
         // From here on the log may have the intent, even if the reply is lost.
-        self.unsettled_intent = Some(record.clone());
+        let record = self.unsettled_intent.insert(self.publication.seal().await?);
         let given =
             (!attributes.is_empty()).then(|| Box::new(WriterAttributes { user: self.right.user.clone(), attributes }));
-        let condition = match self.publication.log_intent(record.clone(), length, given).await {
+        let logged = self.publication.log_intent(record, length, given).await;
+        let record = record.clone();
+        let condition = match logged {
             // The under-store has got no request that must be waited out, so the path is free for another attempt.
             Err(StepError::Master(refusal)) if !is_transient(&refusal) => {
                 self.publication.abandon().await;

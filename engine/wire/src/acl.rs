@@ -238,6 +238,11 @@ impl Permissions {
         Self { owner: None, group: None, flags: 0, access: Acl::of_mode(0), default: Acl::default() }
     }
 
+    /// Those of a path that a folder lacks. Whoever can reach it may learn that.
+    pub fn of_missing_path() -> Self {
+        Self { access: Acl::of_mode(0o555), ..Self::closed() }
+    }
+
     /// The twelve bits of the mode.
     pub fn mode(&self) -> u32 {
         self.flags | self.access.mode()

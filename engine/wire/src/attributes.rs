@@ -1,5 +1,6 @@
 //! Owner, mode and times that users set on a path. The master enforces owner, group and mode.
 
+use crate::acl::Acl;
 use crate::added::Added;
 use crate::status::{Failure, Status};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -16,6 +17,9 @@ const NS_PER_MS: u32 = 1_000_000;
 pub const SYMLINK_MODE: u32 = 0o120_777;
 /// Bytes of all names and values of the extended attributes of a path.
 pub const EXTENDED_BYTES_MAX: usize = 64 << 10;
+
+/// The beginning of the names of the extended attributes that a folder keeps.
+pub const USER_ATTRIBUTE_PREFIX: &str = "user.";
 
 /// A change of one extended attribute.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -68,6 +72,61 @@ pub struct Attributes {
     pub modified: Option<Time>,
     /// Access time. Reads do not change it.
     pub accessed: Option<Time>,
+}
+
+/// The attributes that a file or directory has in its own file system, beyond kind, length and time.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct OwnAttributes {
+    /// Permission bits as for chmod(2).
+    pub mode: Option<u16>,
+    /// The nanoseconds after the milliseconds of its modification time.
+    pub extra_ns: u32,
+    /// Set if the path is a symbolic link. All else describes its target, if that can be reached.
+    pub link: Option<Box<Link>>,
+}
+
+/// A symbolic link in a mounted folder.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Link {
+    /// Bytes of its target.
+    pub length: u64,
+    /// Its own modification time.
+    pub modified: Time,
+    /// Where it leads.
+    pub end: LinkEnd,
+}
+
+/// Where a symbolic link leads. Only POSIX mounts list those that do not end [inside](Self::Inside).
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkEnd {
+    /// To a file or directory of the mounted folder.
+    Inside,
+    /// To a directory that it is in. Only listings tell this from [`Self::Inside`].
+    Above,
+    /// Out of the mounted folder, or to anything else that Citius does not serve.
+    Outside,
+    /// To nothing.
+    Nowhere,
+}
+
+/// Attributes to set on a file of an under-store. What is `None` stays as it is.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct AttributeChange {
+    /// [`SYMLINK_MODE`] makes a new file a link to its content.
+    pub attributes: Attributes,
+    /// One that a mode can express removes the ACL.
+    pub access_acl: Option<Acl>,
+    /// An empty one removes it.
+    pub default_acl: Option<Acl>,
+    /// Extended attributes whose names begin with [`USER_ATTRIBUTE_PREFIX`]. One without a value is removed.
+    pub extended: Vec<(String, Option<Vec<u8>>)>,
+}
+
+impl AttributeChange {
+    /// Whether it changes nothing.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Attributes {

@@ -94,6 +94,9 @@ pub struct Hello {
     pub login: Login,
 }
 
+/// The [`Login::interface`] of POSIX mounts.
+pub const MOUNT_INTERFACE: &str = "mount";
+
 /// The part of a hello that masters need to find its user.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Login {

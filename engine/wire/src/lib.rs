@@ -92,7 +92,10 @@ pub use acl::{
     Acl, AclChange, AclEdit, AclEntry, AclTag, Permissions, READ, SEARCH, SETGID, STICKY, WRITE, rights_text,
 };
 pub use added::{Added, Layout, append_archive, read_archive};
-pub use attributes::{Attributes, EXTENDED_BYTES_MAX, ExtendedChange, SYMLINK_MODE, Time};
+pub use attributes::{
+    AttributeChange, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Link, LinkEnd, OwnAttributes, SYMLINK_MODE, Time,
+    USER_ATTRIBUTE_PREFIX,
+};
 pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport};
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
@@ -117,8 +120,8 @@ pub use frame::{
 };
 pub use handshake::{HandshakeLimiter, HandshakeSlot};
 pub use hello::{
-    Admission, Authenticated, Challenge, ClientHandshake, Credentials, HELLO_FRAME_BYTES_MAX, Hello, Login, Nonce,
-    Proof, ServerHandshake, Target, USER_BYTES_MAX, Welcome,
+    Admission, Authenticated, Challenge, ClientHandshake, Credentials, HELLO_FRAME_BYTES_MAX, Hello, Login,
+    MOUNT_INTERFACE, Nonce, Proof, ServerHandshake, Target, USER_BYTES_MAX, Welcome,
 };
 pub use ids::{
     BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, LineageId, MountId, Place, Serial, StableId,

@@ -191,6 +191,10 @@ pub enum Operation {
         /// Those that the writer has sent with its close.
         #[rkyv(with = Added<29>)]
         attributes: Option<Box<WriterAttributes>>,
+        /// Those that the staged file has; `None` if it can get none. If they are not the ones that it should have,
+        /// nothing is logged, and the result is [`Outcome::AttributesToSet`].
+        #[rkyv(with = Added<40>)]
+        staged_attributes: Option<Box<crate::AttributeChange>>,
     },
     /// Logs that a file is in the under-store. Returns [`Outcome::Persisted`].
     PublishDone {
@@ -375,6 +379,9 @@ pub enum Operation {
     },
     /// Swaps two files or directories of one mount. Returns [`Outcome::Done`].
     Exchange(String, String),
+    /// Gives a file of a folder a second name. Returns [`Outcome::Done`], or fails with `Unsupported` if only a copy
+    /// can be made.
+    Link(String, String),
 }
 
 /// A file as its reader has opened it.
@@ -472,6 +479,7 @@ impl fmt::Debug for Operation {
             Self::Delete { path, .. } => ("Delete", path),
             Self::Rename { from, to, .. } => return f.debug_tuple("Rename").field(from).field(to).finish(),
             Self::Exchange(one, other) => return f.debug_tuple("Exchange").field(one).field(other).finish(),
+            Self::Link(from, to) => return f.debug_tuple("Link").field(from).field(to).finish(),
             Self::MountAdd { path, .. } => ("MountAdd", path),
             Self::MountRemove { path } => ("MountRemove", path),
             Self::MountCheck { path, .. } => ("MountCheck", path),
@@ -568,7 +576,7 @@ pub enum Outcome {
     ExtendedAttributes(Vec<(String, Vec<u8>)>),
     /// Advisory locks.
     Locks(Box<FileLocks>),
-    /// The way from the directory of a symbolic link to its target; `None` for anything else.
+    /// The target of a symbolic link; `None` for anything else.
     LinkTarget(Option<String>),
     /// The id of a path.
     Identified(StableId),
@@ -578,6 +586,8 @@ pub enum Outcome {
     Object(Box<ObjectOutcome>),
     /// Users, tokens or permissions.
     Access(Box<AccessOutcome>),
+    /// A staged file must get these attributes before its intent is logged.
+    AttributesToSet(Box<crate::AttributeChange>),
 }
 
 /// The type of a directory entry.
@@ -627,17 +637,24 @@ pub struct FileInfo {
     pub mount: MountId,
     /// Whether it is a mount point.
     pub is_mount: bool,
-    /// Owner, group and mode as they are in force, and times that a user has set.
+    /// Owner, group and mode as they are in force, or else an unusual mode that it has in its under-store; and times
+    /// that a user has set.
     pub attributes: Option<Box<Attributes>>,
     /// Whether an ACL that its mode cannot express is in force, or it has a default ACL.
     #[rkyv(with = Added<16>)]
     pub has_acl: bool,
+    /// The attributes that it has in its under-store. Only POSIX mounts get this.
+    #[rkyv(with = Added<41>)]
+    pub own: crate::OwnAttributes,
 }
 
 impl FileInfo {
-    /// [`FileInfo::modified_ms`], with nanoseconds if a user has set them.
+    /// [`FileInfo::modified_ms`], with nanoseconds if they are known.
     pub fn modified(&self) -> Time {
-        self.attributes.as_ref().and_then(|set| set.modified).unwrap_or(Time::from_ms(self.modified_ms))
+        self.attributes
+            .as_ref()
+            .and_then(|set| set.modified)
+            .unwrap_or(Time { ms: self.modified_ms, extra_ns: self.own.extra_ns })
     }
 }
 

@@ -117,6 +117,7 @@ impl Operation {
             Self::Delete { path, .. } => change("delete", Writer).on(path),
             Self::Rename { from, to, .. } => change("rename", Writer).on(from).and(to),
             Self::Exchange(one, other) => change("exchange", Writer).on(one).and(other),
+            Self::Link(from, to) => change("link", Writer).on(from).and(to),
             Self::SetAttributes { path, .. } => change("setattr", Writer).on(path),
             Self::SetExtendedAttribute(it) => change("setxattr", Writer).on(&it.path).needs(WRITE),
             Self::SetPinned { path, is_pinned: true } => change("pin", Writer).on(path).needs(WRITE),

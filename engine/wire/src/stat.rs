@@ -56,12 +56,16 @@ impl<'a> SingleStat<'a> {
         self.path
     }
 
-    /// Appends the reply, with the path of the request in place of that in `info`.
+    /// Appends the reply, with the path of the request in place of that in `info`, and without [`FileInfo::own`].
     #[inline]
     pub fn reply(&self, encoder: &mut Encoder, out: &mut Vec<u8>, info: FileInfo) {
         match info.attributes {
             None if !info.has_acl => self.reply_directly(out, &info),
-            _ => self.reply_with(encoder, out, Ok(Outcome::Info(FileInfo { path: self.path.to_owned(), ..info }))),
+            _ => self.reply_with(
+                encoder,
+                out,
+                Ok(Outcome::Info(FileInfo { path: self.path.to_owned(), own: Default::default(), ..info })),
+            ),
         }
     }
 
@@ -85,6 +89,7 @@ impl<'a> SingleStat<'a> {
             is_mount,
             attributes: _,
             has_acl: _,
+            own: _,
         } = info;
         let header_len = (self.path.len() + RESULT_BYTES + POINTER_BYTES).next_multiple_of(HEADER_ALIGN);
         let start = out.len();
@@ -174,6 +179,7 @@ mod tests {
                 is_mount: length % 3 == 0,
                 attributes: (length % 101 == 0).then(Box::default),
                 has_acl: length % 103 == 0,
+                own: Default::default(),
             };
             let (mut direct, mut general) = (vec![9], vec![9]);
             stat.reply(&mut Encoder::default(), &mut direct, FileInfo { path: String::new(), ..info.clone() });

@@ -103,6 +103,7 @@ fn operation() -> impl Strategy<Value = Operation> {
                 worker: WorkerId(worker),
                 incarnation: Incarnation(life),
                 attributes: None,
+                staged_attributes: None,
             }
         }),
         (file_key(), bytes()).prop_map(|(file, token)| Operation::PublishDone { file, token }),

@@ -16,6 +16,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
+use std::time::Instant;
 use tokio::signal::unix::{SignalKind, signal};
 
 const DRAFTS_VARIABLE: &str = "CITIUS_DRAFTS_DIR";
@@ -23,6 +24,9 @@ const DRAFTS_VARIABLE: &str = "CITIUS_DRAFTS_DIR";
 const OWN_PROGRAM: &str = "/proc/self/exe";
 /// Keeps a server that crashes at its start from taking a whole core.
 const RESTART_INTERVAL: Duration = Duration::from_millis(20);
+const CRASH_SIGNALS: [Signal; 6] = [Signal::ABORT, Signal::BUS, Signal::FPE, Signal::ILL, Signal::SEGV, Signal::SYS];
+/// A program that crashes this soon after its start cannot serve.
+const START_DURATION: Duration = Duration::from_secs(10);
 /// How often it looks whether the server is stuck, which no signal tells.
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -45,14 +49,15 @@ pub struct Supervisor {
     command: Command,
     server: Child,
     program: Program,
+    started: Instant,
     /// Earlier servers, until they are reaped.
     replaced: Vec<Child>,
     drafts: DraftsDir,
 }
 
 impl Supervisor {
-    /// Mounts at a canonical path, and starts `command`, which must be this program, and call [`serve_supervised`]. Calls wait until it does. Drafts are saved
-    /// in a new folder in `spool_dir`.
+    /// Mounts at a canonical path, and starts `command`, which must be this program and call [`serve_supervised`].
+    /// Calls wait until it does. Drafts are saved in a new folder in `spool_dir`.
     ///
     /// # Errors
     /// If either fails.
@@ -69,13 +74,14 @@ impl Supervisor {
             command,
             server,
             program: Program::Original,
+            started: Instant::now(),
             replaced: Vec::new(),
             drafts,
         })
     }
 
-    /// Replaces each server that ends, and returns after an unmount. If the installed program cannot serve, the original one
-    /// goes on. Needs tokio, and can be cancelled.
+    /// Replaces each server that ends, and returns after an unmount. If the installed program cannot serve, the
+    /// original one goes on. Needs tokio, and can be cancelled.
     ///
     /// # Errors
     /// If that cannot be started, or reports that it cannot serve.
@@ -89,7 +95,7 @@ impl Supervisor {
             if self.is_unmounted()? {
                 return Ok(());
             }
-            if has_refused {
+            if has_refused || self.program == Program::Installed && self.has_crashed_at_start(status) {
                 self.fall_back(&status)?;
                 continue;
             }
@@ -99,6 +105,11 @@ impl Supervisor {
             }
             self.start_server(Program::Installed).or_else(|error| self.fall_back(&error))?;
         }
+    }
+
+    fn has_crashed_at_start(&self, status: ExitStatus) -> bool {
+        self.started.elapsed() < START_DURATION
+            && status.signal().is_some_and(|signal| CRASH_SIGNALS.iter().any(|crash| crash.as_raw() == signal))
     }
 
     fn fall_back(&mut self, reason: &dyn Display) -> io::Result<()> {
@@ -111,6 +122,7 @@ impl Supervisor {
         let server = spawn(path, &self.command, [&self.device, &self.nodes], &self.drafts)?;
         self.replaced.push(core::mem::replace(&mut self.server, server));
         self.program = program;
+        self.started = Instant::now();
         Ok(())
     }
 

@@ -30,7 +30,7 @@ def test_an_upgrade_passes_drafts_on_and_a_stop_waits_for_them(here, stored):
     assert (stored() / "f").read_bytes() == b"1" + b"2" * 500 + b"3"
 
 
-@pytest.mark.parametrize("installed", ["refuses", "is missing"])
+@pytest.mark.parametrize("installed", ["exit 1", "ulimit -c 0; kill -ILL $$", None])
 def test_a_mount_and_its_drafts_outlast_an_upgrade_to_a_program_that_cannot_take_them_over(fuse, cluster, stored, tmp_path, installed):
     """A release with another format of the saved nodes ended the mount."""
     program = tmp_path / "citius"
@@ -39,8 +39,9 @@ def test_a_mount_and_its_drafts_outlast_an_upgrade_to_a_program_that_cannot_take
     with open(here / "f", "wb", buffering=0) as file:
         file.write(b"1")
         program.unlink()
-        if installed == "refuses":
-            program.write_text("#!/bin/sh\nexit 1\n"), program.chmod(0o755)
+        if installed:
+            program.write_text(f"#!/bin/sh\n{installed}\n")
+            program.chmod(0o755)
         for replace in here.upgrade, here.kill_server:
             replace()
             file.write(b"2")

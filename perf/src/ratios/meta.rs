@@ -150,6 +150,7 @@ fn exchange(depth: usize) -> Exchange {
         is_mount: false,
         attributes: None,
         has_acl: false,
+        own: Default::default(),
     };
     encoder.reply::<Batch>(&mut reply, 1, &Ok(BatchReply { results: vec![Ok(Outcome::Info(info))] }));
     let sizes = Sizes { request_bytes: requests.len() / depth, reply_bytes: reply.len() };

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use futures::{TryStreamExt, future::join_all};
 
 use citius_understore::{
-    Ability, Condition, ConditionalWrite, Depth, Error, FileId, OrphanedWrite, PAGE_ENTRIES_MAX, Page, ReadSink,
-    Result, Settled, StagedBody, StagedRecord, StorePath, UnderStore, VersionToken, declared,
+    Ability, AttributeChange, Attributes, Condition, ConditionalWrite, Depth, Error, FileId, KeptAttributes,
+    OrphanedWrite, PAGE_ENTRIES_MAX, Page, ReadSink, Result, Settled, StagedBody, StagedRecord, StorePath, UnderStore,
+    VersionToken, declared,
 };
 
 /// Fails the point unless the condition holds.

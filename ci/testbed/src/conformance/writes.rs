@@ -214,6 +214,30 @@ pub(super) async fn publish_by_another_process(fixture: &Fixture) -> PointResult
         fixture.store.publish(&record, &Condition::MustNotExist).await? == token,
         "publishing again returned another version"
     );
+    modes_are_kept(fixture).await
+}
+
+/// A staged file appears with its mode, whoever publishes it, and hands that on to its next content.
+async fn modes_are_kept(fixture: &Fixture) -> PointResult {
+    let store = &fixture.store;
+    if store.kept_attributes() == KeptAttributes::Nothing {
+        return Ok(());
+    }
+    let (file, dir) = (fixture.path("f"), fixture.path("d"));
+    let chmod = |mode| AttributeChange { attributes: Attributes::of_mode(Some(mode)), ..AttributeChange::default() };
+    let mode_of = async |path| store.stat(path).await.map(|stat| stat.own.mode);
+    let (mut staged, _) = sealed(fixture, &file, 6).await?;
+    staged.set_attributes(&chmod(0o4750)).await?;
+    let record = staged.seal().await?;
+    let token = store.publish(&record, &Condition::Any).await?;
+    ensure!(store.settle(&record).await? == Settled::Published(token), "the write is not recognized");
+    ensure!(mode_of(&file).await? == Some(0o750), "a staged file has another mode");
+    store.set_attributes(&file, &chmod(0o600)).await?;
+    fixture.put(&file, &body(3, 7)).await?;
+    ensure!(mode_of(&file).await? == Some(0o600), "new content has another mode");
+    store.mkdir(&dir).await?;
+    store.set_attributes(&dir, &chmod(0o710)).await?;
+    ensure!(mode_of(&dir).await? == Some(0o710), "a directory has another mode");
     Ok(())
 }
 

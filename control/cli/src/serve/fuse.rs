@@ -232,7 +232,8 @@ async fn connect(global: &GlobalArgs, config: Config) -> Result<AsyncClient, Cli
 pub(super) fn client_config(global: &GlobalArgs, config: Config) -> Config {
     let (timeout, on_wait) = (global.timeout, Some(WaitObserver::reporting(|line| tracing::warn!("{line}"))));
     let transfer_timeout = if global.has_timeout { timeout } else { config.transfer_timeout };
-    Config { acts_for: global.act_for.clone(), interface: "mount", timeout, transfer_timeout, on_wait, ..config }
+    let interface = citius_client::raw::wire::MOUNT_INTERFACE;
+    Config { acts_for: global.act_for.clone(), interface, timeout, transfer_timeout, on_wait, ..config }
 }
 
 fn callers(args: &FuseServerArgs) -> Callers {

@@ -1,8 +1,8 @@
 //! The operations on users, tokens and ACLs.
 
 use citius_wire::{
-    ADMIN_USER, AccessOperation, AccessOutcome, AclChange, CLIENT_USER, Failure, NamespacePath, Outcome, Role, Secret,
-    SignedIn, Status, TokenId, TokenInfo, Ttl, TtlAction, User, UserRole,
+    ADMIN_USER, AccessOperation, AccessOutcome, AclChange, CLIENT_USER, EntryKind, Failure, NamespacePath, Outcome,
+    Permissions, Role, Secret, SignedIn, Status, TokenId, TokenInfo, Ttl, TtlAction, User, UserRole,
 };
 
 use super::Access;
@@ -141,8 +141,18 @@ impl Access {
                 format!("{path} is a file: only directories have a default ACL"),
             ));
         }
-        let permissions = self.leader.rights(|rights| rights.permissions(path, is_directory))?.change(change)?;
-        Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions))
+        let mut permissions = self.leader.rights(|rights| rights.permissions(path, is_directory))?;
+        // The result is set on the file, which must not lose a private mode of its own.
+        let kind = if is_directory { EntryKind::Directory } else { EntryKind::File };
+        let shown = |own: u16| {
+            self.leader
+                .state(|state| state.own_mode_to_show(resolved.mounted.id, resolved.store_path(path), own.into(), kind))
+        };
+        if let Some(mode) = resolved.entry.own().and_then(|own| shown(own.mode?)) {
+            permissions =
+                Permissions { flags: mode & 0o7000, access: permissions.access.with_mode(mode), ..permissions };
+        }
+        Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions.change(change)?))
     }
 
     /// The reply to the one who has asked for a token.

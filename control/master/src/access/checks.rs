@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use citius_understore::KeptAttributes;
 use citius_wire::{
     AccessOperation, Attributes, ClientId, Failure, FileKey, JobOperation, JobSpec, LineageOperation, NamespacePath,
-    ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Right, Rule, Status, TtlAction,
+    ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Right, Rule, SEARCH, Status, TtlAction,
     UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
 };
 
 use super::Access;
 use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
-use crate::state::{Rights, State};
+use crate::state::{Action, Change, Rights, State, split};
 use crate::stored_attributes::Use;
 
 impl Access {
@@ -90,6 +91,13 @@ impl Access {
                 self.check_rename(user, &one, &other).await?;
                 self.check_rename(user, &other, &one).await
             }
+            // Its owner could change the file through the new name, so all others get a copy.
+            Operation::Link(from, to) => self.leader.rights(|rights| {
+                rights.check_rights(user, &parse(to)?.parent().unwrap_or_else(NamespacePath::root), WRITE | SEARCH)?;
+                rights
+                    .check_owner(user, &parse(from)?)
+                    .map_err(|refusal| Failure { status: Status::Unsupported, ..refusal })
+            }),
             Operation::Rename { from, to, .. } => self.check_rename(user, &parse(from)?, &parse(to)?).await,
             Operation::SetAttributes { path, attributes } => {
                 self.leader.rights(|rights| check_attributes(rights, user, &parse(path)?, attributes))
@@ -190,6 +198,30 @@ impl Access {
             let user = rights.state.user(user).ok_or_else(|| denied(format!("the user {user} has been removed")))?;
             check_attributes(rights, user, &rights.state.path_of(file), attributes)
         })
+    }
+
+    /// The user with whose rights an operation changes a folder that has `permissions=folder`; `None` for all rights.
+    pub(crate) fn user_to_act_for(&self, principal: &Principal, operation: &Operation) -> Option<String> {
+        match operation {
+            Operation::Job(job) if let JobOperation::DeleteExpired(path) = &**job => {
+                self.leader.state(|state| state.ttl_owner(&NamespacePath::parse(path).ok()?).map(str::to_owned))
+            }
+            _ => principal.restricted_name().map(str::to_owned),
+        }
+    }
+
+    /// Keeps users from pointing a relative link at other files by a rename, where the store would follow it for them.
+    pub(crate) fn check_move_of_link(&self, user: &User, rename: &Change) -> Result<(), Failure> {
+        if let Change::IntentBegin { mount, action: Action::Rename { from, to, .. }, versions } = rename
+            && versions.source.as_ref().is_some_and(Vec::is_empty)
+            && !user.is_superuser()
+            && split(from).0 != split(to).0
+            && self.leader.stores.find(*mount)?.kept_attributes() != KeptAttributes::All
+        {
+            let message = format!("{from} is a symbolic link of a folder, which only a superuser moves: copy it");
+            return Err(Failure::new(Status::CrossMount, message));
+        }
+        Ok(())
     }
 
     /// A TTL deletes only what its user could delete now.

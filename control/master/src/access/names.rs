@@ -11,7 +11,7 @@ use citius_wire::{
 use super::Access;
 use super::checks::check_owners;
 use super::hidden_directories::PathUse;
-use crate::callers::Parts;
+use crate::callers::{Links, Parts};
 use crate::leader::Leader;
 use crate::metadata_cache::Found;
 use crate::namespace::batch_cache::BatchCache;
@@ -104,7 +104,10 @@ impl Access {
             let own =
                 Permissions { owner: above.owner.clone().filter(|_| !user.is_superuser()), group, ..above.clone() };
             let claim = if names.is_empty() { AccessChange::ClaimName } else { AccessChange::ClaimParent };
-            commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
+            // A directory that is made for its user has its own.
+            if names.is_empty() || mounted.folder_permissions.is_none() {
+                commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
+            }
         }
         // Before the claim, which would outlast a refusal.
         attributes.iter().try_for_each(|attributes| check_owners(user, path, attributes, above.group.as_deref()))?;
@@ -160,7 +163,7 @@ impl Access {
             self.check_hidden_directory(directory.as_str(), PathUse::ReadOrRemove)?;
             let list = List { path: directory.to_string(), after: String::new(), limit: 0, may_be_cached: false };
             tree.directory = directory;
-            match self.reader.list(list, Parts::Shown, &mut tree).await {
+            match self.reader.list(list, Parts::Shown, Links::Followed, &mut tree).await {
                 Err(failure) if failure.status == Status::NotFound => {}
                 last => tree.page(last?).await?,
             }

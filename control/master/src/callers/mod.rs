@@ -3,13 +3,16 @@
 //! | file | content |
 //! |---|---|
 //! | `principal` | the user of a connection |
+//! | `links` | shows the symbolic links of a folder to POSIX mounts only |
 //! | `parts` | keeps the parts of multipart uploads from everybody but S3 endpoints |
 //! | `viewer` | the part of warnings and errors that a user may see |
 
+mod links;
 mod parts;
 mod principal;
 mod viewer;
 
+pub(crate) use links::{Links, check_followed};
 pub(crate) use parts::Parts;
 pub(crate) use principal::{Peer, Principal};
 pub(crate) use viewer::Viewer;

@@ -5,9 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use citius_understore::current_user;
 use citius_wire::{Failure, NamespacePath, Status};
 
 use super::Intents;
+use crate::callers::Links;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
@@ -102,9 +104,11 @@ impl Intents {
         let [from, to] = exchange.next_rename().map(NamespacePath::parse);
         let [from, to] = [from?, to?];
         self.resolver.stored.load(&[from.as_str(), to.as_str()], Use::Contents).await?;
-        let rename = self.prepare_rename(&from, &to, false, &BatchCache::new(1, self.leader.key_prefix())).await?;
+        let rename = self
+            .prepare_rename(&from, &to, false, Links::Followed, &BatchCache::new(1, self.leader.key_prefix()))
+            .await?;
         let Reply::Intent(intent) = self.leader.propose(None, rename).await? else { unreachable!("it is an intent") };
-        self.execute_intents(vec![intent], Arc::clone(guard)).await.remove(0)
+        self.execute_intents(vec![(intent, current_user().as_deref())], Arc::clone(guard)).await.remove(0)
     }
 }
 

@@ -1,4 +1,4 @@
-//! mkdir, delete and rename: logged as intents, carried out in the under-store, then logged as done.
+//! mkdir, link, delete and rename: logged as intents, carried out in the under-store, then logged as done.
 //!
 //! ```text
 //!  lock ▶ resolve ▶ IntentBegin ▶ under-store ▶ IntentDone ▶ unlock
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use citius_rpc::{Backoff, Tokio};
-use citius_understore::{Error as StoreError, Fence, MovedFile, StorePath, UnderStore};
+use citius_understore::{Error as StoreError, Fence, MovedFile, StorePath, UnderStore, act_for};
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 
 use super::Intents;
@@ -28,6 +28,7 @@ use crate::join::join_bounded;
 use crate::metadata_cache::FoundFile;
 use crate::namespace::pending_intents::unknown_result;
 use crate::namespace::renamed::RenameStart;
+use crate::namespace::resolve::parse_store_path;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId};
 use crate::stores::table::Mounted;
@@ -66,13 +67,14 @@ enum Attempt {
 }
 
 impl Intents {
-    /// Carries out intents that were just logged, and logs their results. The locks are held until all intents have ended;
-    /// if a store does not answer, the background task that waits for it keeps them.
+    /// Carries out intents that were just logged, each [for its user](act_for), and logs their results. The locks are
+    /// held until all intents have ended; if a store does not answer, the background task that waits for it keeps them.
     pub(crate) async fn execute_intents(
         self: &Arc<Self>,
-        ids: Vec<IntentId>,
+        with_users: Vec<(IntentId, Option<&str>)>,
         guard: Arc<LockGuard>,
     ) -> Vec<Result<(), Failure>> {
+        let (ids, users): (Vec<_>, Vec<_>) = with_users.into_iter().unzip();
         if ids.is_empty() {
             return Vec::new();
         }
@@ -80,8 +82,10 @@ impl Intents {
             return crash(ids.len(), guard);
         }
         let fences: Vec<Fence> = ids.iter().map(|_| self.leader.fence()).collect();
-        let attempts =
-            join_bounded(ids.len(), CONCURRENT_MAX, |i| self.execute(ids[i], Progress::New, &fences[i])).await;
+        let attempts = join_bounded(ids.len(), CONCURRENT_MAX, |i| {
+            act_for(users[i], self.execute(ids[i], Progress::New, &fences[i]))
+        })
+        .await;
         if self.leader.crashes_at(FaultPoint::IntentActed) {
             return crash(ids.len(), guard);
         }
@@ -121,7 +125,7 @@ impl Intents {
         let Some(intent) = self.leader.state(|state| state.intent(id).cloned()) else { return };
         let scope = match intent.action {
             Action::Mkdir { .. } => LockScope::Name,
-            Action::Delete { .. } => LockScope::Tree,
+            Action::Delete { .. } | Action::Link { .. } => LockScope::Tree,
             Action::Rename { .. } => LockScope::Rename,
         };
         let paths = intent.action.paths().filter_map(|path| NamespacePath::parse(path).ok());
@@ -187,7 +191,13 @@ impl Intents {
             let mounted = self.leader.stores.find(intent.mount)?;
             let store = Arc::clone(mounted.store()?);
             let parse = |path: &str| StorePath::parse(path).map_err(|error| failure::of_mount(&error));
-            Ok::<_, Failure>((mounted, store, parse(&intent.store_path)?, parse(&intent.store_path_to)?))
+            let (at, to) = match &intent.action {
+                Action::Link { from, .. } => {
+                    (parse_store_path(&mounted, &NamespacePath::parse(from)?)?, parse(&intent.store_path)?)
+                }
+                _ => (parse(&intent.store_path)?, parse(&intent.store_path_to)?),
+            };
+            Ok::<_, Failure>((mounted, store, at, to))
         };
         let (mounted, store, at, to) = match target.await {
             Ok(target) => target,
@@ -220,6 +230,9 @@ impl Intents {
         let Some(outcome) = fence.run(attempt).await else {
             return self.retry_later(&intent, &Failure::new(Status::NotLeader, "this master no longer leads"), 0);
         };
+        if matches!(intent.action, Action::Link { .. }) {
+            self.resolver.record_change(intent.mount, at.as_str(), None);
+        }
         let known = self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)));
         if let (Action::Rename { .. }, Ok(ChangedScope::Name | ChangedScope::Tree), false) =
             (&intent.action, &outcome, intent.moves_overlay_file)
@@ -343,6 +356,7 @@ fn to_failure(error: &StoreError, mounted: &Mounted, intent: &Intent) -> Failure
 fn doing(intent: &Intent) -> &'static str {
     match intent.action {
         Action::Mkdir { .. } => "making",
+        Action::Link { .. } => "linking",
         Action::Delete { .. } => "deleting",
         Action::Rename { .. } => "renaming",
     }

@@ -2,12 +2,13 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `prepare`, `intents`, `store_change` | checks mkdir, delete and rename; logs them as intents; carries them out |
+//! | `prepare`, `intents`, `store_change` | checks mkdir, link, delete and rename; logs them as intents; carries them out |
 //! | `exchanges` | swaps two paths by three renames |
 //! | `hidden_versions` | the versions in an under-store that unpersisted files hide |
 //! | `objects` | conditional deletes, properties, uploads and keys |
 //! | `implied` | marks the directories that puts through S3 have made |
 //! | `attributes` | owner, mode, times and extended attributes |
+//! | `on_files` | sets those on the files of a folder |
 //! | `cache_rules` | pins and quotas |
 //! | `ttls` | ends the TTLs of paths that have vanished |
 //! | `settings` | refuses changes that would replace or drop a pin, a quota or a TTL |
@@ -19,6 +20,7 @@ pub(crate) mod hidden_versions;
 mod implied;
 mod intents;
 mod objects;
+pub(crate) mod on_files;
 mod prepare;
 pub(crate) mod settings;
 mod store_change;

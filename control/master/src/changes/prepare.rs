@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use citius_understore::Error as StoreError;
+use citius_understore::{Error as StoreError, KeptAttributes};
 use citius_wire::{Attributes, EntryKind, Failure, MountId, NamespacePath, Status};
 use futures::StreamExt;
 use futures::future::join;
@@ -10,12 +10,12 @@ use futures::future::join;
 use super::Intents;
 use super::hidden_versions::check_replaceable;
 use crate::access::names::{NewName, Parents};
-use crate::callers::Principal;
+use crate::callers::{Links, Principal};
 use crate::failure;
 use crate::metadata_cache::{Found, FoundFile};
 use crate::namespace::batch_cache::{BatchCache, Directory};
 use crate::namespace::resolve::{Likely, PathEntry, ResolvedPath, not_found, parse_store_path};
-use crate::state::{Action, Change, PriorVersions};
+use crate::state::{Action, Change, LOG_FORMAT, PriorVersions};
 use crate::stored_attributes::{SeenFile, Use};
 
 impl Intents {
@@ -71,8 +71,42 @@ impl Intents {
         Ok(Some(begin_intent(resolved.mounted.id, action, PriorVersions::default())))
     }
 
-    pub(crate) async fn prepare_delete(&self, path: &NamespacePath, recursive: bool) -> Result<Change, Failure> {
-        self.prepare_delete_of(&self.resolver.resolve_existing_or_written(path).await?, path, recursive).await
+    /// Prepares a hard link. It fails with `Unsupported` unless the file is stored in a folder, and at rest.
+    pub(crate) async fn prepare_link(&self, from: &str, to: &str, batch_cache: &BatchCache) -> Result<Change, Failure> {
+        let [from, to] = [NamespacePath::parse(from)?, NamespacePath::parse(to)?];
+        let source = self.resolver.resolve_uncached(&from).await?;
+        let is_possible = self.leader.state(|state| {
+            state.log_format() >= LOG_FORMAT
+                && state.mount_of(&to).is_some_and(|mount| mount.id == source.mounted.id)
+                && state.resolve(&from).is_ok_and(|found| found.writer.is_none())
+        }) && source.mounted.kept_attributes() >= KeptAttributes::AllButOwners;
+        let token = match &source.entry {
+            PathEntry::Missing => return Err(not_found(&from)),
+            PathEntry::StoredFile(file) if is_possible && !source.entry.is_link() => file.token.as_bytes().to_vec(),
+            _ => {
+                return Err(Failure::new(
+                    Status::Unsupported,
+                    format!("{from} cannot get a hard link at {to}: copy it"),
+                ));
+            }
+        };
+        if !matches!(self.resolver.resolve_likely(&to, Likely::DirectoryOrNothing).await?.entry, PathEntry::Missing) {
+            return Err(Failure::new(Status::AlreadyExists, format!("{to} already exists")));
+        }
+        self.resolver.check_parent(&to, None, batch_cache).await?;
+        source.mounted.check_writable(&to)?;
+        let action = Action::Link { from: from.into_string(), to: to.into_string() };
+        Ok(begin_intent(source.mounted.id, action, PriorVersions { source: Some(token), target: None }))
+    }
+
+    pub(crate) async fn prepare_delete(
+        &self,
+        path: &NamespacePath,
+        recursive: bool,
+        links: Links,
+    ) -> Result<Change, Failure> {
+        let resolved = self.resolver.resolve_existing_or_written(path).await?;
+        self.prepare_delete_of(&resolved.seen_with(links), path, recursive).await
     }
 
     pub(crate) async fn prepare_delete_of(
@@ -98,6 +132,7 @@ impl Intents {
         from: &NamespacePath,
         to: &NamespacePath,
         overwrite: bool,
+        links: Links,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
         let (source, target) = Box::pin(join(
@@ -105,13 +140,13 @@ impl Intents {
             self.resolver.resolve_likely(to, Likely::DirectoryOrNothing),
         ))
         .await;
-        let source = source?;
+        let source = source?.seen_with(links);
         let is_directory = match source.entry {
             PathEntry::Missing => return Err(not_found(from)),
             PathEntry::Directory { .. } => true,
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => false,
         };
-        let target = target?;
+        let target = target?.seen_with(links);
         if target.mounted.id == source.mounted.id && from != to {
             match target.entry {
                 // The source proves the directories above it.
@@ -203,11 +238,7 @@ impl Intents {
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
         // The directories of an object store have no time, so a stat would tell nothing new.
         let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
-        self.resolver.record_change(
-            resolved.mounted.id,
-            store_path.as_str(),
-            is_known.then_some(Found::Directory { modified_ms: 0 }),
-        );
+        self.resolver.record_change(resolved.mounted.id, store_path.as_str(), is_known.then_some(Found::directory(0)));
         let made = created.map_err(|error| failure::of_store("making", &error, &parent))?;
         // The directory above it has just been seen or made.
         if let Some(above) = store_path.parent().filter(|above| is_known && !has_parent && !above.is_root()) {

@@ -27,7 +27,7 @@ pub(super) struct StoreChange<'a> {
     pub(super) store: &'a dyn UnderStore,
     pub(super) intent: &'a Intent,
     pub(super) at: &'a StorePath,
-    /// The target of a rename.
+    /// The target of a rename or a link.
     pub(super) to: &'a StorePath,
     /// Whether the source of a rename is a directory that may exist only in the state.
     pub(super) may_be_missing: bool,
@@ -39,10 +39,15 @@ impl StoreChange<'_> {
         let Self { store, intent, at, to, may_be_missing } = self;
         let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
-        let scope = if seen.source.is_some() { ChangedScope::Name } else { ChangedScope::Tree };
+        // Paths below a link to a directory may be cached too.
+        let scope = if seen.source.is_some() && !has_link(intent) { ChangedScope::Name } else { ChangedScope::Tree };
         match &intent.action {
             Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
             Action::Mkdir { parents: false, .. } => store.mkdir_missing(at).await.map(|()| ChangedScope::Name),
+            Action::Link { .. } => {
+                let token = seen.source.unwrap_or_else(VersionToken::empty);
+                store.link(at, &token, to).await.map(|()| ChangedScope::Name)
+            }
             Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
                 delete_hidden(store, at, intent.versions.source.as_deref()).await
             }
@@ -78,7 +83,11 @@ impl StoreChange<'_> {
     pub(super) async fn conclude(self, began_ms: u64) -> StoreResult {
         let Self { store, intent, at, to, may_be_missing } = self;
         let prior = &intent.versions;
-        let source = find(store, at).await?;
+        let as_seen = |stat: Stat| match stat.own.link {
+            Some(_) if has_link(intent) => Stat::file(0, VersionToken::empty(), 0),
+            _ => stat,
+        };
+        let source = find(store, at).await?.map(as_seen);
         let is_prior = |stat: &Stat, version: &Option<Vec<u8>>| match version {
             Some(version) => stat.is_file() && stat.token.as_bytes() == version,
             None => !stat.is_file(),
@@ -88,6 +97,10 @@ impl StoreChange<'_> {
                 return Ok(ChangedScope::Name);
             }
             Action::Mkdir { .. } => return Ok(ChangedScope::Nothing),
+            Action::Link { .. } => {
+                let is_made = source.zip(find(store, to).await?).is_some_and(|(one, other)| one == other);
+                return Ok(if is_made { ChangedScope::Name } else { ChangedScope::Nothing });
+            }
             Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
                 let may_be_left = prior.source.is_some() && source.is_some();
                 return Ok(if may_be_left { ChangedScope::Nothing } else { ChangedScope::Name });
@@ -100,7 +113,7 @@ impl StoreChange<'_> {
             Action::Rename { .. } => {}
         }
         let is_source_left = source.as_ref().is_some_and(|stat| is_prior(stat, &prior.source));
-        let target = find(store, to).await?;
+        let target = find(store, to).await?.map(as_seen);
         let has_target_changed = target.as_ref().is_some_and(|stat| match &prior.target {
             Some(_) => !is_prior(stat, &prior.target),
             None => stat.is_file() == prior.source.is_some(),
@@ -134,6 +147,11 @@ impl StoreChange<'_> {
             (true, true) => Ok(ChangedScope::Tree),
         }
     }
+}
+
+/// Whether an intent deletes, moves or replaces a symbolic link that its caller sees as one.
+fn has_link(intent: &Intent) -> bool {
+    intent.versions.source.iter().chain(&intent.versions.target).any(Vec::is_empty)
 }
 
 /// The file or directory at a path, if there is one.

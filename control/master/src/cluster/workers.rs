@@ -121,7 +121,7 @@ impl Cluster {
                 .map(|mount| MountSecret {
                     mount: mount.id,
                     uri: self.leader.stores.uri(mount).to_owned(),
-                    options: store_options(&mount.options.0).collect(),
+                    options: store_options(&mount.options.0, mount.read_only).collect(),
                     read_only: mount.read_only,
                     generation: mount.generation,
                 })

@@ -1,9 +1,10 @@
 //! The checks that keep jobs from losing data: of a job when it is submitted, and of each delete while its paths are locked.
 
+use citius_understore::VersionToken;
 use citius_wire::{Failure, FileKey, JobKind, JobOperation, JobSpec, Moved, NamespacePath, Status, TtlAction};
 
 use super::Jobs;
-use crate::callers::Principal;
+use crate::callers::{Links, Principal};
 use crate::changes::settings::ttl_paths;
 use crate::failure;
 use crate::metadata_cache::FoundFile;
@@ -76,7 +77,7 @@ impl Jobs {
                 Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl))))
             }
             JobOperation::DeleteExpired(_) if self.leader.state(|state| state.is_expired(path)) => {
-                self.intents.prepare_delete(path, true).await.map(Some)
+                self.intents.prepare_delete(path, true, Links::Followed).await.map(Some)
             }
             JobOperation::DeleteExpired(_) => {
                 Err(Failure::new(Status::NotFound, format!("{path} has no TTL that has ended")))
@@ -119,16 +120,25 @@ impl Jobs {
 
     async fn prepare_delete_moved(&self, moved: &Moved, from: &NamespacePath) -> Result<Option<Change>, Failure> {
         let kept = |status, why: &str| Err(Failure::new(status, format!("{from} was not removed: {why}")));
-        let copy = self.resolver.resolve_uncached(&NamespacePath::parse(&moved.to)?).await?;
+        let to = NamespacePath::parse(&moved.to)?;
+        let copy = self.resolver.resolve_uncached(&to).await?;
         // Asked before the source is resolved: with its lock held, only a writer that is already there can replace it.
         let has_writer =
             self.leader.state(|state| state.resolve(from).map(|resolution| resolution.writer.is_some()))?;
         let source = self.resolver.resolve_uncached(from).await?;
+        // In a folder, the rights that the move gives to the copy change its version.
+        let has_content_of = |file: &FoundFile, version| {
+            let alike = copy.mounted.open().map(|store| store.versions_like(&file.token)).unwrap_or_default();
+            let version_of =
+                |token: &VersionToken| FileKey::of_version(copy.mounted.id, copy.store_path(&to), token.as_bytes());
+            file.version == version || alike.iter().any(|token| version_of(token) == version)
+        };
         match (moved.versions, &source.entry, &copy.entry) {
             (_, PathEntry::Missing, _) => return Ok(None),
             _ if has_writer => return kept(Status::FileBusy, "it is being written; move it again afterwards"),
             (None, PathEntry::Directory { .. }, PathEntry::Directory { .. }) => {}
-            (Some((read, written)), entry, PathEntry::StoredFile(copy)) if copy.version == written => match entry {
+            (Some((read, written)), entry, PathEntry::StoredFile(copy)) if has_content_of(copy, written) => match entry
+            {
                 PathEntry::StoredFile(file) if file.version == read => {}
                 // A file that only workers had could hide the copy itself, if both mounts show one folder.
                 entry if self.was_written_as(entry, read) => self.check_distinct(&source, from, copy).await?,

@@ -299,7 +299,7 @@ impl MetadataCache {
         let (key, mut shard) = self.locate(mount, directory);
         shard.changes += 1;
         // A directory outlasts its last entry, so one without a time stays as it is.
-        if shard.entries.peek(&key as &dyn KeyParts).is_some_and(|it| it.found != Found::Directory { modified_ms: 0 }) {
+        if shard.entries.peek(&key as &dyn KeyParts).is_some_and(|it| it.found != Found::directory(0)) {
             shard.entries.pop(&key as &dyn KeyParts);
         }
     }
@@ -496,7 +496,7 @@ mod tests {
     const MINUTE: SyncInterval = SyncInterval::Millis(60_000);
 
     fn directory(modified_ms: u64) -> Found {
-        Found::Directory { modified_ms }
+        Found::directory(modified_ms)
     }
 
     async fn ask(

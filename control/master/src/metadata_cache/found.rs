@@ -1,7 +1,7 @@
 //! The metadata that an under-store reported for a path, in the form in which the cache keeps it.
 
 use citius_understore::{Kind, Stat, VersionToken};
-use citius_wire::{FileKey, MountId};
+use citius_wire::{FileKey, MountId, OwnAttributes};
 
 /// The answer of a store. That nothing exists at the path is an answer too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,6 +12,8 @@ pub(crate) enum Found {
     Directory {
         /// Time of its last change, in milliseconds since 1970; 0 if the store keeps none.
         modified_ms: u64,
+        /// Its mode and the like, in a file system.
+        own: OwnAttributes,
     },
     /// A file.
     File(FoundFile),
@@ -28,21 +30,29 @@ pub(crate) struct FoundFile {
     pub(crate) token: VersionToken,
     /// The key of this version in Citius. Cached, because hashing the token costs more than the rest of a `stat`.
     pub(crate) version: FileKey,
+    /// Its mode and the like, in a file system.
+    pub(crate) own: OwnAttributes,
 }
 
 impl Found {
+    /// A directory of which only this time is known.
+    pub(crate) fn directory(modified_ms: u64) -> Self {
+        Self::Directory { modified_ms, own: OwnAttributes::default() }
+    }
+
     /// Converts the store's `stat` of `path`. `before` is the cached metadata; its key is reused if the version is the
     /// same.
     pub(crate) fn of_stat(mount: MountId, path: &str, stat: &Stat, before: Option<&Self>) -> Self {
         let modified_ms = u64::try_from(stat.mtime_ms).unwrap_or(0);
+        let own = stat.own.clone();
         match stat.kind {
-            Kind::Dir => Self::Directory { modified_ms },
+            Kind::Dir => Self::Directory { modified_ms, own },
             Kind::File => {
                 let version = match before {
                     Some(Self::File(file)) if file.token == stat.token => file.version,
                     _ => FileKey::of_version(mount, path, stat.token.as_bytes()),
                 };
-                Self::File(FoundFile { length: stat.len, modified_ms, token: stat.token.clone(), version })
+                Self::File(FoundFile { length: stat.len, modified_ms, token: stat.token.clone(), version, own })
             }
         }
     }

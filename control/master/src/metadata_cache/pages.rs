@@ -221,7 +221,7 @@ mod tests {
     type Entries = Vec<(String, Found)>;
 
     fn entry(name: &str, modified_ms: u64) -> (String, Found) {
-        (name.to_owned(), Found::Directory { modified_ms })
+        (name.to_owned(), Found::directory(modified_ms))
     }
 
     fn keep_all(cache: &MetadataCache, stamp: &ListingStamp, entries: &[(String, Found)]) {

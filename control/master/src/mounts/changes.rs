@@ -161,7 +161,7 @@ impl Mounts {
                 None => merged.push((name, value)),
             }
         }
-        check_options(&uri, &merged, mount.read_only)?;
+        check_options(&uri, &merged)?;
         Ok((store_spec(&uri, &merged, mount.read_only), MountOptions(merged)))
     }
 

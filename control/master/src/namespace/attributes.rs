@@ -1,23 +1,37 @@
 //! Adds owner, mode and times to the replies of `stat`, `open` and listings.
 
+use std::collections::BTreeMap;
+
+use citius_understore::{Error as StoreError, KeptAttributes};
 use citius_wire::{EntryKind, Failure, FileInfo, MountId, NamespacePath, Outcome};
 
-use super::resolve::relative_to_mount;
+use super::resolve::{parse_store_path, relative_to_mount};
 use super::{Reader, Resolver};
+use crate::callers::Links;
+use crate::failure;
 use crate::metadata_cache::Found;
 use crate::state::{RESERVED_ATTRIBUTE_PREFIX, State, join, split};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
 impl Reader {
-    pub(crate) fn extended_attributes(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
-        self.leader.state(|state| {
+    /// Those that the log has of a path, and those that its file has in a folder.
+    pub(crate) async fn extended_attributes(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
+        // First, because they leave the log only when the file has them.
+        let (mount, in_log) = self.leader.state(|state| {
             let found = state.resolve(path)?;
-            let all = state.extended_attributes(found.mount.id, found.store_path).iter();
-            Ok(Outcome::ExtendedAttributes(
-                all.filter(|(name, _)| !name.starts_with(RESERVED_ATTRIBUTE_PREFIX)).cloned().collect(),
-            ))
-        })
+            Ok::<_, Failure>((found.mount.id, state.extended_attributes(found.mount.id, found.store_path).to_vec()))
+        })?;
+        let mounted = self.leader.stores.find(mount)?;
+        let mut all = BTreeMap::new();
+        if let Some(store) = mounted.open().filter(|store| store.kept_attributes() >= KeptAttributes::AllButOwners) {
+            match store.extended_attributes(&parse_store_path(&mounted, path)?).await {
+                Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => {}
+                on_file => all.extend(on_file.map_err(|error| failure::of_store("looking at", &error, path))?),
+            }
+        }
+        all.extend(in_log.into_iter().filter(|(name, _)| !name.starts_with(RESERVED_ATTRIBUTE_PREFIX)));
+        Ok(Outcome::ExtendedAttributes(all.into_iter().collect()))
     }
 
     /// Adds their attributes to the entries of a directory.
@@ -25,6 +39,7 @@ impl Reader {
         &self,
         mounted: &Mounted,
         directory: &NamespacePath,
+        links: Links,
         entries: &mut Vec<FileInfo>,
     ) -> Result<(), Failure> {
         let in_folders = entries.iter().filter(|info| info.is_mount || mounted.folder_permissions.is_some());
@@ -44,10 +59,15 @@ impl Reader {
             entries.retain(|info| info.is_mount || is_there(&info.path));
         }
         self.leader.state(|state| {
-            for info in entries.iter_mut().filter(|info| self.may_have_attributes(state, info) || info.modified_ms == 0)
-            {
-                let store_path = if info.is_mount { String::new() } else { join(directory, &info.path) };
-                self.add_attributes(state, &store_path, info);
+            for info in entries {
+                if self.may_have_attributes(state, info) || info.modified_ms == 0 {
+                    let store_path = if info.is_mount { String::new() } else { join(directory, &info.path) };
+                    self.add_attributes(state, &store_path, info);
+                } else {
+                    // Its mount has no entries, so its path does not matter.
+                    state.show_own_mode("", info);
+                }
+                links.trim(info);
             }
         });
         Ok(())
@@ -60,6 +80,7 @@ impl Reader {
         if self.may_have_attributes(state, info) {
             self.leader.rights_in(state, |rights| rights.describe(store_path, info));
         }
+        state.show_own_mode(store_path, info);
         if is_undated {
             self.date_directory(state, store_path, info);
         }

@@ -21,7 +21,7 @@ use super::reading::list_entry;
 use super::resolve::{MemoryFile, PathEntry, not_a_directory, not_found};
 use super::store_listing::StoreListing;
 use super::{Reader, Resolver};
-use crate::callers::Parts;
+use crate::callers::{Links, Parts};
 use crate::leader::leases::is_unsettled;
 use crate::leader::wall_ms;
 use crate::metadata_cache::{Found, SyncInterval, Trust};
@@ -69,7 +69,13 @@ impl StoreCursor {
 
 impl Reader {
     /// Lists a directory. Sends all pages except the last to `sink`, and returns the last.
-    pub(crate) async fn list(&self, list: List, parts: Parts, sink: &mut impl PageSink) -> Result<ListPage, Failure> {
+    pub(crate) async fn list(
+        &self,
+        list: List,
+        parts: Parts,
+        links: Links,
+        sink: &mut impl PageSink,
+    ) -> Result<ListPage, Failure> {
         self.leader.check_read_lease()?;
         let path = NamespacePath::parse(&list.path)?;
         self.resolver.wait_for_locks(&path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
@@ -91,6 +97,7 @@ impl Reader {
         let wall_clock_ms = wall_ms();
         let mut remaining = if list.limit == 0 { u64::MAX } else { list.limit };
         let mut page = ListPage { entries: Vec::new(), unnameable: 0 };
+        let mut hidden_links = 0;
         while remaining > 0 {
             if state_cursor.chunk.is_empty() && !state_cursor.is_finished {
                 let rest = List { after: state_cursor.after.clone(), ..list.clone() };
@@ -106,16 +113,20 @@ impl Reader {
             let Some(info) = self.next_entry(&mounted, &path, &mut state_cursor, &mut store_cursor)? else { break };
             // There is no entry for a name that the state hides.
             let Some(info) = info.filter(|info| !parts.hides(info, wall_clock_ms)) else { continue };
+            let Some(info) = links.listed(info) else {
+                hidden_links += 1;
+                continue;
+            };
             if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
-                page.unnameable = store_cursor.unnameable;
-                self.add_listed_attributes(&mounted, &path, &mut page.entries).await?;
+                page.unnameable = store_cursor.unnameable + hidden_links;
+                self.add_listed_attributes(&mounted, &path, links, &mut page.entries).await?;
                 sink.page(std::mem::replace(&mut page, ListPage { entries: Vec::new(), unnameable: 0 })).await?;
             }
             page.entries.push(info);
             remaining -= 1;
         }
-        page.unnameable = store_cursor.unnameable;
-        self.add_listed_attributes(&mounted, &path, &mut page.entries).await?;
+        page.unnameable = store_cursor.unnameable + hidden_links;
+        self.add_listed_attributes(&mounted, &path, links, &mut page.entries).await?;
         Ok(page)
     }
 
@@ -185,13 +196,20 @@ impl Reader {
             (None, Some(_)) => Ordering::Greater,
             (Some(in_state), Some((name, _))) => in_state.name.cmp(name),
         };
+        let mut own_mode = None;
         if order != Ordering::Less {
             let (name, found) = store_cursor.entries.pop_front().expect("the store has the next name");
             if order == Ordering::Greater {
                 return Ok(Some(list_entry(mounted.id, name, &found.into())));
             }
+            if let Found::Directory { own, .. } = found {
+                own_mode = own.mode;
+            }
         }
-        let in_state = state_cursor.chunk.pop_front().expect("the state has the next name");
+        let mut in_state = state_cursor.chunk.pop_front().expect("the state has the next name");
+        if let PathEntry::Directory { is_mount: false, own, .. } = &mut in_state.entry {
+            own.mode = own_mode;
+        }
         let mount = match in_state.entry {
             // A mount point belongs to the mount that begins there.
             PathEntry::Directory { is_mount: true, .. } => {
@@ -205,12 +223,11 @@ impl Reader {
 }
 
 fn state_entry(state: &State, name: &str, overlay: Overlay<'_>) -> StateEntry {
-    let directory = |is_mount| PathEntry::Directory { modified_ms: 0, is_mount };
     let entry = match overlay {
         Overlay::None | Overlay::Hidden => PathEntry::Missing,
         Overlay::File(file) => PathEntry::MemoryFile(MemoryFile::from_state(state, file)),
-        Overlay::Implied => directory(false),
-        Overlay::Mount(_) => directory(true),
+        Overlay::Implied => PathEntry::directory(false),
+        Overlay::Mount(_) => PathEntry::directory(true),
     };
     StateEntry { name: name.to_owned(), entry }
 }

@@ -13,7 +13,7 @@ use hashbrown::HashMap;
 use tokio::sync::Semaphore;
 
 use super::Resolver;
-use super::resolve::{PathEntry, relative_to_mount};
+use super::resolve::{PathEntry, parse_store_path, relative_to_mount};
 use crate::callers::hiding_name;
 use crate::folders::{LINK_SEARCH_TIMEOUT, folder_of_store, is_copy_into_source};
 use crate::state::{Change, PriorVersions};
@@ -107,7 +107,7 @@ impl Resolver {
         rename: &Change,
     ) -> Result<(), Failure> {
         if let Change::IntentBegin { mount, versions: PriorVersions { source, target }, .. } = rename
-            && source.is_some()
+            && source.as_ref().is_some_and(|token| !token.is_empty())
             && source == target
             && from != to
             && self.leader.state(|state| state.mount_of(to).is_some_and(|other| other.id == *mount))
@@ -120,15 +120,12 @@ impl Resolver {
         Ok(())
     }
 
-    /// Tells a POSIX mount that a path is a link, so that `rm -r` does not follow it.
+    /// Answers [`citius_wire::Operation::LinkTarget`].
     pub(crate) async fn link_target(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
-        let side = self.side(path)?;
-        let no_links = || Failure::new(Status::Unsupported, format!("{path} is not in a folder"));
-        let folder = folder_of_store(&*side.store).ok_or_else(no_links)?;
-        let link = side.below(&folder);
-        let target = compare_folders(move || way_to_target(&link, &folder)).await;
-        let silent = || Failure::new(Status::TimedOut, format!("the folder of {path} does not answer"));
-        target.map(Outcome::LinkTarget).ok_or_else(silent)
+        let mounted =
+            self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
+        let target = mounted.store()?.link_target(&parse_store_path(&mounted, path)?).await;
+        target.map(Outcome::LinkTarget).map_err(|error| crate::failure::of_store("looking at", &error, path))
     }
 
     /// Whether `path` is `top` or lies inside it in their under-stores; `None` if it seems so, but nothing shows it.
@@ -260,16 +257,6 @@ async fn is_same_store(one: &Side<'_>, other: &Side<'_>) -> Option<bool> {
         }
     }
     (!has_same_name).then_some(false)
-}
-
-/// A relative path from the directory of a link to its target, if both are in `folder`.
-fn way_to_target(link: &Path, folder: &Path) -> Option<String> {
-    let directory = link.parent().filter(|_| link.is_symlink())?;
-    let [from, to, folder] = [directory.canonicalize().ok()?, link.canonicalize().ok()?, folder.canonicalize().ok()?];
-    let (up, shared) = from.ancestors().enumerate().find(|(_, it)| to.starts_with(it) && it.starts_with(&folder))?;
-    let way: PathBuf =
-        Path::new(&"../".repeat(up)).components().chain(to.strip_prefix(shared).ok()?.components()).collect();
-    way.to_str().map(|way| if way.is_empty() { "." } else { way }.to_owned())
 }
 
 /// Runs a comparison on a thread that may block. `None` if it takes too long.

@@ -4,7 +4,7 @@
 use citius_wire::{Encoder, FrameBuffer, MountId, NamespacePath, SingleStat, User, UserRole};
 
 use super::Reader;
-use super::reading::found_info;
+use super::reading::{Cached, found_info};
 use super::resolve::not_found;
 use crate::callers::may_be_guarded;
 use crate::metadata_cache::SyncInterval;
@@ -41,7 +41,7 @@ impl StoreDirectory {
 
 impl Reader {
     /// Answers the single stats at the front of `requests` into `replies`, as long as their metadata is in memory.
-    /// Returns their number.
+    /// Returns their number. The replies are for callers who [follow links](crate::callers::Links).
     pub(crate) fn answer_stats(
         &self,
         user: &User,
@@ -82,18 +82,23 @@ impl Reader {
                         &text[store_path_start..],
                         interval,
                         now_ms,
-                        |found| match found_info(mount, found) {
-                            Some(mut info) => {
-                                self.add_attributes(state, &text[store_path_start..], &mut info);
-                                stat.reply(encoder, replies, info);
+                        |found| {
+                            match found_info(mount, found) {
+                                Some(info) if info.own.link.is_some() => return None,
+                                Some(mut info) => {
+                                    self.add_attributes(state, &text[store_path_start..], &mut info);
+                                    stat.reply(encoder, replies, info);
+                                }
+                                None => stat.reply_with(encoder, replies, Err(not_found(&path))),
                             }
-                            None => stat.reply_with(encoder, replies, Err(not_found(&path))),
+                            Some(())
                         },
-                    );
+                    )?;
                 }
                 let resolution = state.resolve(&path).ok()?;
                 match self.cached_info(state, &path, &resolution, now_ms) {
-                    Ok((_, info)) => stat.reply(encoder, replies, info?),
+                    Ok(Cached::Info(info)) if info.own.link.is_none() => stat.reply(encoder, replies, info),
+                    Ok(_) => return None,
                     Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
                 }
                 last_directory = StoreDirectory::above(text, &resolution);

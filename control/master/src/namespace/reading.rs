@@ -3,6 +3,7 @@
 //!
 //! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the reply.
 
+use citius_understore::LocalStat;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
     Access, ClientId, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin,
@@ -11,10 +12,11 @@ use citius_wire::{
 
 use super::Reader;
 use super::renamed::Blocks;
-use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
-use crate::callers::{Principal, may_be_guarded};
+use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_answer};
+use crate::callers::{Links, Principal, check_followed, may_be_guarded};
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
-use crate::state::{Presence, Resolution, State};
+use crate::state::{Overlay, Presence, Resolution, State};
+use crate::stores::table::Mounted;
 
 /// The user in every capability for reading. Workers do not know users: the master has checked the rights.
 pub(crate) const CAPABILITY_USER: &str = "owner";
@@ -24,6 +26,13 @@ pub(crate) const INLINE_OPERATIONS_MAX: usize = 64;
 
 type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
 type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
+
+/// The answer for a path that needs no request to its under-store.
+pub(super) enum Cached {
+    /// Its metadata, without the path itself.
+    Info(FileInfo),
+    Unknown(MountId, StateAnswer),
+}
 
 impl Reader {
     /// Answers a batch into `results` if no operation has to wait, and none is refused. Returns whether it did.
@@ -37,6 +46,7 @@ impl Reader {
     ) -> bool {
         let user = &*principal.user;
         let client = principal.client;
+        let links = Links::of(principal);
         if batch.operations.len() > INLINE_OPERATIONS_MAX
             || user.role < UserRole::Reader
             || self.leader.check_read_lease().is_err()
@@ -78,7 +88,7 @@ impl Reader {
                 _ => None,
             };
             match result {
-                Some(result) => results.push(result),
+                Some(result) => results.push(result.and_then(|outcome| links.show(outcome))),
                 None => return false,
             }
         }
@@ -124,9 +134,9 @@ impl Reader {
             })?;
             let info = match cached {
                 None => return Ok(None),
-                Some((_, Some(info))) => info,
-                Some((mount, None)) => {
-                    match self.resolver.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? {
+                Some(Cached::Info(info)) => info,
+                Some(Cached::Unknown(mount, answer)) => {
+                    match self.resolver.try_resolve(&path, (mount, answer), now_ms)? {
                         Some(resolved) => self.resolved_info(&resolved, &path)?,
                         None => return Ok(None),
                     }
@@ -137,37 +147,42 @@ impl Reader {
         answer().transpose()
     }
 
-    /// The mount of a path, and its metadata without the path itself, from the state or the metadata cache. No metadata if
-    /// the under-store must be asked.
+    /// Looks a path up in the state and the metadata cache.
     pub(super) fn cached_info(
         &self,
         state: &State,
         path: &NamespacePath,
         resolution: &Resolution<'_>,
         now_ms: u64,
-    ) -> Result<(MountId, Option<FileInfo>), Failure> {
+    ) -> Result<Cached, Failure> {
         let mount = resolution.mount.id;
         let info = match state_answer(state, resolution) {
+            implied if matches!(resolution.overlay, Overlay::Implied) => return Ok(Cached::Unknown(mount, implied)),
             StateAnswer::Entry(entry) => entry_info(mount, &entry),
-            StateAnswer::AskStore if resolution.is_changing => return Ok((mount, None)),
+            StateAnswer::AskStore if resolution.is_changing => {
+                return Ok(Cached::Unknown(mount, StateAnswer::AskStore));
+            }
             StateAnswer::AskStore => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
                 let read = |found: &Found| found_info(mount, found);
                 match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
                     Some(info) => info,
-                    None => return Ok((mount, None)),
+                    None => return Ok(Cached::Unknown(mount, StateAnswer::AskStore)),
                 }
             }
         };
         let mut info = info.ok_or_else(|| not_found(path))?;
         self.add_attributes(state, resolution.store_path, &mut info);
-        Ok((mount, Some(info)))
+        Ok(Cached::Info(info))
     }
 
     /// The reply to `stat`.
     fn resolved_info(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<FileInfo, Failure> {
         let info = list_entry(resolved.mounted.id, path.as_str().to_owned(), &resolved.entry);
         let mut info = info.ok_or_else(|| not_found(path))?;
+        if matches!(resolved.entry, PathEntry::Directory { modified_ms: 0, is_mount: false, .. }) {
+            info.own.mode = info.own.mode.or_else(|| mode_of_implied_directory(&resolved.mounted, path));
+        }
         self.leader.state(|state| self.add_attributes(state, resolved.store_path(path), &mut info));
         Ok(info)
     }
@@ -217,6 +232,8 @@ impl Reader {
         }
         let (origin, Blocks { key, place }, epoch) = match &resolved.entry {
             PathEntry::StoredFile(file) => {
+                check_followed(&info)?;
+                self.note_earlier_versions(&resolved.mounted, store_path, file);
                 self.resolver.note_reader(&resolved.mounted, path, now_ms);
                 let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
                 (origin, self.blocks_of(mount, store_path, file.version), self.leader.state(|state| state.ring().epoch))
@@ -274,6 +291,14 @@ impl Reader {
     }
 }
 
+/// The state answers for a directory while it has files below it. Its mode must not change with that.
+fn mode_of_implied_directory(mounted: &Mounted, path: &NamespacePath) -> Option<u16> {
+    match mounted.open()?.local()?.stat_local(&parse_store_path(mounted, path).ok()?) {
+        Ok(LocalStat::Found(stat)) if !stat.is_file() => stat.own.mode,
+        _ => None,
+    }
+}
+
 /// An entry of a listing, without its attributes; `None` if nothing exists at the path.
 pub(crate) fn list_entry(mount: MountId, path: String, entry: &PathEntry) -> Option<FileInfo> {
     entry_info(mount, entry).map(|info| FileInfo { path, ..info })
@@ -284,8 +309,8 @@ pub(crate) fn list_entry(mount: MountId, path: String, entry: &PathEntry) -> Opt
 fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
     match *entry {
         PathEntry::Missing => None,
-        PathEntry::Directory { modified_ms, is_mount } => {
-            Some(FileInfo { is_mount, ..directory_info(mount, modified_ms) })
+        PathEntry::Directory { modified_ms, is_mount, ref own } => {
+            Some(FileInfo { is_mount, own: own.clone(), ..directory_info(mount, modified_ms) })
         }
         PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, presence, .. }) => {
             Some(FileInfo {
@@ -309,7 +334,9 @@ fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
 pub(crate) fn found_info(mount: MountId, found: &Found) -> Option<FileInfo> {
     match found {
         Found::Nothing => None,
-        Found::Directory { modified_ms } => Some(directory_info(mount, *modified_ms)),
+        Found::Directory { modified_ms, own } => {
+            Some(FileInfo { own: own.clone(), ..directory_info(mount, *modified_ms) })
+        }
         Found::File(file) => Some(stored_file_info(mount, file)),
     }
 }
@@ -320,6 +347,7 @@ fn stored_file_info(mount: MountId, file: &FoundFile) -> FileInfo {
         length: file.length,
         version: file.version,
         block_bytes: BLOCK_BYTES_DEFAULT,
+        own: file.own.clone(),
         ..directory_info(mount, file.modified_ms)
     }
 }
@@ -337,6 +365,7 @@ fn directory_info(mount: MountId, modified_ms: u64) -> FileInfo {
         is_mount: false,
         attributes: None,
         has_acl: false,
+        own: Default::default(),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Keeps the cached blocks and the open readers of files that are renamed.
+//! Keeps the cached blocks and the open readers of files that are renamed. In a folder, it also keeps the readers and
+//! writers of files that have a new version only because their names or attributes have changed.
 //!
 //! The key and the place of blocks follow from a path. Instead of moving them, the master gives readers of the new path capabilities
 //! with the old key and place. That is only in its memory: without it the file is fetched again, and nothing worse.
@@ -38,6 +39,8 @@ pub(super) struct RenamedFiles {
     blocks: RwLock<LruCache<FileKey, Blocks>>,
     /// Where each renamed version went, the latest last. Empty if its readers must not follow.
     successors: Mutex<LruCache<FileKey, Vec<Location>>>,
+    /// For versions of a folder: the latest one that was opened at the same path, and has the same content.
+    same_content: Mutex<LruCache<FileKey, FileKey>>,
 }
 
 /// The moment as of which the metadata of a rename's copies is certain.
@@ -66,6 +69,7 @@ impl Default for RenamedFiles {
         Self {
             blocks: RwLock::new(LruCache::sparse(BLOCKS_MAX)),
             successors: Mutex::new(LruCache::sparse(SUCCESSORS_MAX)),
+            same_content: Mutex::new(LruCache::sparse(SUCCESSORS_MAX)),
         }
     }
 }
@@ -165,6 +169,20 @@ impl Reader {
         }
     }
 
+    /// Records the earlier versions of a file that is opened. A client that has one of them asks for it next.
+    pub(super) fn note_earlier_versions(&self, mounted: &Mounted, store_path: &str, file: &FoundFile) {
+        let versions = mounted.open().map(|store| store.versions_like(&file.token)).unwrap_or_default();
+        if versions.is_empty() {
+            return;
+        }
+        let mut same_content = self.renamed.same_content.lock();
+        for earlier in versions.iter().take_while(|token| **token != file.token) {
+            same_content.put(FileKey::of_version(mounted.id, store_path, earlier.as_bytes()), file.version);
+        }
+        // Within one tick of the clock, a file can get an earlier version back.
+        same_content.pop(&file.version);
+    }
+
     /// Records the version of a written file. Its blocks get that key, but keep the place of the path that it was created at.
     pub(crate) fn note_published_file(&self, file: WrittenFile, store_path: &str, version: FileKey) {
         let renamed = &self.renamed;
@@ -202,7 +220,9 @@ impl Reader {
                     || *version != open.version
                     || opened.place != open.place
                     || renamed.blocks.read().contains(version);
-                if has_moved && opened.info.version == *version && locations == locate() {
+                let is_renewed =
+                    || self.latest_key(*version) == Some(opened.info.version) && resolved.mounted.folder().is_some();
+                if (has_moved && opened.info.version == *version || is_renewed()) && locations == locate() {
                     return Ok(opened);
                 }
             }
@@ -213,12 +233,13 @@ impl Reader {
         Err(Failure::new(Status::Busy, format!("{opened_at} is renamed again and again")))
     }
 
-    /// The key that a written file got when it was last recomputed or persisted.
+    /// The key that the content of a file has now, after it was recomputed or persisted, or its attributes were set.
     pub(crate) fn latest_key(&self, file: FileKey) -> Option<FileKey> {
         let next = |key: &FileKey| match self.leader.state(|state| state.write_outcome(*key))? {
             WriteOutcome::Persisted(next) | WriteOutcome::Recomputed(next) => Some(next),
             WriteOutcome::Aborted(_) => None,
         };
-        std::iter::successors(next(&file), next).last()
+        let written = std::iter::successors(next(&file), next).last();
+        self.renamed.same_content.lock().peek(&written.unwrap_or(file)).copied().or(written)
     }
 }

@@ -12,11 +12,12 @@
 
 use std::sync::Arc;
 
-use citius_understore::{Kind, LocalDirectory, LocalStat, StorePath, UnderStore};
-use citius_wire::{ClientId, Epoch, Failure, FileKey, MountId, NamespacePath, Place, Status, WriteType};
+use citius_understore::{Kind, LocalDirectory, LocalStat, StorePath, UnderStore, VersionToken};
+use citius_wire::{ClientId, Epoch, Failure, FileKey, MountId, NamespacePath, OwnAttributes, Place, Status, WriteType};
 
 use super::Resolver;
 use super::batch_cache::{BatchCache, Directory};
+use crate::callers::Links;
 use crate::failure;
 use crate::metadata_cache::{Found, FoundFile, MetadataCache, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
@@ -33,7 +34,7 @@ pub(crate) enum PathEntry {
     /// Nothing exists there.
     Missing,
     /// A directory.
-    Directory { modified_ms: u64, is_mount: bool },
+    Directory { modified_ms: u64, is_mount: bool, own: OwnAttributes },
     /// A complete file that only workers have.
     MemoryFile(MemoryFile),
     /// A file in the under-store.
@@ -76,17 +77,47 @@ impl MemoryFile {
     }
 }
 
+impl PathEntry {
+    /// A directory of which nothing else is known.
+    pub(crate) fn directory(is_mount: bool) -> Self {
+        Self::Directory { modified_ms: 0, is_mount, own: OwnAttributes::default() }
+    }
+
+    /// The attributes that it has in its under-store.
+    pub(crate) fn own(&self) -> Option<&OwnAttributes> {
+        match self {
+            Self::Directory { own, .. } | Self::StoredFile(FoundFile { own, .. }) => Some(own),
+            Self::Missing | Self::MemoryFile(_) => None,
+        }
+    }
+
+    /// Whether it is a symbolic link in a folder.
+    pub(crate) fn is_link(&self) -> bool {
+        self.own().is_some_and(|own| own.link.is_some())
+    }
+}
+
 impl From<Found> for PathEntry {
     fn from(found: Found) -> Self {
         match found {
             Found::Nothing => Self::Missing,
-            Found::Directory { modified_ms } => Self::Directory { modified_ms, is_mount: false },
+            Found::Directory { modified_ms, own } => Self::Directory { modified_ms, is_mount: false, own },
             Found::File(file) => Self::StoredFile(file),
         }
     }
 }
 
 impl ResolvedPath {
+    /// For a change of names by a caller who sees links: a link is a file with an empty token, wherever it leads.
+    pub(crate) fn seen_with(mut self, links: Links) -> Self {
+        if let Some(own) = self.entry.own().filter(|own| links == Links::Seen && own.link.is_some()).cloned() {
+            let file =
+                FoundFile { length: 0, modified_ms: 0, token: VersionToken::empty(), version: FileKey([0; 16]), own };
+            self.entry = PathEntry::StoredFile(file);
+        }
+        self
+    }
+
     /// The path relative to the mount, as its under-store names it.
     pub(crate) fn store_path<'a>(&self, path: &'a NamespacePath) -> &'a str {
         relative_to_mount(&self.mounted, path)
@@ -116,8 +147,8 @@ pub(crate) fn state_answer(state: &State, resolution: &Resolution<'_>) -> StateA
         Overlay::None => StateAnswer::AskStore,
         Overlay::Hidden => StateAnswer::Entry(PathEntry::Missing),
         Overlay::File(file) => StateAnswer::Entry(PathEntry::MemoryFile(MemoryFile::from_state(state, file))),
-        Overlay::Implied => StateAnswer::Entry(PathEntry::Directory { modified_ms: 0, is_mount: false }),
-        Overlay::Mount(_) => StateAnswer::Entry(PathEntry::Directory { modified_ms: 0, is_mount: true }),
+        Overlay::Implied => StateAnswer::Entry(PathEntry::directory(false)),
+        Overlay::Mount(_) => StateAnswer::Entry(PathEntry::directory(true)),
     }
 }
 
@@ -400,7 +431,7 @@ impl Resolver {
             };
             let entry = match (answer, &opened) {
                 (StateAnswer::Entry(entry), _) => entry,
-                (StateAnswer::AskStore, Some(_)) => PathEntry::Directory { modified_ms: 0, is_mount: false },
+                (StateAnswer::AskStore, Some(_)) => PathEntry::directory(false),
                 // The directory could not be opened: a stat finds out why.
                 (StateAnswer::AskStore, None) => {
                     self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?.into()
@@ -434,7 +465,7 @@ impl Resolver {
         likely: Likely,
     ) -> Result<Found, Failure> {
         if self.is_staged_directory(mounted, path) {
-            return Ok(Found::Directory { modified_ms: 0 });
+            return Ok(Found::directory(0));
         }
         if matches!(likely, Likely::DirectoryOrNothing) && Box::pin(self.is_free_in_staging(mounted, path)).await {
             return Ok(Found::Nothing);
@@ -465,7 +496,7 @@ impl Resolver {
     /// Caches a directory of an object store that the caller has just seen, and keeps from being removed.
     pub(crate) fn record_directory(&self, mount: MountId, store_path: &str) {
         let stamp = self.cache.fetch_stamp(mount, store_path, self.leader.now_ms());
-        self.cache.keep(stamp, mount, store_path, Found::Directory { modified_ms: 0 });
+        self.cache.keep(stamp, mount, store_path, Found::directory(0));
     }
 
     /// Updates the metadata cache after a change of a path, which may also have changed its ancestors.

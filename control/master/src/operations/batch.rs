@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use citius_understore::act_for;
 use citius_wire::{
     Batch, BatchReply, ClientId, Failure, NamespacePath, Operation, Outcome, ReservedCreate, Serial, Status,
 };
@@ -17,7 +18,8 @@ use futures::future::BoxFuture;
 use hashbrown::{HashMap, HashSet};
 
 use super::description::{Class, Description};
-use crate::callers::Principal;
+use crate::callers::{Links, Principal};
+use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
 use crate::namespace::batch_cache::BatchCache;
@@ -226,8 +228,10 @@ impl Service {
         let guard = Arc::new(guard);
         // The locks are held, so an earlier attempt at the same operation has ended by now.
         let batch_cache = BatchCache::new(group.len(), self.leader.key_prefix());
-        let prepared =
-            join_bounded(group.len(), CONCURRENT_MAX, |i| self.prepare_or_replay(&group[i], &batch_cache)).await;
+        let users: Vec<_> =
+            group.iter().map(|item| self.access.user_to_act_for(item.principal, &item.operation)).collect();
+        let prepare = |i: usize| act_for(users[i].as_deref(), self.prepare_or_replay(&group[i], &batch_cache));
+        let prepared = join_bounded(group.len(), CONCURRENT_MAX, prepare).await;
         let mut commands = Vec::with_capacity(group.len());
         let mut answers = Vec::with_capacity(group.len());
         for (prepared, item) in prepared.into_iter().zip(group) {
@@ -250,7 +254,7 @@ impl Service {
                 None => match replies.next().expect("each command has a reply") {
                     (Ok(Reply::Intent(id)), Command { change: Change::Exchange(_), .. }) => {
                         let exchanged = self.intents.execute_exchange(id, group[i].caller, Arc::clone(&guard));
-                        Box::pin(exchanged).await.map(|()| Outcome::Done)
+                        Box::pin(act_for(users[i].as_deref(), exchanged)).await.map(|()| Outcome::Done)
                     }
                     (Ok(Reply::Intent(id)), _) => {
                         intents.push((i, id));
@@ -273,11 +277,32 @@ impl Service {
                 },
             });
         }
-        let executed = self.intents.execute_intents(intents.iter().map(|(_, id)| *id).collect(), guard).await;
+        let with_users = intents.iter().map(|(i, id)| (*id, users[*i].as_deref())).collect();
+        let executed = self.intents.execute_intents(with_users, Arc::clone(&guard)).await;
         for ((i, _), result) in intents.into_iter().zip(executed) {
             results[i] = result.map(|()| Outcome::Done);
         }
-        results
+        Box::pin(self.set_attributes_on_files(group, &users, results)).await
+    }
+
+    /// Passes the attributes that a group has logged on to the files, in under-stores that keep them there.
+    async fn set_attributes_on_files(
+        &self,
+        group: &[Item<'_>],
+        users: &[Option<String>],
+        results: Outcomes,
+    ) -> Outcomes {
+        if !group.iter().any(|item| sets_attributes(&item.operation)) {
+            return results;
+        }
+        let set = async |i: usize| match (&results[i], group[i].description.locks.as_deref()) {
+            (Ok(_), Ok([request])) if sets_attributes(&group[i].operation) => {
+                act_for(users[i].as_deref(), self.settings.set_on_file(&request.path, &group[i].operation)).await
+            }
+            _ => Ok(()),
+        };
+        let all_set = join_bounded(group.len(), CONCURRENT_MAX, set).await;
+        all_set.into_iter().zip(results).map(|(set, result)| set.and(result)).collect()
     }
 
     /// Splits a group that needs a path that is locked, so that only the operations that need it wait.
@@ -310,7 +335,10 @@ impl Service {
         });
         Prepared::Answered(match recorded {
             None => match self.prepare(item, batch_cache).await {
-                Ok(Some(change)) => return Prepared::Change(change),
+                Ok(Some(change)) => match self.writes.ask_for_attributes(&item.operation) {
+                    Some(request) => Ok(request),
+                    None => return Prepared::Change(change),
+                },
                 Ok(None) => Ok(Outcome::Done),
                 Err(failure) => Err(failure),
             },
@@ -338,15 +366,18 @@ impl Service {
                 Ok(mkdir)
             }
             Operation::Delete { path: _, recursive } => {
-                self.intents.prepare_delete(&lock_requests[0].path, *recursive).await
+                self.intents.prepare_delete(&lock_requests[0].path, *recursive, Links::of(principal)).await
             }
             Operation::Rename { from, to, overwrite } => {
                 let from = NamespacePath::parse(from)?;
                 let to = NamespacePath::parse(to)?;
-                let rename = self.intents.prepare_rename(&from, &to, *overwrite, batch_cache).await?;
+                let rename =
+                    self.intents.prepare_rename(&from, &to, *overwrite, Links::of(principal), batch_cache).await?;
+                self.access.check_move_of_link(&principal.user, &rename)?;
                 self.resolver.check_rename_of_link(&from, &to, &rename)?;
                 self.settings.check_rename_keeps_settings(&from, &to).map(|()| rename)
             }
+            Operation::Link(from, to) => Box::pin(self.intents.prepare_link(from, to, batch_cache)).await,
             Operation::Exchange(one, other) => Box::pin(self.intents.prepare_exchange([one, other])).await,
             Operation::SetAttributes { path: _, attributes } => {
                 self.settings.prepare_set_attributes(&lock_requests[0].path, attributes).await
@@ -393,8 +424,12 @@ impl Service {
                 if let Operation::PublishIntent { .. } = operation {
                     self.writes.protect(*file).await?;
                 }
-                let reply = self.writes.log_publication_step(*file, self.writes.prepare_file(operation)?).await?;
-                self.outcome(principal, reply)
+                let step = self.writes.prepare_file(operation)?;
+                let guard = self.writes.lock_publication(*file, &step).await?;
+                match self.writes.ask_for_attributes(operation) {
+                    Some(request) => Ok(request),
+                    None => self.outcome(principal, self.writes.log_publication_step(*file, step, guard).await?),
+                }
             }
             other => unreachable!("{other:?} does not change the backlog"),
         }

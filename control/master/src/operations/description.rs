@@ -71,6 +71,7 @@ impl Description {
             }
             Operation::Delete { path, .. } => remove(path),
             Operation::Rename { from, to, .. } => named(Purpose::Rename, locks_of_rename(from, to)),
+            Operation::Link(from, to) => named(Purpose::CreateFile { parents: false }, locks_of_link(from, to)),
             Operation::Exchange(one, other) => {
                 Self { class: Class::Exchange, locks: locks_of_rename(one, other), purpose: Purpose::Update }
             }
@@ -152,6 +153,13 @@ fn locks_of_rename(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
         (_, true) => vec![to],
         _ => vec![from, to],
     })
+}
+
+/// A link to itself or below itself locks only its new name. It is refused once it has that lock.
+fn locks_of_link(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
+    let from = lock(from, LockScope::Name)?;
+    let to = lock(to, LockScope::Tree)?;
+    Ok(if from.conflicts_with(&to) { vec![to] } else { vec![from, to] })
 }
 
 /// The lock on the copy keeps a move in the other direction from deleting it at the same time.

@@ -20,7 +20,7 @@ impl Service {
         match reply {
             Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),
             Reply::Created { file, .. } => self.writes.outcome_of_logged_create(principal, file),
-            Reply::Condition { replaces } => Ok(Outcome::Intent { replaces }),
+            Reply::Condition { replaces } => Ok(self.writes.condition_on(replaces)),
             Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
             Reply::Token(id) => Ok(self.access.issued_token(id)),
             Reply::Identified(id) => Ok(Outcome::Identified(id)),

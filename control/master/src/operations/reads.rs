@@ -2,7 +2,7 @@
 
 use citius_wire::{Failure, NamespacePath, ObjectOperation, Operation, Outcome};
 
-use crate::callers::{Principal, Viewer};
+use crate::callers::{Links, Principal, Viewer};
 use crate::service::Service;
 use crate::state::Caller;
 use crate::stored_attributes::Use;
@@ -18,7 +18,7 @@ impl Service {
     ) -> Result<Outcome, Failure> {
         self.access.authorize(principal, operation).await?;
         self.refresh_before_open(operation).await?;
-        let outcome = self.read(principal, caller, operation).await?;
+        let outcome = Links::of(principal).show(self.read(principal, caller, operation).await?)?;
         match &outcome {
             _ if principal.user.is_superuser() => return Ok(outcome),
             Outcome::Opened(opened) => self.access.check_opened(&principal.user, opened).await?,
@@ -76,7 +76,9 @@ impl Service {
             Operation::AnnounceClose { path, is_closing } => {
                 Box::pin(self.reader.announce_close(caller.client, &NamespacePath::parse(path)?, *is_closing)).await
             }
-            Operation::ExtendedAttributes { path } => self.reader.extended_attributes(&NamespacePath::parse(path)?),
+            Operation::ExtendedAttributes { path } => {
+                Box::pin(self.reader.extended_attributes(&NamespacePath::parse(path)?)).await
+            }
             Operation::Locate(id) => {
                 Ok(Outcome::Located(self.leader.state(|state| Some(state.locate(*id)?.to_string()))))
             }

@@ -28,7 +28,7 @@ use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
     follower, sign_in,
 };
-use crate::callers::{Peer, Principal};
+use crate::callers::{Links, Peer, Principal};
 use crate::member::{Member, transport};
 use crate::service::Service;
 
@@ -356,7 +356,8 @@ impl<'a> Dispatcher<'a> {
         let answer_stats = |it: &Principal| {
             self.service.reader.answer_stats(&it.user, buffer, &mut self.out, &mut self.encoder, now_ms)
         };
-        let mut requests = self.principal.as_ref().map_or(0, answer_stats);
+        let mut requests =
+            self.principal.iter().find(|principal| Links::of(principal) == Links::Followed).map_or(0, answer_stats);
         let next_step = loop {
             if self.out.len() >= REPLY_BYTES_TARGET {
                 break NextStep::SendReplies;

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::slow;
 use crate::AuditLog;
-use crate::callers::{Parts, Principal};
+use crate::callers::{Links, Parts, Principal};
 use crate::namespace::listing::PageSink;
 use crate::service::Service;
 
@@ -73,7 +73,8 @@ impl DeferredRequest {
                 let path = list.path.clone();
                 let listed = async {
                     service.access.authorize_listing(&principal.user, &path).await?;
-                    let last = service.reader.list(list, Parts::of(&principal), &mut pages).await;
+                    let last =
+                        service.reader.list(list, Parts::of(&principal), Links::of(&principal), &mut pages).await;
                     // Again, because a rename may have put another directory there meanwhile.
                     service.access.authorize_listing(&principal.user, &path).await.and(last)
                 };

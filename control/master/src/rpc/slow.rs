@@ -31,6 +31,7 @@ fn describe(operation: &Operation) -> Option<(&'static str, &str)> {
         Operation::CreateReserved(create) => ("create", &create.path),
         Operation::Mkdir { path, .. } => ("mkdir", path),
         Operation::Delete { path, .. } => ("delete", path),
+        Operation::Link(_, to) => ("link", to),
         Operation::Rename { from, .. } | Operation::Exchange(from, _) => ("rename", from),
         Operation::SetAttributes { path, .. } => ("set-attributes", path),
         Operation::SetPinned { path, .. } => ("pin", path),

@@ -72,11 +72,6 @@ impl Known {
         Some(self.listing.as_ref()?.at_ms)
     }
 
-    /// Whether the last listing has shown any attribute object; `None` before the first.
-    pub(super) fn has_objects(&self) -> Option<bool> {
-        Some(!self.listing.as_ref()?.objects.is_empty())
-    }
-
     pub(super) fn is_fresh(&self, now_ms: u64) -> bool {
         self.listing.as_ref().is_some_and(|listing| now_ms < listing.expires_ms)
     }

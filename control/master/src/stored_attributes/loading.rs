@@ -2,9 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use citius_understore::{ATTRIBUTES_TREE, AttributeListing, Stat, StorePath};
+use citius_understore::{ATTRIBUTES_TREE, Stat, StorePath};
 use citius_wire::{Failure, Status};
-use futures::StreamExt;
 
 use super::format::{self, Entries};
 use super::known::{Known, Loaded};
@@ -50,7 +49,8 @@ impl MountedBucket {
         }
         let at_ms = self.leader.now_ms();
         let number = self.state.listings_begun.fetch_add(1, Relaxed) + 1;
-        let listed = self.list().await?;
+        let listed = self.store()?.list_attributes(&StorePath::root(), 1).await;
+        let listed = listed.map_err(|error| self.failure("looking at", "", &error))?;
         let private_above = self.read_private_above().await?;
         let expires_ms = self.leader.now_ms().saturating_add(self.mounted.interval.as_ms().max(LISTING_AGE_MS_MIN));
         self.state.known.lock().set_listing(listed, private_above, at_ms, expires_ms);
@@ -58,28 +58,11 @@ impl MountedBucket {
         Ok(())
     }
 
-    /// A store takes a refusal for an empty tree, because keys may be limited to other prefixes. But one that refuses
-    /// all requests for a while must not open private files. So a tree is first seen empty only right after another
-    /// answer.
-    async fn list(&self) -> Result<AttributeListing, Failure> {
-        let store = self.store()?;
-        let root = StorePath::root();
-        let failed = |error| self.failure("listing", "", &error);
-        let had_objects = self.state.known.lock().has_objects();
-        if let Some(had_objects) = had_objects {
-            let listed = store.list_attributes(&root, 1).await.map_err(failed)?;
-            if !had_objects || !listed.directories.is_empty() {
-                return Ok(listed);
-            }
-        }
-        self.mounted.store()?.list(&root, "").next().await.transpose().map_err(failed)?;
-        store.list_attributes(&root, 1).await.map_err(failed)
-    }
-
     /// The nearest private directory above the mount. Only a mount that uses the tree of an outer prefix sends
     /// requests.
     async fn read_private_above(&self) -> Result<Option<StoredEntry>, Failure> {
-        let outer = self.store()?.read_outer_attributes().await.map_err(|error| self.failure("reading", "", &error))?;
+        let outer =
+            self.store()?.read_outer_attributes().await.map_err(|error| self.failure("looking at", "", &error))?;
         let mut nearest = None;
         for (name, content) in outer {
             let mut entries = self.decode("", &content)?;
@@ -130,7 +113,7 @@ impl MountedBucket {
         // Without a request it is no newer than the listing that lacks it.
         let at_ms = if listed == Some(None) { 0 } else { self.leader.now_ms() + 1 };
         let store = self.store()?;
-        let failed = |error| self.failure("reading", directory, &error);
+        let failed = |error| self.failure("looking at", directory, &error);
         let object = match listed {
             Some(None) => None,
             listed => {

@@ -191,7 +191,7 @@ impl StoredAttributes {
             Some(directories) => BTreeSet::from_iter(directories),
             None => {
                 let listing = bucket.store()?.list_attributes(&bucket.store_path(&top)?, usize::MAX).await;
-                let listing = listing.map_err(|error| bucket.failure("listing", &top, &error))?;
+                let listing = listing.map_err(|error| bucket.failure("looking at", &top, &error))?;
                 listing.directories.iter().map(|(directory, _)| directory.to_string()).collect()
             }
         };

@@ -3,7 +3,8 @@
 //! Rights are decided under the lock of the state, where nothing may wait for a file system. So each request first reads its paths into a table.
 //!
 //! Users may change the folder meanwhile. So a path is walked by descriptors, without following a link, and an open counts only if it has
-//! found the inode at the end of that walk. Writes go by path, with the worker's rights, so such a mount must be read-only.
+//! found the inode at the end of that walk. Changes are made with the ids of their user, so the kernel checks them
+//! again.
 //!
 //! Budget: one hop to a blocking thread, and an open, a stat and up to two getxattr for each name of a path or a listing.
 
@@ -103,10 +104,7 @@ impl FolderPermissions {
             };
             let (inode, permissions) = match &file {
                 Ok(file) => file.metadata().and_then(|it| Ok((Some(it.ino()), names.permissions_of(file, &it)?)))?,
-                // Those who can reach it may learn that it is missing.
-                Err(Errno::NOENT | Errno::NOTDIR) => {
-                    (None, Permissions { access: Acl::of_mode(0o555), ..Permissions::closed() })
-                }
+                Err(Errno::NOENT | Errno::NOTDIR) => (None, Permissions::of_missing_path()),
                 Err(Errno::ACCESS) => (None, Permissions::closed()),
                 Err(errno) => return Err((*errno).into()),
             };
@@ -124,21 +122,17 @@ impl FolderPermissions {
 
 impl Names {
     fn permissions_of(&mut self, file: &File, metadata: &Metadata) -> io::Result<Permissions> {
-        // The store follows a link with the worker's rights, past the directories that guard its target. So a link belongs to nobody.
+        let owner = Some(user_name(&mut self.users, metadata.uid()));
+        let group = Some(group_name(&mut self.groups, metadata.gid()));
+        // A read-only store follows a link with the worker's rights, past the directories that guard its target.
         if metadata.is_symlink() {
-            return Ok(Permissions::closed());
+            return Ok(Permissions { owner, group, ..Permissions::closed() });
         }
         // fgetxattr refuses a descriptor of O_PATH.
         let path = &format!("/proc/self/fd/{}", file.as_raw_fd());
         let access = self.acl(path, "system.posix_acl_access")?.unwrap_or_else(|| Acl::of_mode(metadata.mode()));
         let default = if metadata.is_dir() { self.acl(path, "system.posix_acl_default")? } else { None };
-        Ok(Permissions {
-            owner: Some(user_name(&mut self.users, metadata.uid())),
-            group: Some(group_name(&mut self.groups, metadata.gid())),
-            flags: metadata.mode() & 0o7000,
-            access,
-            default: default.unwrap_or_default(),
-        })
+        Ok(Permissions { owner, group, flags: metadata.mode() & 0o7000, access, default: default.unwrap_or_default() })
     }
 
     fn acl(&mut self, path: &str, name: &str) -> io::Result<Option<Acl>> {

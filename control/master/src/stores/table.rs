@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use citius_understore::{Folder, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
+use citius_understore::{Folder, KeptAttributes, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
 use citius_wire::{Failure, MountId, NamespacePath, ReadType, Secret, Status};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
@@ -88,12 +88,16 @@ pub(crate) struct MountTable {
 
 /// The mount specification that the under-store crate takes.
 pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: bool) -> StoreSpec {
-    StoreSpec { uri: uri.to_owned(), options: store_options(options).collect(), read_only }
+    StoreSpec { uri: uri.to_owned(), options: store_options(options, read_only).collect(), read_only }
 }
 
-/// The options of a mount that are for its under-store.
-pub(crate) fn store_options(options: &[(String, Secret)]) -> impl Iterator<Item = (String, Secret)> {
-    options.iter().filter(|(name, _)| !OwnOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own))).cloned()
+/// The options of a mount that are for its under-store. A folder must know `permissions=folder` to be changed, so
+/// workers that do not know it refuse such a mount.
+pub(crate) fn store_options(options: &[(String, Secret)], read_only: bool) -> impl Iterator<Item = (String, Secret)> {
+    let acts_for_users =
+        !read_only && OwnOptions::of(options).is_ok_and(|own| own.permissions.as_deref() == Some("folder"));
+    let others = options.iter().filter(|(name, _)| !OwnOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own)));
+    others.cloned().chain(acts_for_users.then(|| (Mount::PERMISSIONS_OPTION.to_owned(), Secret::new("folder"))))
 }
 
 /// The options of a mount that are for Citius itself, as far as they are set.
@@ -233,6 +237,11 @@ impl Mounted {
     /// Whether the store is open, and is not a file system of this machine.
     pub(crate) fn is_remote(&self) -> bool {
         self.open().is_some_and(|store| store.local().is_none())
+    }
+
+    /// The attributes that its under-store keeps on its own files.
+    pub(crate) fn kept_attributes(&self) -> KeptAttributes {
+        self.store.get().map_or(KeptAttributes::Nothing, |store| store.kept_attributes())
     }
 
     /// Whether Citius writes attributes to the under-store, if that is a bucket.
@@ -439,12 +448,9 @@ impl MountTable {
 }
 
 /// Refuses duplicate options and wrong ones of Citius itself. The under-store checks the rest.
-pub(crate) fn check_options(uri: &str, options: &[(String, Secret)], read_only: bool) -> Result<(), Failure> {
-    if OwnOptions::of(options)?.permissions.as_deref() == Some("folder")
-        && !(read_only && folder_of(uri).starts_with('/'))
-    {
-        let message = "permissions=folder needs a folder that is mounted with --read-only: Citius would write to it with the rights of \
-                       its own account, not of the user";
+pub(crate) fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(), Failure> {
+    if OwnOptions::of(options)?.permissions.as_deref() == Some("folder") && !folder_of(uri).starts_with('/') {
+        let message = "permissions=folder needs a folder: write /path/to/folder";
         return Err(Failure::new(Status::InvalidArgument, message));
     }
     let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
@@ -468,7 +474,7 @@ pub(crate) fn mount_spec(
     read_only: bool,
     sync_interval_ms: Option<i64>,
 ) -> Result<MountSpec, Failure> {
-    check_options(uri, &options, read_only)?;
+    check_options(uri, &options)?;
     let uri = citius_understore::with_lowercase_scheme(uri).into_owned();
     let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));
     SyncInterval::from_ms(sync_interval_ms)?;

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use citius_understore::KeptAttributes;
 use citius_wire::{
     Access, BacklogInfo, ExitCode, Failure, FileKey, NamespacePath, Outcome, PersistJob, PersistOrders, PersistReport,
     Right, Status,
@@ -90,25 +91,37 @@ impl Writes {
         self.persisting.plan.lock().failures.remove(&file);
     }
 
-    /// Logs the intent of an attempt, or the success of any publication, under the lock on its path.
-    pub(crate) async fn log_publication_step(&self, id: FileKey, mut step: Change) -> Result<Reply, Failure> {
-        let mut guard = self.persisting.locks.lock().remove(&id);
-        if guard.is_none() {
-            let file = self.leader.state(|state| state.backlog().attempt(id).map_or(id, |(file, _)| file));
-            let turn = if matches!(step, Change::PublishDone { .. }) { Turn::Ahead } else { Turn::InLine };
-            guard = self.lock_file(file, turn).await?.map(|(_, guard)| guard);
+    /// Takes the lock on the path of a publication, for its next step.
+    pub(crate) async fn lock_publication(&self, id: FileKey, step: &Change) -> Result<Option<LockGuard>, Failure> {
+        if let Some(guard) = self.persisting.locks.lock().remove(&id) {
+            return Ok(Some(guard));
         }
+        let file = self.leader.state(|state| state.backlog().attempt(id).map_or(id, |(file, _)| file));
+        let turn = if matches!(step, Change::PublishDone { .. }) { Turn::Ahead } else { Turn::InLine };
+        Ok(self.lock_file(file, turn).await?.map(|(_, guard)| guard))
+    }
+
+    /// Logs the intent of an attempt, or the success of any publication, under that lock.
+    pub(crate) async fn log_publication_step(
+        &self,
+        id: FileKey,
+        step: Change,
+        guard: Option<LockGuard>,
+    ) -> Result<Reply, Failure> {
+        let mut set_on_file = None;
         // Before the state forgets the file: the metadata cache must not show what was at the path earlier.
-        if let Change::PublishDone { token, modified_ms, .. } = &mut step
-            && let Some(published) = self.published_file(id, token)?
+        if let Change::PublishDone { token, .. } = &step
+            && let Some(Published { file, store_path, found }) = self.published_file(id, token)?
         {
-            *modified_ms = self.stored_time_ms(&published).await;
-            let Published { file, store_path, mut found } = published;
-            found.modified_ms = modified_ms.filter(|ms| *ms > 0).unwrap_or(found.modified_ms);
             self.reader.note_published_file(file, &store_path, found.version);
-            self.resolver.record_change(file.mount, &store_path, Some(Found::File(found)));
+            // Only a stat tells the mode and the time that it has in a file system.
+            let is_known = self.leader.stores.find(file.mount)?.kept_attributes() == KeptAttributes::Nothing;
+            self.resolver.record_change(file.mount, &store_path, is_known.then_some(Found::File(found)));
+            set_on_file = self.take_staged_attributes(id, file.mount, store_path);
         }
-        let reply = self.leader.propose(None, step).await;
+        let commands: Vec<_> =
+            [step].into_iter().chain(set_on_file).map(|change| Command { caller: None, change }).collect();
+        let reply = self.leader.propose_all(&commands).await.swap_remove(0);
         if self.is_attempt(id) {
             self.persisting.locks.lock().extend(guard.map(|guard| (id, guard)));
             self.unlock_settled_attempts();

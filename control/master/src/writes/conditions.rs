@@ -1,6 +1,7 @@
 //! Conflicts of unpersisted files with what other programs have written at their paths. `conditions` in the state has
 //! the rules.
 
+use citius_understore::VersionToken;
 use citius_wire::{Failure, FileKey, NAME_BYTES_MAX, NamespacePath, Outcome, Status};
 
 use super::Writes;
@@ -18,10 +19,22 @@ impl Writes {
             self.leader.state(|state| Some(state.persist_condition(state.backlog().attempt(attempt)?.0).clone()));
         match condition {
             Some(PersistCondition::Absent) => Ok(Outcome::Intent { replaces: None }),
-            Some(PersistCondition::Version(token)) => Ok(Outcome::Intent { replaces: Some(token) }),
+            Some(PersistCondition::Version(token)) => Ok(self.condition_on(Some(token))),
             Some(PersistCondition::Any) => Ok(Outcome::Done),
             None => Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed")),
         }
+    }
+
+    /// The condition of a publication that replaces this version, or nothing. In a folder, the file may have got a new
+    /// version since, through another of its names.
+    pub(crate) fn condition_on(&self, replaces: Option<Vec<u8>>) -> Outcome {
+        let latest = |token: Vec<u8>| {
+            let mounts = self.leader.stores.all();
+            let known = VersionToken::new(&token).ok();
+            let latest = mounts.iter().find_map(|mounted| mounted.open()?.versions_like(known.as_ref()?).pop());
+            latest.map_or(token, |latest| latest.as_bytes().to_vec())
+        };
+        Outcome::Intent { replaces: replaces.map(latest) }
     }
 
     /// Looks at the path of a file whose publication was refused, and clears its way if that loses nothing. The lock is

@@ -6,6 +6,7 @@
 //! | `writing` | files being written: create, renew, publish |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `conditions` | conflicts of unpersisted files with other programs |
+//! | `staged_attributes` | the attributes that a file gets before it appears in a file system |
 //! | `metadata` | the metadata that a new object gets in its bucket |
 //! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
 //! | `copies`, `copy_plan` | draining and removing workers; which worker copies which unpersisted file |
@@ -17,6 +18,7 @@ mod copy_plan;
 mod markers;
 mod metadata;
 mod persist_plan;
+mod staged_attributes;
 mod writers;
 pub(crate) mod writing;
 
@@ -31,6 +33,7 @@ use backlog::Persisting;
 use copies::Copying;
 use markers::WaitingMarkers;
 use metadata::EndpointWrites;
+use staged_attributes::StagedAttributes;
 use writers::{ClientAddresses, CompletedWrites, DeadClients};
 
 /// The writes in progress, as far as the log does not hold them.
@@ -45,6 +48,7 @@ pub(crate) struct Writes {
     dead_clients: DeadClients,
     pub(crate) completed: CompletedWrites,
     endpoint_writes: EndpointWrites,
+    staged_attributes: StagedAttributes,
     persisting: Persisting,
     waiting_markers: WaitingMarkers,
     copying: Copying,
@@ -70,6 +74,7 @@ impl Writes {
             dead_clients: DeadClients::default(),
             completed: CompletedWrites::default(),
             endpoint_writes: EndpointWrites::default(),
+            staged_attributes: StagedAttributes::default(),
             persisting: Persisting::default(),
             waiting_markers: WaitingMarkers::default(),
             copying: Copying::default(),

@@ -3,8 +3,8 @@
 use citius_understore::VersionToken;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
-    Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
-    Place, Right, Status, User, WriteTerms, WriteType,
+    ADMIN_USER, Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Operation, Origin,
+    Outcome, Place, Right, Status, User, WriteTerms, WriteType,
 };
 
 use super::Writes;
@@ -12,10 +12,11 @@ use crate::access::names::{NewName, Parents};
 use crate::callers::Principal;
 use crate::changes::hidden_versions::check_replaceable;
 use crate::failure;
+use crate::leader::Leader;
 use crate::metadata_cache::FoundFile;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
-use crate::state::{AbortReason, Change, Create, WorkerIncarnation, WrittenFile};
+use crate::state::{AbortReason, Change, Create, Mount, WorkerIncarnation, WrittenFile};
 
 /// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
 /// that were forgotten.
@@ -67,6 +68,7 @@ impl Writes {
         }
         // First, because the rights and the writer of another file at this path do not matter.
         options.terms.iter().try_for_each(|terms| self.leader.state(|state| state.check_id(path, terms.id)))?;
+        self.check_write_type(&principal.user, path, options.write_type)?;
         let (resolved, replaces) = self.resolve_target(principal, path, options, batch_cache).await?;
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
@@ -93,6 +95,18 @@ impl Writes {
             self.endpoint_writes.0.lock().put(create.file, ());
         }
         Ok(Change::Create(create))
+    }
+
+    /// A file that is persisted later is written with the rights of its worker, which knows no user by then.
+    fn check_write_type(&self, user: &User, path: &NamespacePath, write_type: WriteType) -> Result<(), Failure> {
+        if write_type.is_persisted_at_close()
+            || user.is_superuser()
+            || !self.leader.state(|state| state.mount_of(path).is_some_and(Mount::has_folder_permissions))
+        {
+            return Ok(());
+        }
+        let message = format!("{path} is in a folder with permissions=folder: write it as cache-through or through");
+        Err(Failure::new(Status::Unsupported, message))
     }
 
     /// Resolves the path of a new file, and returns the version that it replaces. Checks that a file may be written there.
@@ -182,7 +196,7 @@ impl Writes {
             Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer },
             Operation::RestartWrite { file } => Change::Abort { file, reason: AbortReason::Restarted },
             Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None },
-            Operation::PublishIntent { file, length, record, worker, incarnation, attributes } => {
+            Operation::PublishIntent { file, length, record, worker, incarnation, attributes, .. } => {
                 if let Some(given) = &attributes {
                     self.access.check_attributes_of_write(&given.user, file, &given.attributes)?;
                 }
@@ -190,7 +204,7 @@ impl Writes {
                 let attributes = attributes.map(|given| Box::new(given.attributes));
                 Change::PublishIntent { file, length, record, publisher, attributes }
             }
-            Operation::PublishDone { file, token } => Change::PublishDone { file, token, modified_ms: None },
+            Operation::PublishDone { file, token } => Change::PublishDone { file, token },
             Operation::PublishFailed { file } => Change::PublishFailed { file },
             other => {
                 let message = format!("this master does not support {other:?}: it runs an older release");
@@ -215,16 +229,9 @@ impl Writes {
         let Some((file, store_path)) = answer else { return Ok(None) };
         let token = VersionToken::new(token).map_err(|error| failure::of_mount(&error))?;
         let version = FileKey::of_version(file.mount, &store_path, token.as_bytes());
-        let found = FoundFile { length: file.length, modified_ms: self.leader.time_of_day_ms(), token, version };
+        let modified_ms = self.leader.time_of_day_ms();
+        let found = FoundFile { length: file.length, modified_ms, token, version, own: Default::default() };
         Ok(Some(Published { file, store_path, found }))
-    }
-
-    /// The time that a published file has in its folder, if the log needs that and the folder answers. It is 0 if
-    /// another program has changed the file already.
-    pub(super) async fn stored_time_ms(&self, Published { file, found, .. }: &Published) -> Option<u64> {
-        let path = self.leader.state(|state| state.needs_stored_time(*file).then(|| state.path_of(*file)))?;
-        let stored = Box::pin(self.resolver.stat_uncached(&self.leader.stores.get(file.mount)?, &path)).await.ok()?;
-        Some(stored.file().filter(|stored| stored.token == found.token).map_or(0, |stored| stored.modified_ms))
     }
 
     /// Stores the rights of a file that is about to appear in its bucket, if they keep some user from reading it.
@@ -239,7 +246,9 @@ impl Writes {
 
     /// Logs a publication that succeeded although its worker did not report it.
     pub(crate) async fn publish_done(&self, file: FileKey, token: Vec<u8>) -> Result<(), Failure> {
-        self.log_publication_step(file, Change::PublishDone { file, token, modified_ms: None }).await.map(drop)
+        let done = Change::PublishDone { file, token };
+        let guard = self.lock_publication(file, &done).await?;
+        self.log_publication_step(file, done, guard).await.map(drop)
     }
 
     /// The outcome of a create that was just logged.
@@ -250,17 +259,10 @@ impl Writes {
         create: &Create,
         epoch: Epoch,
     ) -> Result<Outcome, Failure> {
-        let mounted = self.leader.stores.find(create.mount)?;
         let Create { file, mount, place, block_bytes, write_type, .. } = *create;
-        let store_path = relative_to_mount(&mounted, path).to_owned();
+        let store_path = relative_to_mount(&*self.leader.stores.find(mount)?, path).to_owned();
         let started = StartedWrite { file, mount, place, epoch, block_bytes, write_type, path: store_path };
-        let mut created = self.write_grantor(&principal.user)?.grant(started);
-        created.is_upload_overdue = write_type == WriteType::AsyncThrough && self.is_upload_overdue(path);
-        created.is_new_file = create.terms.is_some() && self.is_new_file(file);
-        if write_type.is_persisted_at_close() && mounted.is_remote() {
-            created.metadata = self.metadata_for_close(file);
-        }
-        Ok(Outcome::Created(created))
+        self.outcome_of_start(principal, path, started)
     }
 
     /// The outcome of a create that the log has answered, perhaps for an earlier attempt.
@@ -268,25 +270,36 @@ impl Writes {
         let started = self.leader.state(|state| {
             let WrittenFile { key, mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;
             let path = state.path_of(state.file(file)?);
-            let path = path.relative_to(&state.mount(mount)?.path)?.to_owned();
-            Some(StartedWrite { file: key, mount, place, epoch, block_bytes, write_type, path })
+            let store_path = path.relative_to(&state.mount(mount)?.path)?.to_owned();
+            Some((path, StartedWrite { file: key, mount, place, epoch, block_bytes, write_type, path: store_path }))
         });
-        let started = started.ok_or_else(|| {
+        let (path, started) = started.ok_or_else(|| {
             let message = format!("the write of file {file} has been aborted: create the file again");
             Failure::new(Status::Aborted, message)
         })?;
+        self.outcome_of_start(principal, &path, started)
+    }
+
+    fn outcome_of_start(
+        &self,
+        principal: &Principal,
+        path: &NamespacePath,
+        started: StartedWrite,
+    ) -> Result<Outcome, Failure> {
+        let StartedWrite { file, mount, write_type, .. } = started;
         let mut created = self.write_grantor(&principal.user)?.grant(started);
-        created.is_new_file = self.is_new_file(file);
+        created.is_upload_overdue = write_type == WriteType::AsyncThrough && self.is_upload_overdue(path);
+        created.is_new_file = self.leader.state(|state| state.is_new_file_with_terms(file));
+        if write_type.is_persisted_at_close() && self.leader.stores.find(mount)?.is_remote() {
+            created.metadata = self.metadata_for_close(file);
+        }
         Ok(Outcome::Created(created))
     }
 
-    fn is_new_file(&self, file: FileKey) -> bool {
-        self.leader.state(|state| state.file(file).is_some_and(|file| state.replaced_by(file).is_none()))
-    }
-
-    pub(crate) fn write_grantor<'a>(&self, user: &'a User) -> Result<WriteGrantor<'a>, Failure> {
+    pub(crate) fn write_grantor<'a>(&'a self, user: &'a User) -> Result<WriteGrantor<'a>, Failure> {
         Ok(WriteGrantor {
-            user: &user.name,
+            user,
+            leader: &self.leader,
             key: self.leader.signing_key()?,
             now_ms: self.leader.now_ms(),
             lease_ms: self.leader.config.lease_ms,
@@ -296,7 +309,8 @@ impl Writes {
 
 /// Issues the capabilities of writes that start at the same time.
 pub(crate) struct WriteGrantor<'a> {
-    user: &'a str,
+    user: &'a User,
+    leader: &'a Leader,
     key: MacKey,
     now_ms: u64,
     lease_ms: u32,
@@ -305,6 +319,10 @@ pub(crate) struct WriteGrantor<'a> {
 impl WriteGrantor<'_> {
     pub(crate) fn grant(&self, started: StartedWrite) -> Box<Created> {
         let StartedWrite { file, mount, place, epoch, block_bytes, write_type, path } = started;
+        // Where a worker acts for the user of a write, it takes its own rights for this one.
+        let has_all_rights = self.leader.stores.has_folder_permissions()
+            && self.user.is_superuser()
+            && self.leader.stores.get(mount).is_some_and(|mounted| mounted.folder_permissions.is_some());
         let right = Right {
             file,
             place,
@@ -314,7 +332,7 @@ impl WriteGrantor<'_> {
             length: 0,
             block_bytes,
             access: Access::Write,
-            user: self.user.to_owned(),
+            user: if has_all_rights { ADMIN_USER } else { &self.user.name }.to_owned(),
             expires_ms: self.now_ms + WRITE_MS_MAX,
         };
         let capability = right.sign(&self.key);

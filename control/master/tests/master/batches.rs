@@ -55,7 +55,7 @@ fn refused_create_does_not_affect_its_neighbours() {
         (new("/d/memory"), Status::AlreadyExists),
         (new("/d/below"), Status::IsADirectory),
         (new("/d/writing"), Status::FileBusy),
-        (new("/d/out"), Status::EscapesMount),
+        (new("/d/out"), Status::AlreadyExists),
         (new("/d/out/passwd"), Status::EscapesMount),
         (new("/d/file/x"), Status::NotADirectory),
         (new("/nowhere/x"), Status::NotFound),

@@ -148,7 +148,15 @@ fn log_intent(client: &mut Client, file: FileKey, length: u64) {
     let worker = WorkerId(1);
     let incarnation = Incarnation(1);
     client
-        .one(Operation::PublishIntent { file, length, record: Vec::new(), worker, incarnation, attributes: None })
+        .one(Operation::PublishIntent {
+            file,
+            length,
+            record: Vec::new(),
+            worker,
+            incarnation,
+            attributes: None,
+            staged_attributes: None,
+        })
         .unwrap();
 }
 

@@ -47,6 +47,7 @@ pub(crate) fn log_publish_intent(
         worker: WorkerId(1),
         incarnation: Incarnation(1),
         attributes: None,
+        staged_attributes: None,
     };
     match client.one(intent)? {
         Outcome::Intent { replaces: None } => Ok((record, Condition::MustNotExist)),

@@ -24,6 +24,9 @@ pub(crate) struct AttributeEntry {
     /// Snapshots have it as a field of its own.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) details: Details,
+    /// Whether the mode and the ACLs have been set on the file itself. Snapshots have it as a field of its own.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub(crate) is_mode_on_file: bool,
 }
 
 /// The parts that most entries lack.
@@ -54,6 +57,10 @@ impl AttributeEntry {
         self.attributes.is_empty() && self.details.extended.is_empty()
     }
 
+    pub(super) fn extended(&self) -> &[(String, Vec<u8>)] {
+        &self.details.extended
+    }
+
     /// The value of an extended attribute, if it is text.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         str::from_utf8(&self.details.extended.iter().find(|(own, _)| own == name)?.1).ok()
@@ -76,19 +83,21 @@ impl AttributeEntry {
     }
 
     /// Applies a change. A symbolic link stays one.
-    fn set(&mut self, change: &Attributes) {
+    pub(super) fn set(&mut self, change: &Attributes) {
+        self.is_mode_on_file &= change.mode.is_none();
         let mode = self.attributes.mode.filter(|mode| *mode == SYMLINK_MODE).or(change.mode);
         self.attributes = Attributes { mode, ..change.clone() }.or(core::mem::take(&mut self.attributes));
     }
 
     /// Applies a change to a path that is being written, which may become a link or cease to be one.
     pub(super) fn set_for_next_content(&mut self, change: &Attributes) {
+        self.is_mode_on_file &= change.mode.is_none();
         self.attributes = change.clone().or(core::mem::take(&mut self.attributes));
         self.details.awaits_target |= change.mode == Some(SYMLINK_MODE);
     }
 
     /// Ties the time that a user has just set to the present content.
-    fn date_content(&mut self, modified_ms: u64, stored_ms: Option<u64>) {
+    pub(super) fn date_content(&mut self, modified_ms: u64, stored_ms: Option<u64>) {
         self.content_modified_ms = modified_ms;
         self.details.stored_ms = stored_ms;
     }
@@ -124,7 +133,7 @@ impl AttributeEntry {
     pub(super) fn of_stored(stored: &StoredEntry) -> Self {
         let details =
             Details { extended: stored.extended.clone(), stored_ms: stored.time_valid_until_ms, awaits_target: false };
-        Self { attributes: stored.attributes.clone(), content_modified_ms: 0, details }
+        Self { attributes: stored.attributes.clone(), details, ..Self::default() }
     }
 
     /// The time that a user has set, unless another program has changed the content since.
@@ -205,7 +214,7 @@ impl State {
 
     /// The extended attributes of a path, sorted by name.
     pub fn extended_attributes(&self, mount: MountId, store_path: &str) -> &[(String, Vec<u8>)] {
-        self.entries.attributes(mount, store_path).map_or(&[], |entry| &entry.details.extended)
+        self.entries.attributes(mount, store_path).map_or(&[], AttributeEntry::extended)
     }
 
     /// Whether another path can get attributes.
@@ -329,7 +338,7 @@ impl State {
         self.entries.attributes(mount, store_path).is_some() || self.has_room_for_attributes()
     }
 
-    fn check_room_for_attributes(&self, mount: MountId, path: &NamespacePath) -> Result<(), Failure> {
+    pub(crate) fn check_room_for_attributes(&self, mount: MountId, path: &NamespacePath) -> Result<(), Failure> {
         if self.may_have_attributes(mount, self.store_path(mount, path)) {
             return Ok(());
         }

@@ -18,6 +18,7 @@
 //! | `table` | the entries by mount and path, and the indexes that are derived from them |
 //! | `records` | their form in a snapshot |
 //! | `attributes` | owner, mode, times and extended attributes |
+//! | `on_files` | those that a folder keeps on its own files |
 //! | `stamps` | the times of files and directories in a bucket |
 //! | `stored` | the attributes and stamps that a bucket keeps, and the changes that it still lacks |
 //! | `properties` | the properties of versions and directories |
@@ -27,6 +28,7 @@
 
 mod attributes;
 mod cache_rules;
+mod on_files;
 mod properties;
 mod records;
 mod stable_ids;
@@ -38,6 +40,7 @@ mod ttls;
 
 pub(crate) use attributes::{AttributeEntry, Details};
 pub(crate) use cache_rules::Rule;
+pub use on_files::SetOnFile;
 pub(crate) use properties::PropertyEntry;
 pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Field};
 pub use stamps::{CopiedFile, Stamp, Stamped};
@@ -122,6 +125,7 @@ impl State {
         let extent = if is_file { Extent::File } else { Extent::Tree };
         match intent.action {
             Action::Mkdir { .. } => {}
+            Action::Link { ref from, .. } => self.share_entry(intent, from, now_ms),
             Action::Delete { .. } => drop(self.take_entries(intent.mount, &intent.store_path, extent, effects)),
             Action::Rename { overwrite, .. } => {
                 if overwrite {
@@ -164,6 +168,24 @@ impl State {
             self.bump_view_version(effects);
         }
         taken
+    }
+
+    /// Gives a new hard link the attributes of its file. That keeps its properties, although it has a new version.
+    fn share_entry(&mut self, intent: &Intent, from: &str, now_ms: u64) {
+        let Ok(from) = NamespacePath::parse(from) else { return };
+        let source = self.store_path(intent.mount, &from);
+        let modified_ms_max = self.time_of_day_ms(now_ms) + CLOCK_SKEW_MS_MAX;
+        self.entries.change(intent.mount, source, |entry| {
+            entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));
+        });
+        let mut shared = self.entries.attributes(intent.mount, source).cloned().unwrap_or_default();
+        shared.set_text(crate::permissions::TTL_OWNER, None);
+        if self.has_room_for_attributes() {
+            self.entries.change_attributes(intent.mount, &intent.store_path, |entry| {
+                shared.inherit_ttl_owner(entry);
+                *entry = shared;
+            });
+        }
     }
 
     fn move_entries(&mut self, intent: &Intent, extent: Extent, now_ms: u64, effects: &mut Vec<Effect>) {

@@ -19,6 +19,7 @@ pub(crate) enum Field {
     Ttl(Box<TtlEntry>),
     Conflict(Box<str>),
     Stamp(Box<Stamp>),
+    ModeOnFile,
 }
 
 /// Unstored names in one record, so that a large directory fits into sections.
@@ -52,6 +53,7 @@ impl EntryRecord {
     fn of(mount: MountId, path: String, entry: Entry) -> Self {
         let Entry { id, mut attributes, stamp, properties, rule, ttl, conflict } = entry;
         let details = attributes.as_mut().map(|attributes| core::mem::take(&mut attributes.details));
+        let is_mode_on_file = attributes.as_ref().is_some_and(|attributes| attributes.is_mode_on_file);
         let fields = [
             id.map(Box::new).map(Field::Id),
             attributes.map(Field::Attributes),
@@ -61,6 +63,7 @@ impl EntryRecord {
             ttl.map(Field::Ttl),
             conflict.map(Field::Conflict),
             stamp.map(Field::Stamp),
+            is_mode_on_file.then_some(Field::ModeOnFile),
         ];
         Self { mount, path, fields: fields.into_iter().flatten().collect() }
     }
@@ -71,7 +74,12 @@ impl EntryRecord {
             Field::Details(details) => details.bytes(),
             Field::Properties(properties) => properties.weight(""),
             Field::Conflict(name) => name.len(),
-            Field::Id(_) | Field::Attributes(_) | Field::Rule(_) | Field::Ttl(_) | Field::Stamp(_) => 0,
+            Field::Id(_)
+            | Field::Attributes(_)
+            | Field::Rule(_)
+            | Field::Ttl(_)
+            | Field::Stamp(_)
+            | Field::ModeOnFile => 0,
         });
         self.path.len() + field_bytes.sum::<usize>()
     }
@@ -91,6 +99,7 @@ impl Entry {
             Field::Ttl(ttl) => self.ttl = Some(ttl),
             Field::Conflict(name) => self.conflict = Some(name),
             Field::Stamp(stamp) => self.stamp = Some(stamp),
+            Field::ModeOnFile => self.attributes.iter_mut().for_each(|attributes| attributes.is_mode_on_file = true),
         }
     }
 }

@@ -131,7 +131,7 @@ impl State {
             Action::Mkdir { parents: true, .. } => return,
             Action::Mkdir { parents: false, .. } => self.stamp_directory(*mount, store_path, now_ms),
             Action::Rename { .. } => self.stamp_directory_of(*mount, store_path_to, now_ms),
-            Action::Delete { .. } => {}
+            Action::Delete { .. } | Action::Link { .. } => {}
         }
         self.stamp_directory_of(*mount, store_path, now_ms);
     }

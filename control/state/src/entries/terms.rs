@@ -59,11 +59,9 @@ impl State {
         )
     }
 
-    /// Whether the log needs the modification time that a published file has in its folder. A time in the terms lasts
-    /// until that one changes.
-    pub fn needs_stored_time(&self, file: WrittenFile) -> bool {
-        self.objects.terms(file.key).is_some_and(|terms| terms.attributes.modified.is_some())
-            && self.remote_time_ms(file.mount, 0).is_none()
+    /// Whether a write has terms, and its path has no file.
+    pub fn is_new_file_with_terms(&self, key: FileKey) -> bool {
+        self.objects.terms(key).is_some() && self.file(key).is_some_and(|file| self.replaced_by(file).is_none())
     }
 
     /// The version at a path whose under-store has this token.

@@ -49,7 +49,7 @@ fn new_content_unsets_only_the_modification_time() {
         |fixture| {
             fixture.done(Change::Create(overwrite(key(1), "/f", WriteType::CacheThrough, Some(b"v1"))));
             fixture.done(intend(key(1)));
-            fixture.done(Change::PublishDone { file: key(1), token: b"v2".to_vec(), modified_ms: None });
+            fixture.done(Change::PublishDone { file: key(1), token: b"v2".to_vec() });
         },
     ];
     for write in writes {

@@ -57,7 +57,7 @@ fn change_after_the_intent_waits_for_its_outcome() {
     for (mut fixture, change) in changes() {
         fixture.done(intend(ATTEMPT));
         assert_eq!(fixture.refused(change.clone()), Status::Unavailable, "{change:?}");
-        fixture.done(Change::PublishDone { file: ATTEMPT, token: b"v1".to_vec(), modified_ms: None });
+        fixture.done(Change::PublishDone { file: ATTEMPT, token: b"v1".to_vec() });
         assert_eq!((fixture.seen(PATH), fixture.state.backlog().files()), (Seen::None, 0));
         assert!(
             fixture

@@ -229,7 +229,7 @@ fn losing_the_publisher_aborts_writes_without_a_logged_intent() {
     assert_eq!(fixture.refused(Change::Complete { file: key(3), length: 1, attributes: None }), Status::Aborted);
     assert_eq!(fixture.refused(stage(key(1))), Status::Aborted);
 
-    fixture.done(Change::PublishDone { file: key(4), token: b"etag".to_vec(), modified_ms: None });
+    fixture.done(Change::PublishDone { file: key(4), token: b"etag".to_vec() });
     assert_eq!(fixture.state.unsettled().count(), 0);
 }
 

@@ -50,7 +50,7 @@ fn version_that_was_just_persisted_is_no_conflict_for_its_successor() {
     fixture.done(Change::Create(overwrite(key(3), "/f", WriteType::AsyncThrough, None)));
     assert_eq!(fixture.refused(conflict(key(1), "kept")), Status::Unavailable);
     assert_eq!(fixture.refused(set(key(1), None)), Status::Unavailable);
-    fixture.done(Change::PublishDone { file: key(2), token: b"own".to_vec(), modified_ms: None });
+    fixture.done(Change::PublishDone { file: key(2), token: b"own".to_vec() });
     fixture.done(Change::Complete { file: key(3), length: 5, attributes: None });
     assert_eq!(*fixture.state.persist_condition(key(3)), version(b"own"));
 }

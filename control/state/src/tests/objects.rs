@@ -27,7 +27,7 @@ fn begin_write(fixture: &mut Fixture, number: u8, replaces: Option<&[u8]>, terms
 
 fn publish(fixture: &mut Fixture, number: u8, token: &str) {
     fixture.done(intend(key(number)));
-    fixture.done(Change::PublishDone { file: key(number), token: token.into(), modified_ms: None });
+    fixture.done(Change::PublishDone { file: key(number), token: token.into() });
 }
 
 #[test]

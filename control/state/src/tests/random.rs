@@ -190,9 +190,7 @@ impl Cluster {
                 publisher: publisher(worker, 1),
                 attributes: None,
             },
-            Step::Publish(file) => {
-                Change::PublishDone { file: self.pick(file).0, token: vec![file], modified_ms: None }
-            }
+            Step::Publish(file) => Change::PublishDone { file: self.pick(file).0, token: vec![file] },
             Step::Fail(file) => Change::PublishFailed { file: self.pick(file).0 },
             Step::Persist(at) => Change::PersistRequest { path: PATHS[at].to_owned() },
             Step::Attempt(file, step) => self.attempt(file, step)?,
@@ -293,7 +291,7 @@ impl Cluster {
             (Some(id), 3..=5) => {
                 Change::PublishIntent { file: id, length: 5, record: RECORD.to_vec(), publisher, attributes: None }
             }
-            (Some(id), _) => Change::PublishDone { file: id, token: vec![number], modified_ms: None },
+            (Some(id), _) => Change::PublishDone { file: id, token: vec![number] },
         })
     }
 
@@ -517,6 +515,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::Abort { .. } => "Abort",
         Change::StageStarted { .. } => "StageStarted",
         Change::PublishIntent { .. } => "PublishIntent",
+        Change::SetOnFile(_) => "SetOnFile",
         Change::PublishDone { .. } => "PublishDone",
         Change::PublishFailed { .. } => "PublishFailed",
         Change::PersistRequest { .. } => "PersistRequest",
@@ -525,6 +524,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::PersistFailed { .. } => "PersistFailed",
         Change::OrphanedUploadCleaned { .. } => "OrphanedUploadCleaned",
         Change::IntentBegin { action: Action::Mkdir { .. }, .. } => "Mkdir",
+        Change::IntentBegin { action: Action::Link { .. }, .. } => "Link",
         Change::IntentBegin { action: Action::Delete { .. }, .. } => "Delete",
         Change::IntentBegin { action: Action::Rename { .. }, .. } => "Rename",
         Change::IntentDone { .. } => "IntentDone",

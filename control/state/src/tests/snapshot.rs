@@ -79,7 +79,7 @@ fn fixture_with_writes_and_intents() -> Fixture {
     fixture.done(Change::Abort { file: key(5), reason: AbortReason::Writer });
     fixture.done(Change::Create(create(key(6), "/w/6", WriteType::CacheThrough)));
     fixture.done(intend(key(6)));
-    fixture.done(Change::PublishDone { file: key(6), token: b"etag".to_vec(), modified_ms: None });
+    fixture.done(Change::PublishDone { file: key(6), token: b"etag".to_vec() });
     fixture.begun(delete("/gone", true));
     fixture.begun(rename("/data/ü #", "/data/to", false));
     fixture.begun(mkdir("/dir", true));
@@ -97,8 +97,8 @@ fn later_commands() -> Vec<(Option<Caller>, Change)> {
         (again(1), mount_add("/elsewhere")),
         (again(500), Change::Complete { file: key(2), length: 3, attributes: None }),
         (again(501), Change::Create(create(key(7), "/gone/x", WriteType::MustCache))),
-        (None, Change::PublishDone { file: key(4), token: b"t".to_vec(), modified_ms: None }),
-        (None, Change::PublishDone { file: key(6), token: b"etag".to_vec(), modified_ms: None }),
+        (None, Change::PublishDone { file: key(4), token: b"t".to_vec() }),
+        (None, Change::PublishDone { file: key(6), token: b"etag".to_vec() }),
         (None, intend(key(3))),
         (None, Change::OrphanedUploadCleaned { file: key(5) }),
         (None, Change::IntentDone { intent: intent_id(1), result: Ok(()) }),

@@ -2,7 +2,8 @@
 
 use super::attributes::rights;
 use super::*;
-use citius_wire::{EntryKind, Expected, StableId, Time, WriteTerms};
+use crate::SetOnFile;
+use citius_wire::{AttributeChange, EntryKind, Expected, StableId, Time, WriteTerms};
 
 const TIME: Time = Time::from_ns(1_000_000_007);
 
@@ -15,7 +16,7 @@ fn create_with(number: u8, write_type: WriteType, replaces: Option<&[u8]>, terms
 }
 
 fn publish(number: u8) -> Change {
-    Change::PublishDone { file: key(number), token: vec![number], modified_ms: Some(CONTENT_MS) }
+    Change::PublishDone { file: key(number), token: vec![number] }
 }
 
 /// Mode and time of `/f`, if its content has this time in the folder.
@@ -37,6 +38,10 @@ fn narrow_rights_come_before_the_content_and_all_else_with_it() {
         fixture.done(publish(1));
         fixture.restart();
         assert_eq!(shown(fixture, CONTENT_MS), (Some(new), Some(TIME)));
+        let change = AttributeChange { attributes: dated(new), ..AttributeChange::default() };
+        let set = SetOnFile { mount: ROOT, store_path: "f".into(), change, modified_ms_max: None };
+        fixture.done(Change::SetOnFile(set.into()));
+        assert_eq!(shown(fixture, TIME.ms), (Some(new), Some(TIME)));
         assert_eq!(shown(fixture, CONTENT_MS + 1000), (Some(new), None), "another program has changed it");
     }
 }

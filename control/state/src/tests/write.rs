@@ -8,7 +8,7 @@ fn abort(number: u8, reason: AbortReason) -> Change {
 }
 
 fn published(number: u8) -> Change {
-    Change::PublishDone { file: key(number), token: b"etag".to_vec(), modified_ms: None }
+    Change::PublishDone { file: key(number), token: b"etag".to_vec() }
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn record_and_token_sizes_are_limited() {
     assert_eq!(fixture.refused(record(RECORD_BYTES_MAX + 1)), Status::InvalidArgument);
     fixture.done(record(RECORD_BYTES_MAX));
     fixture.done(intend(key(1)));
-    let done = |bytes| Change::PublishDone { file: key(1), token: vec![0; bytes], modified_ms: None };
+    let done = |bytes| Change::PublishDone { file: key(1), token: vec![0; bytes] };
     assert_eq!(fixture.refused(done(TOKEN_BYTES_MAX + 1)), Status::InvalidArgument);
     fixture.done(done(TOKEN_BYTES_MAX));
 }

@@ -69,7 +69,7 @@ pub trait Bucket: Send + Sync {
     async fn set_tags(&self, path: &StorePath, tags: &str) -> Result<()>;
 
     /// Lists the directories at and below `top` that have attribute objects, with at most `pages_max` requests in a
-    /// row. Keys that may not list the tree find none.
+    /// row. Keys that may list the mount, but not the tree, find none.
     async fn list_attributes(&self, top: &StorePath, pages_max: usize) -> Result<AttributeListing>;
 
     /// Reads the attribute object of a directory. `listed` saves a request if it is still current.

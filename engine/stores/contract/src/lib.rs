@@ -14,6 +14,7 @@
 //! | `bucket.rs` | [`Bucket`]: the metadata of objects, and the attributes of their directories |
 //! | `staged.rs` | [`Staged`], [`StagedRecord`]: staged writes, and how they are settled after a crash |
 //! | `fence.rs` | [`Fence`]: keeps a change from outliving the right to make it |
+//! | `account.rs` | [`act_for`]: makes the changes of a folder with the rights of a user |
 //! | `mount.rs` | [`MountSpec`]: a URI and its options |
 //! | `registry.rs` | [`Registry`]: opens the store of a URI |
 //! | `alias.rs`, `spelling.rs` | other programs' names for options; suggestions for misspelt names |
@@ -28,6 +29,7 @@
 //!
 //! `ci/testbed` contains the conformance suite, and starts real servers for tests.
 
+mod account;
 pub mod alias;
 mod bridge;
 mod bucket;
@@ -47,12 +49,13 @@ mod staged;
 mod store;
 mod traffic;
 
+pub use account::{act_for, current_user};
 pub use bridge::{Bridge, FetchJob, QUEUED_MAX, Rejected};
 pub use bucket::{
     ATTRIBUTES_BYTES_MAX, ATTRIBUTES_TREE, AttributeListing, AttributeObject, Bucket, CONTENT_HEADERS,
     CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX,
 };
-pub use citius_wire::{SUCCESS_MARKER, Secret, Status};
+pub use citius_wire::{AttributeChange, Attributes, SUCCESS_MARKER, Secret, Status};
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use error::{Advice, Error, Result, Source};
 pub use fence::{Fence, Lease, catch_up_time, report_progress};
@@ -67,9 +70,9 @@ pub use staged::{
     ordered_parts, staging_path, staging_path_beside, steady_now_ms,
 };
 pub use store::{
-    Capabilities, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Depth, Entry, EventQueue, Kind,
-    LocalReads, LocalStat, MovedFile, PAGE_ENTRIES_MAX, Page, Pages, ReadSink, Refusal, Seen, SmallFile, Stat,
-    TOKEN_BYTES_MAX, TreePages, UnderStore, VersionToken,
+    Capabilities, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Depth, Entry, EventQueue,
+    KeptAttributes, Kind, LocalReads, LocalStat, MovedFile, PAGE_ENTRIES_MAX, Page, Pages, ReadSink, Refusal, Seen,
+    SmallFile, Stat, TOKEN_BYTES_MAX, TreePages, UnderStore, VersionToken,
 };
 pub use traffic::{
     Call, Failure, Idempotency, Operation, RequestPermit, Traffic, TrafficError, TrafficSettings, Verdict,

@@ -3,11 +3,12 @@
 use std::{ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
+use citius_wire::AttributeChange;
 
 use crate::{
-    Bucket, Capabilities, Condition, Depth, Error, EventQueue, FileId, LocalReads, LocalVersion, OrphanedWrite, Pages,
-    ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore,
-    VersionToken,
+    Bucket, Capabilities, Condition, Depth, Error, EventQueue, FileId, KeptAttributes, LocalReads, LocalVersion,
+    OrphanedWrite, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic,
+    TreePages, UnderStore, VersionToken,
 };
 
 /// Forwards reads to a store and refuses changes.
@@ -90,6 +91,26 @@ impl UnderStore for ReadOnly {
 
     async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
         self.inner.find_inner_link(dir).await
+    }
+
+    fn kept_attributes(&self) -> KeptAttributes {
+        self.inner.kept_attributes()
+    }
+
+    async fn set_attributes(&self, path: &StorePath, _change: &AttributeChange) -> Result<()> {
+        refuse(path)
+    }
+
+    async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
+        self.inner.extended_attributes(path).await
+    }
+
+    async fn link_target(&self, path: &StorePath) -> Result<Option<String>> {
+        self.inner.link_target(path).await
+    }
+
+    async fn link(&self, _from: &StorePath, _token: &VersionToken, to: &StorePath) -> Result<()> {
+        refuse(to)
     }
 
     async fn mkdir(&self, path: &StorePath) -> Result<()> {

@@ -7,8 +7,9 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc};
 
 use crate::{
-    Error, LocalStore, MountSpec, Result, Traffic, UnderStore,
+    CallTimeouts, Error, LocalStore, MountSpec, Result, Traffic, UnderStore,
     alias::Alias,
+    local::FolderPermissions,
     mounted,
     read_only::ReadOnly,
     secret::is_shown,
@@ -213,14 +214,19 @@ fn open_local(spec: &MountSpec) -> Result<Arc<dyn UnderStore>> {
     if folder.is_empty() {
         return Err(invalid("it does not name a folder; write file:///path/to/folder"));
     }
-    if let Some(option) = spec.options.keys().next() {
+    let mut permissions = FolderPermissions::OfProcess;
+    for (option, value) in &spec.options {
+        if (option.as_str(), value.expose()) == ("permissions", "folder") {
+            permissions = FolderPermissions::OfUsers;
+            continue;
+        }
         return Err(Error::UnknownOption {
             uri: spec.redacted_uri(),
             option: option.clone(),
             advice: "folders take no options".into(),
         });
     }
-    Ok(Arc::new(LocalStore::new(PathBuf::from(folder))?))
+    Ok(Arc::new(LocalStore::with(PathBuf::from(folder), CallTimeouts::default(), permissions)?))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@
 //! body 2 upload  id: u16 n, n bytes | parts: u32 n, each: number u32 | len u64 | tag: u16 n, n bytes
 //! body 3 small   publish_by_ms u64
 //! body 4 timed   publish_by_ms u64 | as upload
+//! body 5 temp    as 1, for a file that has got its attributes
 //! ```
 
 use std::{
@@ -30,6 +31,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use citius_wire::AttributeChange;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::{Condition, Error, ObjectMetadata, Result, STAGING, StorePath, VersionToken};
@@ -90,6 +92,8 @@ pub enum StagedBody {
         inode: u64,
         /// Its modification time after the last byte, in nanoseconds. The rename keeps it.
         mtime_ns: i64,
+        /// Whether it has got its attributes. Otherwise it gets those of the file that it replaces.
+        has_attributes: bool,
     },
     /// The parts of a multipart upload.
     Upload {
@@ -193,6 +197,13 @@ pub trait Staged: Send + Sync {
     /// second call returns a new record, with a new time limit if there is one.
     async fn seal(&mut self) -> Result<StagedRecord>;
 
+    /// Gives a sealed write the attributes of the file that it will replace, and then these, as far as its store
+    /// [keeps](crate::UnderStore::kept_attributes) them. Seal it again for its new record, also after a failure.
+    async fn set_attributes(&mut self, change: &AttributeChange) -> Result<()> {
+        let _ = change;
+        Err(Error::NotSupported { store: self.record().path.to_string(), operation: "set attributes" })
+    }
+
     /// Makes the sealed write visible. If the error [refuses](Error::refuses_publication) the publication, it did not
     /// happen. After any other error the outcome is unknown until [`crate::UnderStore::settle`]. After every error,
     /// settle or abandon.
@@ -262,7 +273,8 @@ impl StagedRecord {
         let mut out = Vec::with_capacity(64 + self.path.as_str().len());
         let tag = match &self.body {
             StagedBody::Named => 0,
-            StagedBody::Temp { .. } => 1,
+            StagedBody::Temp { has_attributes: false, .. } => 1,
+            StagedBody::Temp { has_attributes: true, .. } => 5,
             StagedBody::Upload { publish_by_ms: None, .. } => 2,
             StagedBody::Upload { publish_by_ms: Some(_), .. } => 4,
             StagedBody::Small { .. } => 3,
@@ -273,7 +285,7 @@ impl StagedRecord {
         put_text(&mut out, self.path.as_str());
         match &self.body {
             StagedBody::Named => {}
-            StagedBody::Temp { name, inode, mtime_ns } => {
+            StagedBody::Temp { name, inode, mtime_ns, .. } => {
                 out.extend_from_slice(&inode.to_le_bytes());
                 out.extend_from_slice(&mtime_ns.to_le_bytes());
                 put_text(&mut out, name);
@@ -310,10 +322,11 @@ impl StagedRecord {
         let path = StorePath::parse(&reader.text()?)?;
         let body = match tag {
             0 => StagedBody::Named,
-            1 => StagedBody::Temp {
+            1 | 5 => StagedBody::Temp {
                 inode: u64::from_le_bytes(reader.array()?),
                 mtime_ns: i64::from_le_bytes(reader.array()?),
                 name: reader.text()?,
+                has_attributes: tag == 5,
             },
             2 | 4 => {
                 let publish_by_ms = if tag == 4 { Some(u64::from_le_bytes(reader.array()?)) } else { None };
@@ -446,11 +459,9 @@ mod tests {
     fn body() -> impl Strategy<Value = StagedBody> {
         prop_oneof![
             Just(StagedBody::Named),
-            (any::<u64>(), any::<i64>(), "[a-z/]{0,20}").prop_map(|(inode, mtime_ns, name)| StagedBody::Temp {
-                name,
-                inode,
-                mtime_ns
-            }),
+            (any::<u64>(), any::<i64>(), "[a-z/]{0,20}", any::<bool>()).prop_map(
+                |(inode, mtime_ns, name, has_attributes)| StagedBody::Temp { name, inode, mtime_ns, has_attributes }
+            ),
             (
                 "[ -~]{0,40}",
                 prop::collection::vec((any::<u32>(), any::<u64>(), "\\PC{0,9}"), 0..20),

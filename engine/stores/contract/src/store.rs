@@ -16,6 +16,7 @@ use std::{fmt, ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc, time::Dura
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use citius_wire::{AttributeChange, OwnAttributes};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
@@ -43,6 +44,11 @@ impl VersionToken {
             return Err(Error::BadRecord { reason: "a version token is longer than 256 bytes" });
         }
         Ok(Self(Arc::from(bytes)))
+    }
+
+    /// The token of a directory. In [`Seen`] it stands for a symbolic link itself, wherever that leads.
+    pub fn empty() -> Self {
+        Self(Arc::from([]))
     }
 
     /// The token's bytes.
@@ -81,12 +87,20 @@ pub struct Stat {
     /// Modification time in milliseconds since 1970; zero where the store keeps none, as for directories that are only
     /// prefixes.
     pub mtime_ms: i64,
+    /// Its mode, and more that only file systems have. A symbolic link that cannot be followed counts as a file that
+    /// cannot be read.
+    pub own: OwnAttributes,
 }
 
 impl Stat {
+    /// Creates the metadata of a file.
+    pub fn file(len: u64, token: VersionToken, mtime_ms: i64) -> Self {
+        Self { kind: Kind::File, len, token, mtime_ms, own: OwnAttributes::default() }
+    }
+
     /// Creates the metadata of a directory.
     pub fn dir(mtime_ms: i64) -> Self {
-        Self { kind: Kind::Dir, len: 0, token: VersionToken(Arc::from([])), mtime_ms }
+        Self { kind: Kind::Dir, ..Self::file(0, VersionToken::empty(), mtime_ms) }
     }
 
     /// Whether this is a file.
@@ -261,6 +275,20 @@ impl Capabilities {
     }
 }
 
+/// The attributes that a store keeps on its own files. It never sets setuid or setgid, and unless this process is root,
+/// it leaves the owner the rights to read a file and to use a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeptAttributes {
+    /// None.
+    Nothing,
+    /// Modes. Its versions rest on times, so those are not set.
+    Modes,
+    /// Modes, times, ACLs, extended attributes, symbolic and hard links.
+    AllButOwners,
+    /// Also owners and groups. It [acts for users](crate::act_for), and follows no link.
+    All,
+}
+
 /// Condition on the target of a publication or a rename.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
@@ -292,9 +320,15 @@ pub struct Seen {
 }
 
 impl Seen {
+    /// Whether the source is a symbolic link that its caller does not follow.
+    pub fn is_link(&self) -> bool {
+        self.source.as_ref().is_some_and(|token| token.as_bytes().is_empty())
+    }
+
     /// A source of the other kind counts as missing: another program has put it there, and nobody has seen it.
-    fn check_kind(&self, source: &StorePath, stat: &Stat) -> Result<()> {
-        if stat.is_file() == self.source.is_some() { Ok(()) } else { Err(Error::NotFound { path: source.to_string() }) }
+    pub(crate) fn check_kind(&self, source: &StorePath, stat: &Stat) -> Result<()> {
+        let is_same = if self.is_link() { stat.own.link.is_some() } else { stat.is_file() == self.source.is_some() };
+        if is_same { Ok(()) } else { Err(Error::NotFound { path: source.to_string() }) }
     }
 }
 
@@ -426,6 +460,46 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
         let _ = dir;
         Ok(None)
+    }
+
+    /// The attributes that [`Self::set_attributes`] and [`Staged::set_attributes`] take.
+    fn kept_attributes(&self) -> KeptAttributes {
+        KeptAttributes::Nothing
+    }
+
+    /// Sets attributes of a file or directory, durably. Of a symbolic link it sets only the times and the owner. After
+    /// a failure some may be set.
+    async fn set_attributes(&self, path: &StorePath, change: &AttributeChange) -> Result<()> {
+        let _ = (path, change);
+        Err(Error::NotSupported { store: self.uri().to_owned(), operation: "set attributes" })
+    }
+
+    /// The extended attributes of a path that [`Self::set_attributes`] could have set.
+    async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
+        let _ = path;
+        Ok(Vec::new())
+    }
+
+    /// The target of a symbolic link; `None` if the path is none.
+    async fn link_target(&self, path: &StorePath) -> Result<Option<String>> {
+        let _ = path;
+        Err(Error::NotSupported { store: self.uri().to_owned(), operation: "read a symbolic link" })
+    }
+
+    /// Gives a version of a file a second name, which must not exist.
+    ///
+    /// # Errors
+    /// `NotSupported` if this file can only be copied there.
+    async fn link(&self, from: &StorePath, token: &VersionToken, to: &StorePath) -> Result<()> {
+        let _ = (from, token, to);
+        Err(Error::NotSupported { store: self.uri().to_owned(), operation: "make a hard link" })
+    }
+
+    /// The versions that have the content of this one, oldest first, because this store has lately changed only the
+    /// names or attributes of their file. Empty if it knows no other.
+    fn versions_like(&self, token: &VersionToken) -> Vec<VersionToken> {
+        let _ = token;
+        Vec::new()
     }
 
     /// Deletes a file. If the store can compare versions, a request that arrives late does not delete a newer one.

@@ -27,6 +27,7 @@ pub(super) fn file_info() -> FileInfo {
         is_mount: false,
         attributes: Some(attributes()),
         has_acl: false,
+        own: Default::default(),
     }
 }
 
@@ -43,6 +44,7 @@ pub(super) fn directory_info() -> FileInfo {
         is_mount: true,
         attributes: None,
         has_acl: false,
+        own: Default::default(),
     }
 }
 
@@ -59,9 +61,36 @@ pub(super) fn samples(s: &mut super::Samples) {
         Operation::Create { path: "/a".into(), overwrite: true, parents: false, write_type, block_bytes: 0, terms },
         Operation::Complete { file, length: 5, attributes: Some(attributes.clone().into()) },
         Operation::Mkdir { path: "/d".into(), parents: false, attributes: Some(attributes.clone().into()) },
-        Operation::PublishIntent { file, length: 5, record: vec![], worker, incarnation, attributes: given },
+        Operation::PublishIntent {
+            file,
+            length: 5,
+            record: vec![],
+            worker,
+            incarnation,
+            attributes: given,
+            staged_attributes: None,
+        },
     ];
     s.ask("batch.terms", &Batch { first: Serial(1), operations }, &[]);
+    let extended = vec![("user.a".into(), Some(vec![1]))];
+    let change =
+        Box::new(citius_wire::AttributeChange { attributes: attributes.clone(), extended, ..Default::default() });
+    let staged_attributes = Some(change.clone());
+    let intent = Operation::PublishIntent {
+        file,
+        length: 5,
+        record: vec![],
+        worker,
+        incarnation,
+        attributes: None,
+        staged_attributes,
+    };
+    s.ask("batch.staged_attributes", &Batch { first: Serial(1), operations: vec![intent] }, &[]);
+    let link =
+        citius_wire::Link { length: 4, modified: Time::from_ns(1_000_000_007), end: citius_wire::LinkEnd::Inside };
+    let own = citius_wire::OwnAttributes { mode: Some(0o750), extra_ns: 9, link: Some(link.into()) };
+    let results = vec![Ok(Outcome::AttributesToSet(change)), Ok(Outcome::Info(FileInfo { own, ..file_info() }))];
+    s.answer::<Batch>("batch.own_attributes", Ok(BatchReply { results }), &[]);
     let closing = Closing { attributes, metadata: Some(vec![("content-type".into(), "text/plain".into())]) };
     let published = closing.reply()(file);
     s.ask("publish.closing", &Publish { handle: Handle(1), length: 5, closing: closing.clone() }, &[]);

@@ -614,6 +614,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             worker: WorkerId(1),
             incarnation: Incarnation(5),
             attributes: None,
+            staged_attributes: None,
         },
         Operation::PublishDone { file, token: b"etag".to_vec() },
         Operation::PublishFailed { file },

@@ -55,6 +55,7 @@ pub(super) fn samples(s: &mut Samples) {
         &Batch { first: Serial(1), operations: vec![Operation::Exchange(path(), "/data/c".into())] },
         &[],
     );
+    s.ask("link", &Batch { first: Serial(1), operations: vec![Operation::Link(path(), "/data/c".into())] }, &[]);
     let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
     s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
     let phase = UploadPhase::Completed(version, [3; 16]);

@@ -150,16 +150,16 @@ impl Client {
         wait(self.0.copy(&from.0, to, options, on_progress))?
     }
 
-    /// As [`AsyncClient::copy_with_mode`], blocking. It has the same errors.
-    pub fn copy_with_mode(
+    /// As [`AsyncClient::copy_with_attributes`], blocking. It has the same errors.
+    pub fn copy_with_attributes(
         &self,
         from: &File,
         to: &str,
         options: CreateOptions,
-        mode: Option<u32>,
+        attributes: &Attributes,
         on_progress: &dyn Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        wait(self.0.copy_with_mode(&from.0, to, options, mode, on_progress))?
+        wait(self.0.copy_with_attributes(&from.0, to, options, attributes, on_progress))?
     }
 
     /// As [`AsyncClient::copy_by_reading`], blocking. It has the same errors.
@@ -168,10 +168,10 @@ impl Client {
         from: &File,
         to: &str,
         options: CreateOptions,
-        mode: Option<u32>,
+        attributes: &Attributes,
         on_progress: &dyn Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        wait(self.0.copy_by_reading(&from.0, to, options, mode, on_progress))?
+        wait(self.0.copy_by_reading(&from.0, to, options, attributes, on_progress))?
     }
 
     /// As [`AsyncClient::copy_in_store`], blocking. It has the same errors.

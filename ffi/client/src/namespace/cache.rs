@@ -372,6 +372,7 @@ mod tests {
             is_mount: false,
             attributes: None,
             has_acl: false,
+            own: Default::default(),
         };
         let opened = Opened {
             info,

@@ -376,6 +376,7 @@ pub(crate) fn path_of(operation: &Operation) -> Option<&str> {
         | Operation::Delete { path, .. }
         | Operation::Rename { from: path, .. }
         | Operation::Exchange(path, _)
+        | Operation::Link(_, path)
         | Operation::SetAttributes { path, .. }
         | Operation::SetPinned { path, .. }
         | Operation::SetQuota { path, .. }
@@ -400,7 +401,9 @@ fn options_bytes(options: &[(String, Secret)]) -> usize {
 /// metadata and in the capability.
 fn operation_bytes(operation: &Operation) -> usize {
     let text = match operation {
-        Operation::Rename { from, to, .. } | Operation::Exchange(from, to) => from.len() + to.len(),
+        Operation::Rename { from, to, .. } | Operation::Exchange(from, to) | Operation::Link(from, to) => {
+            from.len() + to.len()
+        }
         Operation::MountAdd { path, uri, options, .. } => path.len() + uri.len() + options_bytes(options),
         Operation::MountSet { path, options, unset } => {
             path.len() + options_bytes(options) + unset.iter().map(|name| name.len() + 16).sum::<usize>()

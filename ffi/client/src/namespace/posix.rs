@@ -17,6 +17,7 @@ pub enum PathChange<'a> {
     Delete { path: &'a str, recursive: bool },
     Rename { from: &'a str, to: &'a str, overwrite: bool },
     Exchange(&'a str, &'a str),
+    Link { from: &'a str, to: &'a str },
 }
 
 impl AsyncClient {
@@ -46,7 +47,7 @@ impl AsyncClient {
         self.execute_expecting_done(Operation::SetExtendedAttribute(Box::new(change)), &path).await
     }
 
-    /// The relative target of a symbolic link in a mounted folder; `None` if the path is no link. Other calls follow links.
+    /// The target of a symbolic link in a mounted folder; `None` if the path is no link. Other calls follow links.
     ///
     /// # Errors
     /// `Unsupported` for other under-stores, or another status that the master returns.
@@ -162,6 +163,7 @@ impl AsyncClient {
             PathChange::Rename { from, to, overwrite } => {
                 Operation::Rename { from: from.into(), to: to.into(), overwrite }
             }
+            PathChange::Link { from, to } => Operation::Link(from.into(), to.into()),
             PathChange::Exchange(one, other) => Operation::Exchange(one.into(), other.into()),
         })
     }

@@ -43,22 +43,22 @@ impl AsyncClient {
         options: CreateOptions,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        self.copy_with_mode(from, to, options, None, on_progress).await
+        self.copy_with_attributes(from, to, options, &Attributes::default(), on_progress).await
     }
 
-    /// As [`AsyncClient::copy`], but the target gets `mode` before it gets any content, so that nobody else can read it in between.
+    /// As [`AsyncClient::copy`], but the target gets attributes with its content, so nobody can read it without them.
     ///
     /// # Errors
     /// Also as [`AsyncClient::set_attributes`].
-    pub async fn copy_with_mode(
+    pub async fn copy_with_attributes(
         &self,
         from: &AsyncFile,
         to: &str,
         options: CreateOptions,
-        mode: Option<u32>,
+        attributes: &Attributes,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        self.copy_to(from, CopyTarget::new(to, options, &Attributes::of_mode(mode).into()), on_progress).await
+        self.copy_to(from, CopyTarget::new(to, options, &attributes.clone().into()), on_progress).await
     }
 
     /// As [`AsyncClient::copy_to`], but the bytes and the metadata pass through this program. For a cached file that
@@ -89,7 +89,8 @@ impl AsyncClient {
         }
     }
 
-    /// As [`AsyncClient::copy_with_mode`], but the data always passes through this program, so the copy is cached as its write type says.
+    /// As [`AsyncClient::copy_with_attributes`], but the data always passes through this program, so the copy is
+    /// cached as its write type says.
     ///
     /// # Errors
     /// `Aborted` if the copy was cancelled. Otherwise as [`AsyncFile::read_at`] and [`AsyncClient::write_file`].
@@ -98,10 +99,10 @@ impl AsyncClient {
         from: &AsyncFile,
         to: &str,
         options: CreateOptions,
-        mode: Option<u32>,
+        attributes: &Attributes,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        let terms = Attributes::of_mode(mode).into();
+        let terms = attributes.clone().into();
         let target = CopyTarget::new(to, options, &terms);
         write_copy(self.create_target(target).await?, from, on_progress).await
     }

@@ -7,13 +7,13 @@ use super::path_locks::Access;
 use super::versions::Occasion;
 use super::{Entry, Handle, Metadata, MetadataChange, NodeId, StatPurpose, Vfs};
 use crate::error::Result;
-use citius_client::{Attributes, EntryKind, FILE_BYTES_MAX, FileInfo, Persistence, Status, none_if_missing};
+use citius_client::{Attributes, EntryKind, FILE_BYTES_MAX, FileInfo, Persistence, none_if_missing};
 use citius_wire::{SYMLINK_MODE, is_at_or_below};
 use rustix::fs::{FileType, XattrFlags};
 use rustix::io::Errno;
 
 /// Only such names, and ACLs, are kept. The kernel and `ls` ask for others all the time, which costs no request.
-const USER_PREFIX: &str = "user.";
+const USER_PREFIX: &str = citius_wire::USER_ATTRIBUTE_PREFIX;
 /// These show and control the cache. They are not listed, so that copies do not take them along.
 const OWN_PREFIX: &str = "user.citius.";
 const OWNER_READS_AND_WRITES: u32 = 0o600;
@@ -257,26 +257,23 @@ impl Vfs {
     }
 
     pub(super) async fn stat_if_there(&self, path: &str) -> Result<Option<FileInfo>> {
-        let Some(info) = none_if_missing(Box::pin(self.client().stat(path)).await)? else { return Ok(None) };
-        self.without_following(path, info).await.map(Some)
+        let info = none_if_missing(Box::pin(self.client().stat(path)).await)?;
+        Ok(if path == self.config.root.as_str() { info } else { info.map(without_following) })
     }
+}
 
-    /// The cluster shows a folder's link to a directory as that directory, which `rm -r` would empty. Makes it a link again.
-    pub(super) async fn without_following(&self, path: &str, info: FileInfo) -> Result<FileInfo> {
-        let is_top = info.is_mount || path == self.config.root.as_str();
-        if info.kind == EntryKind::File || is_top || self.mounts_without_links.lock().contains(&info.mount) {
-            return Ok(info);
-        }
-        let target = match Box::pin(self.client().link_target(path)).await {
-            Err(error) if error.status() == Status::Unsupported => {
-                self.mounts_without_links.lock().insert(info.mount);
-                None
-            }
-            target => target?,
-        };
-        let Some(target) = target else { return Ok(info) };
-        let attributes = Some(Box::new(Attributes { mode: Some(SYMLINK_MODE), ..Attributes::default() }));
-        Ok(FileInfo { length: target.len() as u64, attributes, ..info })
+/// The cluster describes a folder's link by its target. Makes it a link again, as a bucket would have it.
+pub(super) fn without_following(info: FileInfo) -> FileInfo {
+    let Some(link) = info.own.link.as_deref().copied() else { return info };
+    let Attributes { owner, group, .. } = *info.attributes.clone().unwrap_or_default();
+    let attributes =
+        Attributes { owner, group, mode: Some(SYMLINK_MODE), modified: Some(link.modified), accessed: None };
+    FileInfo {
+        kind: EntryKind::File,
+        length: link.length,
+        attributes: Some(Box::new(attributes)),
+        has_acl: false,
+        ..info
     }
 }
 

@@ -10,7 +10,7 @@
 use super::editor::Editor;
 use super::nodes::Node;
 use super::path_locks::Access;
-use super::saved::{Record, Usage};
+use super::saved::Record;
 use super::{Call, Handle, NodeId, Vfs};
 use crate::error::{Error, Result};
 use citius_client::AsyncClient;
@@ -95,12 +95,11 @@ impl Vfs {
             published = file.publish().await;
         }
         let unlocked = file.unlock_all(|lock| handles == 0 || owners.contains(&lock.owner)).await;
-        self.nodes.lock().update(id, |Node { record, moved_appends, executions, .. }| {
-            executions.retain(|running| *running != handle);
-            moved_appends.note_release(handle, handles.saturating_sub(writers));
-            if !moved_appends.has_stale_readers() {
-                record.usage = record.usage.min(Usage::Mutable);
-            }
+        self.nodes.lock().update(id, |node| {
+            node.executions.retain(|running| *running != handle);
+            node.moved_appends.note_release(handle, handles.saturating_sub(writers));
+            node.record_stale_readers();
+            let record = &mut node.record;
             record.handles = handles;
             record.writers = writers;
             record.has_editors &= writers > 0;

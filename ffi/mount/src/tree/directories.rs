@@ -235,7 +235,7 @@ impl Vfs {
                 return Err(Error::new(Status::Unsupported, text).with_path(path).into());
             }
             if info.path.len() <= super::NAME_BYTES_MAX {
-                let info = self.without_following(&format!("{path}/{}", info.path), info).await?;
+                let info = super::attributes::without_following(info);
                 by_offset.entry(id.offset_of_child(&info.path)).or_insert(Listed::Published(info));
             }
         }

@@ -92,6 +92,14 @@ impl Editor<'_> {
         drop(user.nodes.lock().update(self.id, |node| node.record.file_uid = user.caller.uid));
     }
 
+    /// Tells the node at once if the draft has gone on top of another host's version.
+    pub(super) fn note_rebase(&mut self) -> Result<()> {
+        if !self.draft_if_any().is_some_and(Draft::take_rebased) {
+            return Ok(());
+        }
+        self.vfs.nodes.lock().update(self.id, Node::note_rebase)
+    }
+
     /// Saves the draft, and copies the state of the open file to the node.
     pub(super) fn update_node(&mut self) {
         let saved_as = self.save();

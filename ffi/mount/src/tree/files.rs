@@ -246,12 +246,9 @@ impl Editor<'_> {
             vfs.nodes.lock().change(self.id, |node| node.record.metadata.touch())?;
         }
         let is_dirty = self.opened()?.is_dirty();
-        let is_rebased = self.draft_if_any().is_some_and(Draft::take_rebased);
+        // Before the new handle counts: it has seen none of the bytes that have moved.
+        self.note_rebase()?;
         vfs.nodes.lock().update(self.id, |node| {
-            // Before the new handle counts: it has seen none of the bytes that have moved.
-            if is_rebased {
-                node.note_rebase();
-            }
             let record = &mut node.record;
             node.opened_at = Some(vfs.now());
             node.compared_at = node.opened_at;

@@ -82,7 +82,7 @@ impl Vfs {
             file.set_locks(before).await?;
         }
         revalidated?;
-        file.update_node();
+        file.note_rebase()?;
         // A program that takes a lock expects the content to have changed.
         self.nodes.lock().update(id, |node| node.moved_appends.note_open(handle))
     }

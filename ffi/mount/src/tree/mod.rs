@@ -63,7 +63,7 @@ use parking_lot::Mutex;
 use path_locks::{Access, PathGuard, PathLocks};
 use rustix::io::Errno;
 use saved::{SavedNodes, UserClient};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -165,7 +165,6 @@ pub struct Shared {
     paths: PathLocks,
     listings: directories::Listings,
     leases: leases::Leases,
-    mounts_without_links: Mutex<HashSet<MountId>>,
     /// In milliseconds, with the time of the answer.
     sync_intervals: Mutex<HashMap<MountId, (i64, Instant)>>,
 }
@@ -189,7 +188,6 @@ impl Vfs {
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
-            mounts_without_links: Mutex::default(),
             sync_intervals: Mutex::default(),
             callers: Mutex::default(),
             root: Caller::new(ROOT_UID, client),

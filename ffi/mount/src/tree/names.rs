@@ -8,7 +8,7 @@ use super::path_locks::Access;
 use super::takeover::NameChange;
 use super::{Call, Entry, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{CopyTarget, EntryKind, PathChange, Persistence, Status};
+use citius_client::{AsyncFile, Attributes, CopyTarget, EntryKind, PathChange, Persistence, Status};
 use citius_rpc::Deadline;
 use citius_wire::is_at_or_below;
 use core::time::Duration;
@@ -41,20 +41,30 @@ impl Vfs {
         self.finish_new((new.parent, new.name), &path).await
     }
 
-    /// Creates a symbolic link: a file whose content is the target, and whose mode says so.
+    /// Creates a symbolic link: a file whose content is the target, and whose mode says so. A folder gets a real one.
     pub async fn symlink(&self, new: NewNode<'_>, target: &[u8], call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let (_, attributes) =
             Box::pin(self.describe_new(&path, FileType::Symlink, &NewNode { mode: 0o777, ..new })).await?;
-        let change = self.name_change(new.parent, call);
+        self.write_link(&path, target, attributes, &self.name_change(new.parent, call)).await?;
+        self.finish_new((new.parent, new.name), &path).await
+    }
+
+    async fn write_link(
+        &self,
+        path: &str,
+        target: &[u8],
+        attributes: Attributes,
+        change: &NameChange<'_>,
+    ) -> Result<()> {
         if !change.is_written().await? {
-            let mut draft = self.new_file(&path);
+            let mut draft = self.new_file(path);
             draft.create_exclusively().await.map_err(exists_if_busy)?;
             draft.set_attributes(attributes).await?;
             draft.write(target, None).await?;
             draft.publish_with(|write, _| change.note_write(write)).await.map_err(exists_if_busy)?;
         }
-        self.finish_new((new.parent, new.name), &path).await
+        Ok(())
     }
 
     /// The target of a symbolic link.
@@ -62,12 +72,10 @@ impl Vfs {
         let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else {
             return Err(Errno::STALE.into());
         };
-        let file = match self.client().open(&path).await {
-            Err(error) if error.status() == Status::IsADirectory => {
-                return Ok(self.client().link_target(&path).await?.ok_or(Errno::STALE)?.into_bytes());
-            }
-            file => file?,
-        };
+        if self.stat_if_there(&path).await?.ok_or(Errno::STALE)?.own.link.is_some() {
+            return Ok(self.client().link_target(&path).await?.ok_or(Errno::STALE)?.into_bytes());
+        }
+        let file = self.client().open(&path).await?;
         if super::Metadata::of(&file.info(), &self.config).kind() != FileType::Symlink {
             return Err(Errno::STALE.into());
         }
@@ -76,38 +84,74 @@ impl Vfs {
         Ok(target)
     }
 
-    /// Publishes a copy of a file under a name that is free, atomically across hosts. The two show as one inode, until
-    /// either changes.
+    /// Gives a file a name that is free, atomically across hosts: a hard link in a folder, and otherwise a copy. The
+    /// two show as one inode, until either changes.
     pub async fn link(&self, id: NodeId, (parent, name): Name<'_>, call: Call) -> Result<Entry> {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
         let mut file = self.edit(id).await?;
         file.publish_for_new_name().await?;
-        let source = self.client().open(&from).await?;
         let change = self.name_change(parent, call);
-        let (attributes, acl) = Box::pin(self.permissions_of_copy(source.info(), parent)).await?;
-        if !change.is_written().await? {
-            let note = |write| change.note_write(write);
-            let terms = attributes.into();
-            let mut target = CopyTarget::new(&to, self.create_options(), &terms);
-            target.acl = acl.as_ref();
-            target.on_create = &note;
-            // Only the under-store can give a copy the encryption key of another program's object.
-            let is_written_here = self.nodes.lock().get(id)?.written_by != 0;
-            let copied = if is_written_here && source.is_in_bucket() && source.len() <= QUICK_COPY_BYTES_MAX {
-                Box::pin(self.client().copy_from_cache(&source, target)).await
-            } else {
-                Box::pin(self.client().copy_to(&source, target, |_| true)).await
-            };
-            copied.map_err(exists_if_busy)?;
+        let found = self.stat_if_there(&from).await?.ok_or(Errno::NOENT)?;
+        if found.own.link.is_some() {
+            let target = self.client().link_target(&from).await?.ok_or(Errno::STALE)?;
+            let (attributes, _) = Box::pin(self.permissions_of_copy(found, parent)).await?;
+            self.write_link(&to, target.as_bytes(), attributes, &change).await?;
+            return self.finish_new((parent, name), &to).await;
         }
+        // Each change of its names gives a file of a folder a new version, which its readers survive only while the
+        // leading master remembers that.
+        let may_link = found.own.mode.is_some() && file.record()?.handles == 0;
+        let version = if may_link && self.link_in_folder([&from, &to], &change).await? {
+            self.client().stat(&from).await?.version
+        } else {
+            let source = self.client().open(&from).await?;
+            Box::pin(self.copy_as_link((id, &source), (parent, &to), &change)).await?;
+            source.info().version
+        };
         drop(file);
         self.nodes.lock().change(id, |node| node.record.metadata.changed_ns = now_ns())?;
         let copy = self.finish_new((parent, name), &to).await?;
         let mut nodes = self.nodes.lock();
         match nodes.get(copy.node)?.source_of_times {
-            Some((version, _)) => nodes.join_as_links((id, source.info().version), (copy.node, version)),
+            Some((of_copy, _)) => nodes.join_as_links((id, version), (copy.node, of_copy)),
             None => Ok(copy),
         }
+    }
+
+    /// Returns false if the file must be copied instead.
+    async fn link_in_folder(&self, [from, to]: [&str; 2], change: &NameChange<'_>) -> Result<bool> {
+        if change.is_written().await? {
+            return Ok(false);
+        }
+        match change.execute(0, PathChange::Link { from, to }, to).await {
+            Err(refusal) if refusal.status() == Status::Unsupported => Ok(false),
+            linked => linked.map(|()| true).map_err(exists_if_busy),
+        }
+    }
+
+    async fn copy_as_link(
+        &self,
+        (id, source): (NodeId, &AsyncFile),
+        (parent, to): (NodeId, &str),
+        change: &NameChange<'_>,
+    ) -> Result<()> {
+        let (attributes, acl) = Box::pin(self.permissions_of_copy(source.info(), parent)).await?;
+        if change.is_written().await? {
+            return Ok(());
+        }
+        let note = |write| change.note_write(write);
+        let terms = attributes.into();
+        let mut target = CopyTarget::new(to, self.create_options(), &terms);
+        target.acl = acl.as_ref();
+        target.on_create = &note;
+        // Only the under-store can give a copy the encryption key of another program's object.
+        let is_written_here = self.nodes.lock().get(id)?.written_by != 0;
+        let copied = if is_written_here && source.is_in_bucket() && source.len() <= QUICK_COPY_BYTES_MAX {
+            Box::pin(self.client().copy_from_cache(source, target)).await
+        } else {
+            Box::pin(self.client().copy_to(source, target, |_| true)).await
+        };
+        copied.map(drop).map_err(exists_if_busy)
     }
 
     /// Deletes a file or an empty directory. An open file goes on in the spool, and with the bytes that are cached.
@@ -116,17 +160,8 @@ impl Vfs {
         let change = self.name_change(parent, call);
         let victim = self.prepare_removal((parent, name), &path, &change).await?;
         let is_new = victim.as_ref().is_some_and(Editor::is_new);
-        let delete =
-            |recursive| change.execute(u8::from(recursive), PathChange::Delete { path: &path, recursive }, &path);
-        match delete(change.has_reached(1)).await {
+        match change.execute(0, PathChange::Delete { path: &path, recursive: false }, &path).await {
             Err(missing) if missing.status() == Status::NotFound && is_new => {}
-            // The cluster has looked into the target of a link. A recursive delete removes only the link.
-            Err(full)
-                if full.status() == Status::NotEmpty
-                    && matches!(self.client().link_target(&path).await, Ok(Some(_))) =>
-            {
-                delete(true).await?
-            }
             deleted => deleted?,
         }
         self.finish_removal((parent, name), victim).await

@@ -134,9 +134,15 @@ impl Node {
     pub(super) fn note_rebase(&mut self) {
         self.record.has_stale_pages = true;
         self.moved_appends.note_rebase(self.record.handles > self.record.writers);
-        if self.moved_appends.has_stale_readers() {
-            self.record.usage = Usage::Overtaken;
-        }
+        self.record_stale_readers();
+    }
+
+    /// Lets the next server know whether readers have been overtaken.
+    pub(super) fn record_stale_readers(&mut self) {
+        self.record.usage = match self.moved_appends.has_stale_readers() {
+            true => Usage::Overtaken,
+            false => self.record.usage.min(Usage::Mutable),
+        };
     }
 
     /// Takes the cluster's metadata. An open file keeps the length of its own version.

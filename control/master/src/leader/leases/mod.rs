@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::Leader;
 use crate::metadata_cache::{MetadataCache, SyncInterval};
-use crate::state::{AccessChange, Change, ConditionChange, Mount, State};
+use crate::state::{AccessChange, Action, Change, ConditionChange, Mount, State};
 use table::{LeaseTable, PendingRecall};
 
 /// The longest lease, for mounts with a longer sync interval.
@@ -204,7 +204,7 @@ fn with_rights_at(state: &State, path: &str) -> Vec<NamespacePath> {
 
 /// The paths at which a change alters what clients may have cached.
 fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
-    let named = |path: &str| NamespacePath::parse(path).into_iter().collect();
+    let named = |path: &str| Vec::from_iter(NamespacePath::parse(path));
     let of_file = |key: FileKey| state.file(key).map(|file| state.path_of(file)).into_iter().collect();
     let mut paths: Vec<NamespacePath> = match change {
         Change::MountAdd { path, .. } | Change::MountRemove { path } | Change::MountSet { path, .. } => {
@@ -220,6 +220,8 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::Object(change) if let ObjectChange::SetProperties { path, version: Some(_), .. } = &**change => {
             named(path)
         }
+        Change::SetOnFile(set) => state.path_in(set.mount, &set.store_path).into_iter().collect(),
+        Change::IntentBegin { action: Action::Link { from, to }, .. } => [named(from), named(to)].concat(),
         Change::IntentBegin { action, .. } => action.paths().flat_map(NamespacePath::parse).collect(),
         Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
             of_file(*file)

@@ -43,8 +43,10 @@ impl Default for CallTimeouts {
 pub(super) enum Call {
     /// Accesses a single file or name.
     Short,
-    /// Changes something, or accesses many names.
+    /// Writes to an open file, or accesses many names.
     Long,
+    /// Changes names or attributes, or opens a file for that. It may [act for a user](crate::act_for).
+    Change,
 }
 
 /// The blocking calls of one mount.
@@ -109,7 +111,7 @@ impl Calls {
         match call {
             _ if self.overdue.load(Ordering::Acquire) > 0 => self.timeouts.overdue,
             Call::Short => self.timeouts.short,
-            Call::Long => self.timeouts.long,
+            Call::Long | Call::Change => self.timeouts.long,
         }
     }
 }

@@ -1,13 +1,73 @@
-//! Finds symbolic links, which all other calls show as their targets. A move out of the store must know them.
+//! Symbolic links, which most calls show as their targets, and hard links.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-use rustix::{fd::AsFd, fs::AtFlags};
+use rustix::{
+    fd::AsFd,
+    fs::{AtFlags, FileType, Mode},
+    io::Errno,
+};
 
-use crate::StorePath;
+use super::{
+    Inner,
+    attributes::path_of,
+    root::{Root, io_error, to_token},
+};
+use crate::{Error, Result, StorePath, VersionToken, fence::BlockingChange};
+
+/// See [`crate::UnderStore::link_target`].
+pub(super) fn target(root: &Root, path: &StorePath) -> Result<Option<String>> {
+    let fd = match root.open_name(path) {
+        Err(Error::NotFound { .. } | Error::NotADirectory { .. }) => return Ok(None),
+        fd => fd?,
+    };
+    let not_text = |_| Error::NotAFile { path: path.to_string(), what: "a symbolic link whose target is not UTF-8" };
+    match rustix::fs::readlinkat(&fd, "", Vec::new()) {
+        Ok(target) => target.into_string().map(Some).map_err(not_text),
+        Err(Errno::NOENT | Errno::INVAL) => Ok(None),
+        Err(errno) => Err(io_error(path.as_str(), "readlink", errno)),
+    }
+}
+
+/// See [`crate::UnderStore::link`].
+pub(super) fn hard_link(
+    inner: &Inner,
+    (from, token): (&StorePath, &VersionToken),
+    to: &StorePath,
+    change: &BlockingChange,
+) -> Result<()> {
+    let source = inner.root().open_name(from)?;
+    let parent = inner.root().open_parent(to)?;
+    let stat = rustix::fs::fstat(&source).map_err(|errno| io_error(from.as_str(), "stat", errno))?;
+    let only_copy = || Error::NotSupported { store: inner.uri.clone(), operation: "make this hard link" };
+    if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile
+        || Mode::from_raw_mode(stat.st_mode).intersects(Mode::SUID | Mode::SGID)
+        || to_token(&stat) != *token
+    {
+        return Err(only_copy());
+    }
+    change.check(to.as_str())?;
+    let source_path = path_of(&source);
+    let watched = inner.same_content.watch(source).ok_or_else(only_copy)?;
+    match rustix::fs::linkat(rustix::fs::CWD, source_path, &parent, to.name(), AtFlags::SYMLINK_FOLLOW) {
+        Err(Errno::PERM | Errno::XDEV | Errno::MLINK | Errno::NOTSUP | Errno::NOSYS) => return Err(only_copy()),
+        linked => linked.map_err(|errno| io_error(to.as_str(), "link", errno))?,
+    }
+    drop(watched);
+    rustix::fs::fsync(&parent).map_err(|errno| io_error(to.as_str(), "fsync", errno))
+}
+
+/// Refuses the rename of a link that would then lead elsewhere. Its caller takes it for the file that it leads to.
+pub(super) fn check_keeps_target(root: &Root, from: &StorePath, to: &StorePath) -> Result<()> {
+    if from.parent() == to.parent() || keeps_target(root.open_parent(from)?, from.name(), root.open_parent(to)?) {
+        return Ok(());
+    }
+    let reason = "it is a symbolic link that would lead elsewhere from its new directory; copy it, and then remove it";
+    Err(Error::InvalidName { path: from.to_string(), reason: reason.to_owned() })
+}
 
 /// Whether one of the directories from `top` down to `path` is a link.
 pub(super) fn is_behind_link(folder: &Path, top: &StorePath, path: &StorePath) -> bool {
@@ -37,9 +97,9 @@ pub(super) fn find_inner_link(root: &Path) -> Option<PathBuf> {
     None
 }
 
-/// Whether the link `name` in `dir` would lead to the same file if it were in `other_dir`. Nothing is opened.
-pub(super) fn leads_to_same(dir: impl AsFd, name: &str, other_dir: impl AsFd) -> bool {
-    let Ok(target) = rustix::fs::readlinkat(&dir, name, Vec::new()) else { return false };
+/// Whether `name` in `dir` would lead to the same file if it were in `other_dir`. Nothing is opened.
+fn keeps_target(dir: impl AsFd, name: &str, other_dir: impl AsFd) -> bool {
+    let Ok(target) = rustix::fs::readlinkat(&dir, name, Vec::new()) else { return true };
     let id_from = |dir| rustix::fs::statat(dir, &target, AtFlags::empty()).ok().map(|stat| (stat.st_dev, stat.st_ino));
     id_from(dir.as_fd()) == id_from(other_dir.as_fd())
 }

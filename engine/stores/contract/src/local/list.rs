@@ -1,8 +1,7 @@
 //! Lists and deletes local directories. A listing reads all names once, keeps them until its stream is dropped, and gets
 //! their metadata page by page.
 //!
-//! Listings refuse a link that leads back to one of its parent folders, so that recursive listings end. Its path can
-//! still be used directly.
+//! Listings mark a link that leads back to one of its parent folders, so that recursive listings can end.
 
 use std::{
     ffi::CStr,
@@ -11,6 +10,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use citius_wire::LinkEnd;
 use futures::{StreamExt, stream};
 use rustix::{
     fs::{self, AtFlags, FileType, Mode, OFlags, RawDir},
@@ -21,11 +21,9 @@ use super::{
     Inner,
     calls::Call,
     names::Names,
-    root::{describe, io_error, to_stat},
+    root::{io_error, stat_of_link, to_stat},
 };
 use crate::{Entry, Error, PAGE_ENTRIES_MAX, Page, Pages, Refusal, Result, StorePath, fence::BlockingChange};
-
-const LINK_TO_ANCESTOR: &str = "a symbolic link back to a folder that it is in";
 
 /// A listing between two pages.
 struct Listing {
@@ -63,12 +61,8 @@ impl Listing {
             };
             match self.directory.stat_entry(inner, dir, text) {
                 Ok(stat) => page.entries.push(Entry { name: text.to_owned(), stat }),
-                // The file was deleted since the names were read. `stat_entry` returns another error for a link to
-                // nothing.
+                // The file was deleted since the names were read.
                 Err(Error::NotFound { .. }) => {}
-                Err(Error::EscapesMount { .. }) => {
-                    page.refused.push(refuse("a symbolic link leads out of the mounted folder"));
-                }
                 Err(Error::NotAFile { what, .. }) => page.refused.push(refuse(what)),
                 Err(Error::PermissionDenied { .. }) => page.refused.push(refuse("access is denied")),
                 Err(Error::InvalidName { .. }) => page.refused.push(refuse("the path is too long")),
@@ -89,15 +83,17 @@ impl Directory {
             return to_stat(name, &stat);
         }
         // A link can lead anywhere beneath the mount, so it is resolved from the root.
-        let stat = match inner.root().stat_raw(&dir.join(name)?) {
-            Err(Error::NotFound { path }) => return Err(Error::NotAFile { path, what: describe(FileType::Symlink) }),
-            other => other?,
-        };
-        let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
-        if is_dir && self.ancestors.get_or_init(|| ancestors_of(inner, dir)).contains(&(stat.st_dev, stat.st_ino)) {
-            return Err(Error::NotAFile { path: name.to_owned(), what: LINK_TO_ANCESTOR });
+        let path = dir.join(name)?;
+        let target = inner.root().stat_raw(&path);
+        let is_above = target.as_ref().is_ok_and(|target| {
+            FileType::from_raw_mode(target.st_mode) == FileType::Directory
+                && self.ancestors.get_or_init(|| ancestors_of(inner, dir)).contains(&(target.st_dev, target.st_ino))
+        });
+        let mut stat = stat_of_link(&path, &stat, target)?;
+        if let Some(link) = stat.own.link.as_mut().filter(|_| is_above) {
+            link.end = LinkEnd::Above;
         }
-        to_stat(name, &stat)
+        Ok(stat)
     }
 }
 
@@ -150,7 +146,12 @@ pub(super) fn delete_tree(parent: &OwnedFd, name: &str, shown: &str, change: &Bl
         let below = unlink_files(&dir, shown, change)?;
         if below.is_empty() {
             change.check(shown)?;
-            match fs::unlinkat(parent, path.as_slice(), AtFlags::REMOVEDIR) {
+            let removed = match path.iter().rposition(|byte| *byte == b'/') {
+                Some(slash) => fs::openat2(parent, &path[..slash], flags, Mode::empty(), resolve)
+                    .and_then(|above| fs::unlinkat(above, &path[slash + 1..], AtFlags::REMOVEDIR)),
+                None => fs::unlinkat(parent, path.as_slice(), AtFlags::REMOVEDIR),
+            };
+            match removed {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(errno) => return Err(failed(errno)),
             }

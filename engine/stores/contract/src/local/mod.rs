@@ -2,7 +2,7 @@
 //!
 //! Names can contain any UTF-8 text. A version consists of inode, size, modification time and change time in
 //! nanoseconds, so a rename, a chmod or a new hard link also creates a new version. `version.rs` handles what these do not
-//! show.
+//! show, and `same_content.rs` remembers the versions that this store has made that way.
 //!
 //! The folder may be replaced while it is mounted. So its path is looked up again, at most every 10 ms, and before each
 //! change.
@@ -15,8 +15,10 @@
 //!
 //! - `file_system.rs` knows which file systems are local; `calls.rs` limits the calls; `identity.rs` compares folders.
 //! - `root.rs` resolves paths beneath the folder; `directory.rs` looks up names in one directory, and `names.rs`
-//!   reads all of them; `list.rs` lists and deletes trees; `links.rs` finds symbolic links; `staging.rs` writes.
+//!   reads all of them; `list.rs` lists and deletes trees; `links.rs` finds symbolic links; `staging.rs` writes;
+//!   `temp.rs` has its sealed files; `attributes.rs` sets modes, times and the like.
 
+mod attributes;
 mod calls;
 mod directory;
 mod file_system;
@@ -25,7 +27,9 @@ mod links;
 mod list;
 mod names;
 mod root;
+mod same_content;
 mod staging;
+mod temp;
 mod version;
 
 use std::{
@@ -42,6 +46,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use citius_wire::AttributeChange;
 use parking_lot::{Mutex, RwLock};
 use rustix::{
     fs::{self, AtFlags, Mode},
@@ -57,13 +62,16 @@ pub use self::{
 };
 use self::{
     calls::{Call, Calls, NoAnswer},
-    root::{Root, io_error, to_stat},
+    root::{Root, io_error, to_token},
+    same_content::SameContent,
     staging::LocalStaged,
 };
 use crate::{
-    Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, LocalReads, LocalStat, OrphanedWrite,
-    PATH_BYTES_MAX, Pages, ReadSink, Result, Settled, SmallFile, Staged, StagedRecord, Stat, StorePath, SweepReport,
-    Traffic, UnderStore, VersionToken, fence::BlockingChange,
+    Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, KeptAttributes, LocalReads, LocalStat, MovedFile,
+    OrphanedWrite, PATH_BYTES_MAX, Pages, ReadSink, Result, Seen, Settled, SmallFile, Staged, StagedRecord, Stat,
+    StorePath, SweepReport, Traffic, UnderStore, VersionToken,
+    account::{AsUser, current_user},
+    fence::BlockingChange,
 };
 
 /// How often at most the path of the folder is looked up for metadata of a local file system. A `stat` of a path costs as much
@@ -78,6 +86,16 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct LocalStore {
     inner: Arc<Inner>,
+}
+
+/// The rights with which a folder is changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FolderPermissions {
+    /// Those of this process. Links are followed within the folder.
+    OfProcess,
+    /// Those of [the user](crate::act_for). No link is followed: it would lead past the directories that guard its
+    /// target.
+    OfUsers,
 }
 
 /// State that blocking calls and listings share.
@@ -95,6 +113,8 @@ struct Inner {
     single_syncs: AtomicU64,
     /// Versions of files that grow. Readers on other threads open them later, when they have grown.
     growing: Mutex<VecDeque<LocalVersion>>,
+    same_content: SameContent,
+    permissions: FolderPermissions,
     uri: String,
     traffic: Traffic,
     calls: Calls,
@@ -124,7 +144,7 @@ impl Inner {
                 return Ok(Arc::clone(root));
             }
         }
-        let now = Root::open(self.folder.clone())?;
+        let now = Root::open(self.folder.clone(), self.permissions)?;
         match &opened {
             // Its calls fail until it is mounted again; see `reopen_root`.
             Some(root) if root.is_beneath_lost_mount(&now) => return Ok(Arc::clone(root)),
@@ -165,9 +185,13 @@ impl Inner {
         work: impl FnOnce(&Arc<Self>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let inner = Arc::clone(self);
+        let acts_for_user = call == Call::Change && self.permissions == FolderPermissions::OfUsers;
+        let user = acts_for_user.then(current_user).flatten().map(|user| (user, path.to_owned()));
         let made = self.calls.make(call, move || {
             inner.current_root(0)?;
+            let as_user = user.map(|(user, path)| AsUser::begin(&user, &path)).transpose()?;
             let done = work(&inner);
+            drop(as_user);
             if done.as_ref().is_err_and(may_affect_all_files) {
                 inner.reopen_root();
             }
@@ -194,6 +218,10 @@ impl LocalStore {
     /// # Errors
     /// `InvalidUri` if the path is not absolute.
     pub fn with_timeouts(folder: PathBuf, timeouts: CallTimeouts) -> Result<Self> {
+        Self::with(folder, timeouts, FolderPermissions::OfProcess)
+    }
+
+    pub(crate) fn with(folder: PathBuf, timeouts: CallTimeouts, permissions: FolderPermissions) -> Result<Self> {
         let uri = format!("file://{}", folder.display());
         if !folder.is_absolute() {
             let reason = "the path is not absolute; write file:///path/to/folder".to_owned();
@@ -209,6 +237,8 @@ impl LocalStore {
             writes_ended,
             removes_folder,
             single_syncs,
+            same_content: SameContent::default(),
+            permissions,
             uri,
             traffic,
             calls,
@@ -235,7 +265,7 @@ impl LocalStore {
         work: impl FnOnce(&Inner, &BlockingChange) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let (change, _abandon_on_drop) = BlockingChange::new();
-        self.operation(Call::Long, path, move |inner| work(inner, &change)).await
+        self.operation(Call::Change, path, move |inner| work(inner, &change)).await
     }
 }
 
@@ -339,6 +369,41 @@ impl UnderStore for LocalStore {
         self.operation(Call::Long, dir, move |inner| Ok(links::find_inner_link(&inner.folder.join(at.as_str())))).await
     }
 
+    fn kept_attributes(&self) -> KeptAttributes {
+        match self.inner.permissions {
+            FolderPermissions::OfProcess => KeptAttributes::AllButOwners,
+            FolderPermissions::OfUsers => KeptAttributes::All,
+        }
+    }
+
+    async fn set_attributes(&self, path: &StorePath, change: &AttributeChange) -> Result<()> {
+        let (at, wanted) = (path.clone(), change.clone());
+        self.change(path, move |inner, change| attributes::set_at(inner, &at, &wanted, change)).await
+    }
+
+    async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
+        let at = path.clone();
+        self.operation(Call::Short, path, move |inner| {
+            let all = attributes::extended(&inner.root().open_name(&at)?);
+            all.map_err(|errno| io_error(at.as_str(), "getxattr", errno))
+        })
+        .await
+    }
+
+    async fn link_target(&self, path: &StorePath) -> Result<Option<String>> {
+        let at = path.clone();
+        self.operation(Call::Short, path, move |inner| links::target(&inner.root(), &at)).await
+    }
+
+    async fn link(&self, from: &StorePath, token: &VersionToken, to: &StorePath) -> Result<()> {
+        let (from, token, at) = (from.clone(), token.clone(), to.clone());
+        self.change(to, move |inner, change| links::hard_link(inner, (&from, &token), &at, change)).await
+    }
+
+    fn versions_like(&self, token: &VersionToken) -> Vec<VersionToken> {
+        self.inner.same_content.versions_like(token)
+    }
+
     async fn mkdir(&self, path: &StorePath) -> Result<()> {
         let at = path.clone();
         self.change(path, move |inner, change| {
@@ -357,7 +422,9 @@ impl UnderStore for LocalStore {
             let parent = inner.root().open_parent(&at)?;
             let failed = |errno| io_error(at.as_str(), "delete", errno);
             change.check(at.as_str())?;
+            let linked = inner.same_content.watch_other_names(&parent, at.name());
             fs::unlinkat(&parent, at.name(), AtFlags::empty()).map_err(failed)?;
+            drop(linked);
             fs::fsync(&parent).map_err(failed)
         })
         .await
@@ -386,19 +453,41 @@ impl UnderStore for LocalStore {
 
     async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
         let (at, to, condition) = (from.clone(), to.clone(), condition.clone());
-        self.change(from, move |inner, change| rename(inner, &at, &to, &condition, change)).await
+        self.change(from, move |inner, change| {
+            links::check_keeps_target(&inner.root(), &at, &to)?;
+            rename(inner, &at, &to, &condition, change)
+        })
+        .await
+    }
+
+    async fn rename_seen(
+        &self,
+        from: &StorePath,
+        to: &StorePath,
+        seen: &Seen,
+        condition: &Condition,
+    ) -> Result<Vec<MovedFile>> {
+        let (at, to, seen, condition) = (from.clone(), to.clone(), seen.clone(), condition.clone());
+        self.change(from, move |inner, change| {
+            seen.check_kind(&at, &inner.root().stat(&at)?)?;
+            if !seen.is_link() {
+                links::check_keeps_target(&inner.root(), &at, &to)?;
+            }
+            rename(inner, &at, &to, &condition, change).map(|_| Vec::new())
+        })
+        .await
     }
 
     async fn stage(&self, path: &StorePath, file_id: FileId, _len_hint: Option<u64>) -> Result<Box<dyn Staged>> {
         let at = path.clone();
-        let staged = self.operation(Call::Long, path, move |inner| LocalStaged::create(inner, at, file_id)).await?;
+        let staged = self.operation(Call::Change, path, move |inner| LocalStaged::create(inner, at, file_id)).await?;
         Ok(Box::new(staged))
     }
 
     async fn stage_all(&self, files: Vec<SmallFile>) -> Vec<Result<Box<dyn Staged>>> {
         let count = files.len();
         let stage = move |inner: &Arc<Inner>| Ok(LocalStaged::create_all(inner, files));
-        match self.operation(Call::Long, &StorePath::root(), stage).await {
+        match self.operation(Call::Change, &StorePath::root(), stage).await {
             Ok(staged) => staged.into_iter().map(|staged| Ok(Box::new(staged?) as Box<dyn Staged>)).collect(),
             Err(error) => staging::repeat_error(&error, count),
         }
@@ -408,14 +497,14 @@ impl UnderStore for LocalStore {
         let records: Vec<_> = files.iter().map(|(staged, condition)| (staged.record(), condition.clone())).collect();
         let count = records.len();
         let publish = move |inner: &Arc<Inner>| Ok(staging::publish_all(inner, &records));
-        let published = self.operation(Call::Long, &StorePath::root(), publish).await;
+        let published = self.operation(Call::Change, &StorePath::root(), publish).await;
         published.unwrap_or_else(|error| staging::repeat_error(&error, count))
     }
 
     async fn publish(&self, record: &StagedRecord, condition: &Condition) -> Result<VersionToken> {
         let (sealed, condition) = (record.clone(), condition.clone());
         let publish = move |inner: &Arc<Inner>| staging::publish_record(inner, &sealed, &condition);
-        self.inner.blocking(Call::Long, record.path.as_str(), publish).await
+        self.inner.blocking(Call::Change, record.path.as_str(), publish).await
     }
 
     async fn settle(&self, record: &StagedRecord) -> Result<Settled> {
@@ -491,11 +580,7 @@ fn open_version(inner: &Inner, path: &StorePath, token: &VersionToken) -> Result
 
 fn check_version(fd: impl rustix::fd::AsFd, path: &StorePath, token: &VersionToken) -> Result<()> {
     let stat = fs::fstat(fd).map_err(|errno| io_error(path.as_str(), "stat", errno))?;
-    if to_stat(path.as_str(), &stat)?.token == *token {
-        Ok(())
-    } else {
-        Err(Error::VersionChanged { path: path.to_string() })
-    }
+    if to_token(&stat) == *token { Ok(()) } else { Err(Error::VersionChanged { path: path.to_string() }) }
 }
 
 fn rename(
@@ -517,17 +602,13 @@ fn rename(
         return inner.root().stat(to);
     }
     let is_dir = fs::FileType::from_raw_mode(stat.st_mode) == fs::FileType::Directory;
-    if fs::FileType::from_raw_mode(stat.st_mode) == fs::FileType::Symlink
-        && !links::leads_to_same(&from_dir, from.name(), &to_dir)
-    {
-        let reason =
-            "it is a symbolic link that would lead elsewhere from its new directory; copy it, and then remove it";
-        return Err(Error::InvalidName { path: from.to_string(), reason: reason.to_owned() });
-    }
     // The kernel would let a directory replace an empty one, but no other store can do that.
     let condition = if is_dir { &Condition::MustNotExist } else { condition };
     change.check(from.as_str())?;
+    let moved = inner.same_content.watch_name(&from_dir, from.name());
+    let replaced = inner.same_content.watch_other_names(&to_dir, to.name());
     staging::rename_checked(inner, (&from_dir, from.name()), (&to_dir, to), condition)?;
+    drop((moved, replaced));
     for dir in [&to_dir, &from_dir] {
         fs::fsync(dir).map_err(|errno| io_error(to.as_str(), "fsync", errno))?;
     }

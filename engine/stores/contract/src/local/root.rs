@@ -2,20 +2,24 @@
 //!
 //! Every path is opened with `openat2(RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS)`. The kernel refuses `..`, absolute
 //! links and links out of the folder at the moment of use, so a rename between a check and a use cannot lead outside.
-//! Links that stay beneath the folder are followed.
+//! Links that stay beneath the folder are followed, unless the store acts for users.
 
 use std::{
     os::fd::{AsFd, OwnedFd},
     path::PathBuf,
 };
 
+use citius_wire::{Link, LinkEnd, OwnAttributes, Time};
 use rustix::{
     fs::{self, AtFlags, FileType, FsWord, Mode, OFlags, ResolveFlags, StatxFlags},
     io::Errno,
 };
 
-use super::file_system::{self, WholeSync};
-use crate::{Error, Kind, LocalStat, Result, Stat, StorePath, VersionToken, is_reserved};
+use super::{
+    FolderPermissions,
+    file_system::{self, WholeSync},
+};
+use crate::{Error, LocalStat, Result, Stat, StorePath, VersionToken, is_reserved};
 
 /// Number of attempts if the kernel answers EAGAIN, because a rename races with the path resolution.
 const RESOLVE_ATTEMPTS_MAX: usize = 64;
@@ -29,17 +33,18 @@ pub(super) struct Root {
     shown: PathBuf,
     /// The kind of its file system; `None` if the system call failed.
     magic: Option<FsWord>,
+    permissions: FolderPermissions,
 }
 
 impl Root {
     /// Opens the folder. Its own path can contain links.
-    pub(super) fn open(folder: PathBuf) -> Result<Self> {
+    pub(super) fn open(folder: PathBuf, permissions: FolderPermissions) -> Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let path = || folder.display().to_string();
         match fs::open(&folder, flags, Mode::empty()) {
             Ok(dir) => {
                 let magic = fs::fstatfs(&dir).ok().map(|statfs| statfs.f_type);
-                Ok(Self { dir, shown: folder, magic })
+                Ok(Self { dir, shown: folder, magic, permissions })
             }
             Err(Errno::NOENT) => Err(Error::MissingFolder { path: path() }),
             Err(Errno::NOTDIR) => Err(Error::NotAFolder { path: path() }),
@@ -50,7 +55,7 @@ impl Root {
     /// Checks that the mounted path still leads to the opened folder, and that it can be read.
     pub(super) fn check(&self) -> Result<()> {
         let shown = self.shown.display().to_string();
-        let now = Self::open(self.shown.clone())?;
+        let now = Self::open(self.shown.clone(), self.permissions)?;
         let ids = |fd: &OwnedFd| fs::fstat(fd).map(|stat| (stat.st_dev, stat.st_ino));
         match (ids(&now.dir), ids(&self.dir)) {
             (Ok(now), Ok(then)) if now == then => {}
@@ -87,8 +92,19 @@ impl Root {
         match path.as_str() {
             // The root has no name in the mount, so errors show its full path.
             "" => resolve(".").map_err(|errno| io_error(&self.shown.display().to_string(), "open", errno)),
-            name => resolve(name).map_err(|errno| io_error(name, "open", errno)),
+            name => resolve(name).map_err(|errno| match (errno, self.permissions) {
+                (Errno::LOOP, FolderPermissions::OfUsers) => Error::PermissionDenied {
+                    path: name.to_owned(),
+                    reason: "with permissions=folder, Citius follows no symbolic link".to_owned(),
+                },
+                _ => io_error(name, "open", errno),
+            }),
         }
+    }
+
+    /// Opens whatever has this name, also a link itself, without access to its content.
+    pub(super) fn open_name(&self, path: &StorePath) -> Result<OwnedFd> {
+        self.open_beneath(path, OFlags::PATH | OFlags::NOFOLLOW, Mode::empty())
     }
 
     /// Whether the folder is in a local file system.
@@ -108,21 +124,27 @@ impl Root {
     /// the lost file system is known, the new one must be of the same kind.
     pub(super) fn reopened(&self) -> Option<Self> {
         fs::fstatfs(&self.dir).err()?;
-        let now = Self::open(self.shown.clone()).ok()?;
+        let now = Self::open(self.shown.clone(), self.permissions).ok()?;
         (now.magic.is_some() && now.magic == self.magic.or(now.magic)).then_some(now)
     }
 
     /// Returns the metadata of a path without leaving the folder's own file system. Others that are mounted below it
     /// may be slow or unreachable.
     pub(super) fn stat_local(&self, path: &StorePath) -> Result<LocalStat> {
-        let stat = match self.open_same_file_system(path, OFlags::PATH) {
+        let stat = match self.open_same_file_system(path, OFlags::PATH | OFlags::NOFOLLOW) {
             Ok(fd) => fs::fstat(&fd).map_err(|errno| io_error(path.as_str(), "stat", errno))?,
             Err(Error::NotFound { .. } | Error::NotADirectory { .. }) => return Ok(LocalStat::Missing),
             // A link out of the mount gives the same error. [`Self::stat`] distinguishes the two.
             Err(Error::EscapesMount { .. }) => return Ok(LocalStat::OtherFileSystem),
             Err(other) => return Err(other),
         };
-        to_stat(path.as_str(), &stat).map(LocalStat::Found)
+        if FileType::from_raw_mode(stat.st_mode) != FileType::Symlink {
+            return to_stat(path.as_str(), &stat).map(LocalStat::Found);
+        }
+        match self.open_same_file_system(path, OFlags::PATH) {
+            Err(Error::EscapesMount { .. }) => Ok(LocalStat::OtherFileSystem),
+            target => stat_of_link(path, &stat, target.and_then(|fd| fstat(path, &fd))).map(LocalStat::Found),
+        }
     }
 
     /// Opens a path in the folder's own file system. Paths into another one fail with `EscapesMount`.
@@ -136,6 +158,10 @@ impl Root {
     }
 
     fn resolve_as(&self, name: &str, flags: OFlags, mode: Mode, resolve: ResolveFlags) -> Result<OwnedFd, Errno> {
+        let resolve = match self.permissions {
+            FolderPermissions::OfProcess => resolve,
+            FolderPermissions::OfUsers => resolve | ResolveFlags::NO_SYMLINKS,
+        };
         for _ in 0..RESOLVE_ATTEMPTS_MAX {
             match fs::openat2(&self.dir, name, flags | OFlags::CLOEXEC, mode, resolve) {
                 Err(Errno::AGAIN | Errno::INTR) => {}
@@ -164,17 +190,16 @@ impl Root {
 
     /// Returns the metadata of a path. Links beneath the folder are followed.
     pub(super) fn stat(&self, path: &StorePath) -> Result<Stat> {
-        to_stat(path.as_str(), &self.stat_raw(path)?)
+        let stat = fstat(path, &self.open_name(path).map_err(missing_below_file)?)?;
+        match FileType::from_raw_mode(stat.st_mode) {
+            FileType::Symlink => stat_of_link(path, &stat, self.stat_raw(path)),
+            _ => to_stat(path.as_str(), &stat),
+        }
     }
 
     /// Returns the file system's own metadata of a path. Links beneath the folder are followed.
     pub(super) fn stat_raw(&self, path: &StorePath) -> Result<fs::Stat> {
-        match self.open_beneath(path, OFlags::PATH, Mode::empty()) {
-            Ok(fd) => fs::fstat(&fd).map_err(|errno| io_error(path.as_str(), "stat", errno)),
-            // A path below a file does not exist, as on every other store.
-            Err(Error::NotADirectory { path }) => Err(Error::NotFound { path }),
-            Err(other) => Err(other),
-        }
+        fstat(path, &self.open_beneath(path, OFlags::PATH, Mode::empty()).map_err(missing_below_file)?)
     }
 
     /// Opens a regular file for reading and returns its metadata. Pipes and devices are refused.
@@ -207,27 +232,69 @@ impl Root {
     }
 }
 
+fn fstat(path: &StorePath, fd: &OwnedFd) -> Result<fs::Stat> {
+    fs::fstat(fd).map_err(|errno| io_error(path.as_str(), "stat", errno))
+}
+
+/// A path below a file does not exist, as on every other store.
+fn missing_below_file(error: Error) -> Error {
+    match error {
+        Error::NotADirectory { path } => Error::NotFound { path },
+        other => other,
+    }
+}
+
 /// Converts the metadata of a file or directory. Refuses everything else, naming its kind.
 pub(super) fn to_stat(path: &str, stat: &fs::Stat) -> Result<Stat> {
-    let mtime_ms = stat.st_mtime.saturating_mul(1000).saturating_add(stat.st_mtime_nsec as i64 / 1_000_000);
+    let own = OwnAttributes { mode: Some((stat.st_mode & 0o7777) as u16), extra_ns: extra_ns(stat), link: None };
     match FileType::from_raw_mode(stat.st_mode) {
-        FileType::Directory => Ok(Stat::dir(mtime_ms)),
-        FileType::RegularFile => {
-            Ok(Stat { kind: Kind::File, len: stat.st_size as u64, token: to_token(stat), mtime_ms })
-        }
+        FileType::Directory => Ok(Stat { own, ..Stat::dir(mtime_ms(stat)) }),
+        FileType::RegularFile => Ok(Stat { own, ..Stat::file(stat.st_size as u64, to_token(stat), mtime_ms(stat)) }),
         other => Err(Error::NotAFile { path: path.to_owned(), what: describe(other) }),
     }
 }
 
-pub(super) fn describe(kind: FileType) -> &'static str {
+/// The metadata of a link, given those of its target or the failure to reach that.
+pub(super) fn stat_of_link(path: &StorePath, link: &fs::Stat, target: Result<fs::Stat>) -> Result<Stat> {
+    let length = link.st_size as u64;
+    let itself = || Stat::file(length, to_token(link), mtime_ms(link));
+    let (mut stat, end) = match target.and_then(|target| to_stat(path.as_str(), &target)) {
+        Ok(target) => (target, LinkEnd::Inside),
+        Err(Error::NotFound { .. } | Error::NotADirectory { .. }) => (itself(), LinkEnd::Nowhere),
+        Err(
+            Error::EscapesMount { .. }
+            | Error::NotAFile { .. }
+            | Error::PermissionDenied { .. }
+            | Error::InvalidName { .. },
+        ) => (itself(), LinkEnd::Outside),
+        Err(other) => return Err(other),
+    };
+    let modified = Time { ms: u64::try_from(mtime_ms(link)).unwrap_or(0), extra_ns: extra_ns(link) };
+    stat.own.link = Some(Box::new(Link { length, modified, end }));
+    Ok(stat)
+}
+
+fn mtime_ms(stat: &fs::Stat) -> i64 {
+    stat.st_mtime.saturating_mul(1000).saturating_add(stat.st_mtime_nsec as i64 / 1_000_000)
+}
+
+fn extra_ns(stat: &fs::Stat) -> u32 {
+    (stat.st_mtime_nsec % 1_000_000) as u32
+}
+
+fn describe(kind: FileType) -> &'static str {
     match kind {
         FileType::Fifo => "a pipe",
         FileType::Socket => "a socket",
         FileType::CharacterDevice => "a character device",
         FileType::BlockDevice => "a block device",
-        FileType::Symlink => "a symbolic link to nothing",
         _ => "neither a file nor a directory",
     }
+}
+
+/// The inode in a token.
+pub(super) fn inode_of(token: &VersionToken) -> Option<u64> {
+    token.as_bytes().first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// Layout: inode u64 | size u64 | mtime s i64 | mtime ns u32 | ctime s i64 | ctime ns u32, little endian.

@@ -5,9 +5,10 @@
 //! beside its target instead, with the hidden name `.citius-staging-<id>`, in these cases:
 //! - The target is in another mounted file system below the mount, into which a rename is impossible.
 //! - Its directory passes its group or a default ACL on to new files.
-//! - This process may not write to the mount's root.
+//! - This process may not write to the mount's root, or acts for users.
 //!
-//! A file that replaces another one gets its owner, group, permissions and ACL, as if it had been written in place.
+//! No other user can read a temporary file until it gets its attributes. A file that replaces another one gets those of
+//! that, as if it had been written in place.
 //!
 //! A published write can be recognized later, because the rename keeps the inode and modification time, and the sealed
 //! record contains both.
@@ -23,18 +24,21 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use citius_wire::AttributeChange;
 use rustix::{
-    fs::{self, AtFlags, Gid, Mode, OFlags, RenameFlags, Uid},
+    fs::{self, AtFlags, FileType, Mode, OFlags, RenameFlags},
     io::Errno,
 };
 
 use super::{
-    Inner,
+    FolderPermissions, Inner,
+    attributes::DEFAULT_ACL,
     calls::Call,
     check_version,
     names::Names,
     open_version,
-    root::{io_error, to_stat},
+    root::{io_error, to_token},
+    temp::{LINK_SUFFIX, Temp, is_same, lost, mtime_ns, open_directory_of, set_attributes},
 };
 use crate::{
     Condition, Error, FileId, Result, STAGING, Settled, SmallFile, Staged, StagedBody, StagedRecord, StorePath,
@@ -43,9 +47,6 @@ use crate::{
 
 /// Number of bytes to buffer before writing, so that not every small write changes the thread.
 const HELD_BYTES_MAX: usize = 1 << 20;
-/// The extended attribute with the ACL of a file, and its longest value that is kept.
-const ACL: &str = "system.posix_acl_access";
-const ACL_BYTES_MAX: usize = 4096;
 /// How long the empty staging folder stays after the last write.
 const FOLDER_IDLE: Duration = Duration::from_millis(200);
 /// Number of bytes copied by one call. Its timeout is short while another call is overdue.
@@ -79,7 +80,9 @@ struct Parent {
 impl Parent {
     fn open(inner: &Inner, target: &StorePath) -> Result<Self> {
         let dir = inner.root().open_parent(target)?;
-        let takes_from_root = inner.root().shares_mount_with(&dir) && !passes_rights_on(&dir);
+        let takes_from_root = inner.permissions == FolderPermissions::OfProcess
+            && inner.root().shares_mount_with(&dir)
+            && !passes_rights_on(&dir);
         Ok(Self { dir, takes_from_root })
     }
 
@@ -87,8 +90,8 @@ impl Parent {
     fn has_no_file_at(&self, inner: &Inner, target: &StorePath) -> bool {
         match fs::statat(&self.dir, target.name(), AtFlags::SYMLINK_NOFOLLOW) {
             Err(_) => false,
-            Ok(stat) => match fs::FileType::from_raw_mode(stat.st_mode) {
-                fs::FileType::RegularFile => false,
+            Ok(stat) => match FileType::from_raw_mode(stat.st_mode) {
+                FileType::RegularFile => false,
                 _ => inner.root().stat(target).is_ok_and(|stat| !stat.is_file()),
             },
         }
@@ -159,7 +162,7 @@ impl LocalStaged {
     }
 
     fn seal_with(&mut self, inode: u64, mtime_ns: i64) -> StagedRecord {
-        let body = StagedBody::Temp { name: self.temp.clone(), inode, mtime_ns };
+        let body = StagedBody::Temp { name: self.temp.clone(), inode, mtime_ns, has_attributes: false };
         let record = StagedRecord { path: self.path.clone(), file_id: self.file_id, len: self.len, body };
         self.sealed.insert(record).clone()
     }
@@ -201,7 +204,7 @@ impl Staged for LocalStaged {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole write");
         let (at, expected) = (from.clone(), token.clone());
         let open = move |inner: &Arc<Inner>| Ok(Arc::new(File::from(open_version(inner, &at, &expected)?)));
-        let source = self.inner.blocking(Call::Short, from.as_str(), open).await?;
+        let source = self.inner.blocking(Call::Change, from.as_str(), open).await?;
         let mut got = 0;
         while got < len {
             let (source, file, path) = (Arc::clone(&source), Arc::clone(&self.file), self.path.clone());
@@ -233,11 +236,22 @@ impl Staged for LocalStaged {
         Ok(self.seal_with(inode, mtime_ns))
     }
 
+    async fn set_attributes(&mut self, change: &AttributeChange) -> Result<()> {
+        let (mut record, change) = (self.seal().await?, change.clone());
+        let set = move |inner: &Arc<Inner>| {
+            let result = set_attributes(inner, &mut record, &change);
+            Ok((record, result))
+        };
+        let (record, result) = self.inner.blocking(Call::Change, self.path.as_str(), set).await?;
+        self.sealed = Some(record);
+        result
+    }
+
     async fn publish(&mut self, condition: &Condition) -> Result<VersionToken> {
         let record = self.seal().await?;
         let condition = condition.clone();
         let publish = move |inner: &Arc<Inner>| publish(inner, &record, &condition);
-        self.inner.blocking(Call::Long, self.path.as_str(), publish).await
+        self.inner.blocking(Call::Change, self.path.as_str(), publish).await
     }
 
     async fn abandon(&mut self) -> Result<()> {
@@ -286,13 +300,14 @@ fn identify(file: &File, path: &StorePath, len: u64) -> Result<(u64, i64)> {
 /// Whether new files in a directory get its group, or a default ACL.
 fn passes_rights_on(dir: &OwnedFd) -> bool {
     fs::fstat(dir).is_ok_and(|stat| Mode::from_raw_mode(stat.st_mode).contains(Mode::SGID))
-        || fs::fgetxattr(dir, "system.posix_acl_default", &mut [0_u8; 0]).is_ok_and(|length| length > 0)
+        || fs::fgetxattr(dir, DEFAULT_ACL, &mut [0_u8; 0]).is_ok_and(|length| length > 0)
 }
 
 fn create_temp(inner: &Inner, temp: &str, in_root: bool) -> Result<OwnedFd, Errno> {
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW;
+    let mode = Mode::from_raw_mode(if in_root { 0o666 } else { 0o600 });
     for _ in 0..CREATE_ATTEMPTS_MAX {
-        match inner.root().resolve(temp, flags, Mode::from_raw_mode(0o666)) {
+        match inner.root().resolve(temp, flags, mode) {
             // Only the owner can read files that are not published yet.
             Err(Errno::NOENT) if in_root => match fs::mkdirat(inner.root().dir(), STAGING, Mode::RWXU) {
                 Ok(()) | Err(Errno::EXIST) => {}
@@ -389,29 +404,15 @@ fn rename_into_place(
     condition: &Condition,
 ) -> Result<Option<VersionToken>> {
     inner.traffic.count_request();
-    let path = record.path.as_str();
-    let StagedBody::Temp { name, .. } = &record.body else {
-        return Err(Error::BadRecord { reason: "it does not belong to a write to a local file system" });
-    };
-    let Some(temp) = stat_temp(inner, name, path)? else {
+    let Some(temp) = Temp::open(inner, record)? else {
         // It is missing: an earlier call renamed it and its answer was lost, or it was deleted.
         return match published(inner, record)? {
             Some(token) => Ok(Some(token)),
             None => Err(lost(record, "the temporary file is missing")),
         };
     };
-    if !is_same(&temp, record) {
-        return Err(lost(record, "the temporary file was changed after the seal"));
-    }
-    let target = fs::statat(parent, record.path.name(), AtFlags::SYMLINK_NOFOLLOW).ok();
-    if let Some(target) = &target
-        && fs::FileType::from_raw_mode(target.st_mode) == fs::FileType::RegularFile
-        && *condition != Condition::MustNotExist
-    {
-        keep_rights(inner, name, (parent, record.path.name()), target)
-            .map_err(|errno| io_error(path, "chmod", errno))?;
-    }
-    rename_checked(inner, (inner.root().dir(), name), (parent, &record.path), condition)?;
+    temp.inherit_attributes(parent, record)?;
+    rename_checked(inner, (&temp.dir, &temp.name), (parent, &record.path), condition)?;
     Ok(None)
 }
 
@@ -424,7 +425,7 @@ fn published_version(parent: &OwnedFd, record: &StagedRecord) -> Result<VersionT
         // Another program replaced the file after the rename. This write was published, but no longer exists.
         return Err(Error::Conflict { path: path.to_owned(), reason: "it was replaced at once".into() });
     }
-    Ok(to_stat(path, &stat)?.token)
+    Ok(to_token(&stat))
 }
 
 /// Renames a file under a condition. `MustNotExist` is checked in the same step, `Replaces` just before it. If an
@@ -540,7 +541,7 @@ fn published(inner: &Inner, record: &StagedRecord) -> Result<Option<VersionToken
         Ok(stat) if is_same(&stat, record) => {
             // The rename may be visible but not durable yet.
             fs::fsync(&parent).map_err(|errno| io_error(record.path.as_str(), "fsync", errno))?;
-            Ok(Some(to_stat(record.path.as_str(), &stat)?.token))
+            Ok(Some(to_token(&stat)))
         }
         Ok(_) | Err(Errno::NOENT) => Ok(None),
         Err(errno) => Err(io_error(record.path.as_str(), "stat", errno)),
@@ -575,20 +576,16 @@ pub(super) fn remove(inner: &Inner, dead: Vec<FileId>) -> Result<u64> {
 }
 
 fn remove_temp(inner: &Inner, temp: &str) -> Result<()> {
-    unlink_temp(inner, temp).map_err(|errno| io_error(temp, "delete", errno))?;
+    for name in [temp, &format!("{temp}{LINK_SUFFIX}")] {
+        unlink_temp(inner, name).map_err(|errno| io_error(temp, "delete", errno))?;
+    }
     remove_empty_folder(inner);
     Ok(())
 }
 
-/// Deletes a temporary file if it exists. Its directory is resolved beneath the mount, like all paths.
+/// Deletes a temporary file if it exists.
 fn unlink_temp(inner: &Inner, temp: &str) -> Result<(), Errno> {
-    let (dir, name) = temp.rsplit_once('/').unwrap_or((".", temp));
-    let dir = match inner.root().resolve(dir, OFlags::PATH | OFlags::DIRECTORY, Mode::empty()) {
-        Ok(dir) => dir,
-        Err(Errno::NOENT) => return Ok(()),
-        Err(errno) => return Err(errno),
-    };
-    match fs::unlinkat(&dir, name, AtFlags::empty()) {
+    match open_directory_of(inner, temp).and_then(|(dir, name)| fs::unlinkat(dir, name, AtFlags::empty())) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(errno) => Err(errno),
     }
@@ -627,61 +624,9 @@ impl Drop for Inner {
     }
 }
 
-fn remove_empty_folder(inner: &Inner) {
+pub(super) fn remove_empty_folder(inner: &Inner) {
     // The folder is not empty, does not exist, or may not be deleted. None of these needs handling.
     let _ = fs::unlinkat(inner.root().dir(), STAGING, AtFlags::REMOVEDIR);
-}
-
-fn stat_temp(inner: &Inner, name: &str, path: &str) -> Result<Option<fs::Stat>> {
-    match fs::statat(inner.root().dir(), name, AtFlags::SYMLINK_NOFOLLOW) {
-        Ok(stat) => Ok(Some(stat)),
-        Err(Errno::NOENT) => Ok(None),
-        Err(errno) => Err(io_error(path, "stat", errno)),
-    }
-}
-
-/// Gives the new file the owner, group, permission bits and ACL of the file that it replaces. Setuid and setgid end, as with any
-/// write by a user: the new content would run with the rights of that owner.
-///
-/// # Errors
-/// `ACCESS` if this process may neither keep the owner nor write to the file: then no program like it could replace the
-/// content.
-fn keep_rights(inner: &Inner, temp: &str, target: NameIn<'_>, stat: &fs::Stat) -> Result<(), Errno> {
-    let fd = inner.root().resolve(temp, OFlags::RDONLY | OFlags::NOFOLLOW, Mode::empty())?;
-    let own = fs::fstat(&fd)?;
-    let (owner, group) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
-    if (own.st_uid, own.st_gid) != (stat.st_uid, stat.st_gid) && fs::fchown(&fd, Some(owner), Some(group)).is_err() {
-        if own.st_uid != stat.st_uid {
-            fs::accessat(target.0, target.1, fs::Access::WRITE_OK, AtFlags::EACCESS)?;
-        }
-        // The group at least can be kept by its members.
-        let _ = fs::fchown(&fd, None, Some(group));
-    }
-    fs::fchmod(&fd, Mode::from_raw_mode(stat.st_mode) - Mode::SUID - Mode::SGID)?;
-    let mut acl = [0; ACL_BYTES_MAX];
-    let replaced = fs::openat(target.0, target.1, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK, Mode::empty());
-    if let Ok(length @ 1..) = replaced.and_then(|file| fs::fgetxattr(&file, ACL, &mut acl[..])) {
-        fs::fsetxattr(&fd, ACL, &acl[..length], fs::XattrFlags::empty())?;
-    }
-    Ok(())
-}
-
-fn is_same(stat: &fs::Stat, record: &StagedRecord) -> bool {
-    match &record.body {
-        StagedBody::Temp { inode, mtime_ns: sealed_ns, .. } => {
-            stat.st_ino == *inode && stat.st_size as u64 == record.len && mtime_ns(stat) == *sealed_ns
-        }
-        _ => false,
-    }
-}
-
-fn mtime_ns(stat: &fs::Stat) -> i64 {
-    stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(stat.st_mtime_nsec as i64)
-}
-
-fn lost(record: &StagedRecord, reason: &str) -> Error {
-    let path = record.path.to_string();
-    Error::StagedLost { path, file_id: record.file_id.to_string(), reason: reason.to_owned() }
 }
 
 fn write_error(path: &StorePath, error: std::io::Error) -> Error {

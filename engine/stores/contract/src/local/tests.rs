@@ -14,11 +14,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use citius_wire::{Acl, Attributes, LinkEnd, SYMLINK_MODE, Time};
 use futures::TryStreamExt;
 use tempfile::TempDir;
 
 use super::*;
-use crate::{PAGE_ENTRIES_MAX, Page, StagedBody};
+use crate::{PAGE_ENTRIES_MAX, Page, StagedBody, act_for};
 
 fn folder() -> (TempDir, LocalStore) {
     let outer = tempfile::tempdir().unwrap();
@@ -48,6 +49,18 @@ async fn sealed(store: &LocalStore, at: &str, content: &[u8], id: u8) -> (Box<dy
     staged.write(Bytes::copy_from_slice(content)).await.unwrap();
     let record = staged.seal().await.unwrap();
     (staged, record)
+}
+
+fn end_of(stat: &Stat) -> Option<LinkEnd> {
+    stat.own.link.as_ref().map(|link| link.end)
+}
+
+fn chmod(mode: u32) -> AttributeChange {
+    AttributeChange { attributes: Attributes::of_mode(Some(mode)), ..AttributeChange::default() }
+}
+
+fn mode_of(path: impl AsRef<Path>) -> u32 {
+    fs::symlink_metadata(path).unwrap().mode() & 0o7777
 }
 
 /// All paths below a folder, without following links.
@@ -86,12 +99,15 @@ async fn follows_links_only_within_the_mount() {
     symlink(magic, root.join("dir/magic")).unwrap();
 
     let good = store.stat(&path("dir/good")).await.unwrap();
-    assert_eq!(good, store.stat(&path("file")).await.unwrap());
+    assert_eq!(good.token, store.stat(&path("file")).await.unwrap().token);
+    assert_eq!(store.link_target(&path("dir/good")).await.unwrap().as_deref(), Some("../file"));
+    assert_eq!(store.link_target(&path("file")).await.unwrap(), None);
     // An absolute link is refused even if it leads back into the mount, because its meaning depends on where the folder
     // is mounted.
     for bad in ["dir/bad", "dir/absolute", "dir/absolute-inside", "up/secret", "up", "dir/magic/secret"] {
         let refused = store.stat(&path(bad)).await;
-        assert!(matches!(refused, Err(Error::EscapesMount { .. })), "{bad}: {refused:?}");
+        let is_only_link = refused.as_ref().is_ok_and(|stat| end_of(stat) == Some(LinkEnd::Outside));
+        assert!(is_only_link || matches!(refused, Err(Error::EscapesMount { .. })), "{bad}: {refused:?}");
         let read = store.open_local(&path(bad), &good.token).await;
         assert!(matches!(read, Err(Error::EscapesMount { .. })), "{bad}: {read:?}");
     }
@@ -103,22 +119,29 @@ async fn follows_links_only_within_the_mount() {
     assert!(matches!(moved, Err(Error::EscapesMount { .. })));
 
     let page = pages(&store, "dir").await.remove(0);
-    let names: Vec<_> = page.entries.iter().map(|entry| entry.name.as_str()).collect();
-    assert_eq!(names, ["good", "sub"]);
-    let refused: Vec<_> = page.refused.iter().map(|refusal| (refusal.name.as_str(), refusal.reason)).collect();
-    let out = "a symbolic link leads out of the mounted folder";
+    let ends: Vec<_> = page.entries.iter().map(|entry| (entry.name.as_str(), end_of(&entry.stat))).collect();
+    let out = Some(LinkEnd::Outside);
     assert_eq!(
-        refused,
+        ends,
         [
             ("absolute", out),
             ("absolute-inside", out),
-            ("back", "a symbolic link back to a folder that it is in"),
+            ("back", Some(LinkEnd::Above)),
             ("bad", out),
-            ("dangling", "a symbolic link to nothing"),
-            ("loop", "a loop of symbolic links"),
+            ("dangling", Some(LinkEnd::Nowhere)),
+            ("good", Some(LinkEnd::Inside)),
+            ("loop", out),
             ("magic", out),
+            ("sub", None),
         ]
     );
+    let before = fs::metadata(outer.path().join("secret")).unwrap();
+    let dated = Attributes { modified: Some(Time::from_ms(7000)), ..chmod(0o777).attributes };
+    store.set_attributes(&path("dir/bad"), &AttributeChange { attributes: dated, ..chmod(0) }).await.unwrap();
+    assert!(store.set_attributes(&path("up/secret"), &chmod(0o777)).await.is_err());
+    assert_eq!(fs::symlink_metadata(root.join("dir/bad")).unwrap().mtime(), 7);
+    let after = fs::metadata(outer.path().join("secret")).unwrap();
+    assert_eq!((after.mode(), after.mtime()), (before.mode(), before.mtime()));
     assert_eq!(fs::read(outer.path().join("secret")).unwrap(), b"secret");
 }
 
@@ -298,7 +321,7 @@ async fn hostile_records_cannot_leave_the_mount() {
     let inode = fs::metadata(&secret).unwrap().ino();
     let absolute = secret.to_str().unwrap();
     for name in ["../secret", absolute, ""] {
-        let body = StagedBody::Temp { name: name.into(), inode, mtime_ns: 0 };
+        let body = StagedBody::Temp { name: name.into(), inode, mtime_ns: 0, has_attributes: false };
         let record = StagedRecord { path: path("f"), file_id: FileId([0; 16]), len: 6, body };
         assert!(store.publish(&record, &Condition::Any).await.is_err(), "{name}");
         let _ = store.settle(&record).await;
@@ -461,5 +484,108 @@ fn counting_missing_names_agrees_with_single_lookups() {
                 assert_eq!(opened.count_missing(&names), if is_missing { names.len() } else { before }, "{name}");
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn a_file_appears_with_its_attributes_and_hands_them_on() {
+    let (outer, store) = folder();
+    let file = outer.path().join("mounted/f");
+    let (mut staged, _) = sealed(&store, "f", b"content", 1).await;
+    let change = AttributeChange {
+        attributes: Attributes { modified: Some(Time::from_ns(1_500_000_007)), ..chmod(0o6750).attributes },
+        access_acl: Some(
+            "user::rwx,user:1234:r--,user:unknown:rwx,group::---,mask::r-x,other::---".parse::<Acl>().unwrap(),
+        ),
+        extended: vec![("user.origin".into(), Some(b"test".to_vec()))],
+        ..AttributeChange::default()
+    };
+    staged.set_attributes(&change).await.unwrap();
+    let record = staged.seal().await.unwrap();
+    let token = staged.publish(&Condition::MustNotExist).await.unwrap();
+    assert_eq!(store.settle(&record).await.unwrap(), Settled::Published(token.clone()));
+    let stat = seen(&store, "f");
+    assert_eq!((stat.own.mode, stat.mtime_ms, stat.own.extra_ns), (Some(0o750), 1500, 7));
+
+    sealed(&store, "f", b"next", 2).await.0.publish(&Condition::Replaces(token)).await.unwrap();
+    assert_eq!(store.extended_attributes(&path("f")).await.unwrap(), [("user.origin".into(), b"test".to_vec())]);
+    let mut value = [0; 100];
+    let length = rustix::fs::getxattr(&file, "system.posix_acl_access", &mut value[..]).unwrap();
+    let acl = Acl::from_linux(&value[..length], |id| id.to_string(), |id| id.to_string()).unwrap();
+    assert_eq!(acl.to_string(), "user::rwx,user:1234:r--,group::---,mask::r-x,other::---");
+}
+
+#[tokio::test]
+async fn a_write_becomes_a_link_only_if_its_content_is_a_target() {
+    let (outer, store) = folder();
+    let root = outer.path().join("mounted");
+    for (id, (name, content)) in (1..).zip([("link", &b"/somewhere"[..]), ("binary", b"a\0b"), ("empty", b"")]) {
+        let (mut staged, _) = sealed(&store, name, content, id).await;
+        assert_eq!(staged.set_attributes(&chmod(SYMLINK_MODE)).await.is_ok(), name == "link");
+        let record = staged.seal().await.unwrap();
+        let token = staged.publish(&Condition::MustNotExist).await.unwrap();
+        assert_eq!(store.settle(&record).await.unwrap(), Settled::Published(token));
+    }
+    assert_eq!(fs::read_link(root.join("link")).unwrap(), Path::new("/somewhere"));
+    assert_eq!(fs::read(root.join("binary")).unwrap(), b"a\0b");
+    assert_eq!(tree(&root), ["binary", "empty", "link"].map(str::to_owned).into());
+}
+
+#[tokio::test]
+async fn versions_are_alike_only_across_own_changes_of_names_and_attributes() {
+    let (outer, store) = folder();
+    let file = outer.path().join("mounted/f");
+    // Before 6.13, kernels stamp times in ticks of up to 10 ms.
+    let next_token = || {
+        std::thread::sleep(Duration::from_millis(20));
+        seen(&store, "f").token
+    };
+    fs::write(&file, "old").unwrap();
+    let first = next_token();
+    store.set_attributes(&path("f"), &chmod(0o600)).await.unwrap();
+    store.link(&path("f"), &next_token(), &path("second")).await.unwrap();
+    assert_eq!(fs::metadata(&file).unwrap().nlink(), 2);
+    assert!(matches!(store.link(&path("f"), &next_token(), &path("second")).await, Err(Error::AlreadyExists { .. })));
+    store.delete_file(&path("second")).await.unwrap();
+    let versions = store.versions_like(&first);
+    assert_eq!((versions.len(), versions.last()), (4, Some(&next_token())));
+
+    fs::write(&file, "new").unwrap();
+    next_token();
+    store.set_attributes(&path("f"), &chmod(0o644)).await.unwrap();
+    assert!(!store.versions_like(&next_token()).contains(&first));
+}
+
+#[tokio::test]
+async fn changes_for_a_user_have_only_the_rights_of_that_user() {
+    let outer = tempfile::tempdir().unwrap();
+    let root = outer.path();
+    fs::set_permissions(root, Permissions::from_mode(0o755)).unwrap();
+    fs::create_dir(root.join("own")).unwrap();
+    std::os::unix::fs::chown(root.join("own"), Some(4321), None).unwrap();
+    fs::write(root.join("own/theirs"), "kept").unwrap();
+    symlink("own", root.join("link")).unwrap();
+    let store = LocalStore::with(root.to_owned(), CallTimeouts::default(), FolderPermissions::OfUsers).unwrap();
+    let is_denied = |result: Result<()>| matches!(result, Err(Error::PermissionDenied { .. }));
+    act_for(Some("4321"), async {
+        let (mut staged, record) = sealed(&store, "own/new", b"content", 1).await;
+        let StagedBody::Temp { name, .. } = &record.body else { panic!("{record:?}") };
+        assert_eq!(mode_of(root.join(name)), 0o600);
+        staged.publish(&Condition::MustNotExist).await.unwrap();
+        store.set_attributes(&path("own/new"), &chmod(0o4700)).await.unwrap();
+        assert!(is_denied(store.set_attributes(&path("own/theirs"), &chmod(0o777)).await));
+        assert!(is_denied(sealed(&store, "own/theirs", b"new", 2).await.0.publish(&Condition::Any).await.map(drop)));
+        for refused in ["directory", "link/directory"] {
+            assert!(is_denied(store.mkdir(&path(refused)).await), "{refused}");
+        }
+    })
+    .await;
+    assert!(is_denied(act_for(Some("no-such-user"), store.mkdir(&path("own/directory"))).await));
+    assert_eq!((fs::metadata(root.join("own/new")).unwrap().uid(), mode_of(root.join("own/new"))), (4321, 0o700));
+    assert_eq!(fs::read(root.join("own/theirs")).unwrap(), b"kept");
+    // The threads have their own ids again.
+    for name in 0..8 {
+        store.mkdir(&path(&name.to_string())).await.unwrap();
+        assert_eq!(fs::metadata(root.join(name.to_string())).unwrap().uid(), 0);
     }
 }

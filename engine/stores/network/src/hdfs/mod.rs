@@ -193,6 +193,10 @@ impl Protocol for Hdfs {
         set.map_err(|error| self.convert_error(path, error))
     }
 
+    fn has_modes(&self) -> bool {
+        true
+    }
+
     async fn set_mode(&self, path: &str, mode: u32) -> Result<()> {
         let set = self.client.set_permission(&self.remote_path(path), mode).await;
         set.map_err(|error| self.convert_error(path, error))
@@ -211,10 +215,11 @@ impl Hdfs {
 
 fn to_node(status: &FileStatus) -> Node {
     let mtime_ns = i64::try_from(status.modification_time).unwrap_or(0).saturating_mul(MILLISECOND_NS);
+    // Further bits say whether it has an ACL, or is encrypted.
+    let mode = Some(u32::from(status.permission) & 0o1777);
     if status.isdir {
-        return Node::dir(mtime_ns);
+        return Node { mode, ..Node::dir(mtime_ns) };
     }
-    let mode = Some(u32::from(status.permission));
     Node { kind: NodeKind::File, len: status.length as u64, mtime_ns, tag: String::new(), mode }
 }
 

@@ -235,7 +235,7 @@ fn to_node(attributes: &FileAttributes) -> Node {
     let mtime_ns = i64::from(attributes.mtime.unwrap_or(0)) * SECOND_NS;
     let mode = attributes.permissions.map(|mode| mode & MODE_BITS);
     let kind = match attributes.permissions {
-        _ if attributes.is_dir() => return Node::dir(mtime_ns),
+        _ if attributes.is_dir() => return Node { mode, ..Node::dir(mtime_ns) },
         _ if attributes.is_symlink() => NodeKind::Other("a symbolic link, which is not followed"),
         // Some servers do not report the type; then the path counts as a file.
         None => NodeKind::File,
@@ -376,6 +376,10 @@ impl Protocol for Sftp {
         let mtime = u32::try_from(mtime_ns / SECOND_NS).unwrap_or(u32::MAX);
         let attributes = FileAttributes { atime: atime.or(Some(mtime)), mtime: Some(mtime), ..no_attributes() };
         self.change(path, |session| async move { session.sftp.setstat(remote_path, attributes).await }).await.map(drop)
+    }
+
+    fn has_modes(&self) -> bool {
+        true
     }
 
     async fn set_mode(&self, path: &str, mode: u32) -> Result<()> {

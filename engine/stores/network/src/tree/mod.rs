@@ -39,9 +39,9 @@ use self::{
     version::{has_distinct_version, to_stat, version_in},
 };
 use citius_understore::{
-    Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, OrphanedWrite, PATH_BYTES_MAX, Pages, ReadSink,
-    Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, TrafficSettings, UnderStore,
-    VersionToken,
+    AttributeChange, Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, KeptAttributes, OrphanedWrite,
+    PATH_BYTES_MAX, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic,
+    TrafficSettings, UnderStore, VersionToken,
 };
 
 /// Time limit of a mount check.
@@ -132,6 +132,18 @@ impl Inner {
     async fn stat(&self, path: &StorePath) -> Result<Stat> {
         let path = self.user_path(path)?;
         to_stat(path, &self.get_node(path).await?)
+    }
+
+    /// Sets the mode of a file or directory, if the change has one. Its owner, who is the mount's user, keeps the
+    /// rights that Citius needs.
+    async fn set_mode(&self, path: &str, kind: NodeKind, change: &AttributeChange) -> Result<()> {
+        let mode = match (change.attributes.mode, kind) {
+            (Some(mode), NodeKind::File) => mode & 0o777 | 0o400,
+            (Some(mode), NodeKind::Dir) => mode & 0o1777 | 0o700,
+            (Some(_), NodeKind::Other(what)) => return Err(Error::NotAFile { path: path.to_owned(), what }),
+            (None, _) => return Ok(()),
+        };
+        self.call(IDEMPOTENT_CHANGE, path, || self.protocol.set_mode(path, mode)).await
     }
 
     /// Checks the condition of a change against the current target.
@@ -328,6 +340,15 @@ impl UnderStore for Tree {
             Err(Error::NotFound { path }) => Err(Error::NotFound { path }),
             Err(other) => Err(transferred.err().unwrap_or(other)),
         }
+    }
+
+    fn kept_attributes(&self) -> KeptAttributes {
+        if self.inner.protocol.has_modes() { KeptAttributes::Modes } else { KeptAttributes::Nothing }
+    }
+
+    async fn set_attributes(&self, path: &StorePath, change: &AttributeChange) -> Result<()> {
+        let path = self.inner.user_path(path)?;
+        self.inner.set_mode(path, self.inner.get_node(path).await?.kind, change).await
     }
 
     async fn mkdir(&self, path: &StorePath) -> Result<()> {

@@ -181,6 +181,11 @@ pub trait Protocol: Send + Sync {
         Ok(false)
     }
 
+    /// Whether its nodes have permission bits.
+    fn has_modes(&self) -> bool {
+        false
+    }
+
     /// Sets permission bits. Called only if nodes have them.
     async fn set_mode(&self, path: &str, mode: u32) -> Result<()> {
         let _ = (path, mode);

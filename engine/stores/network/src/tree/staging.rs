@@ -23,8 +23,8 @@ use super::{
     version::{hash_tag, to_stat},
 };
 use citius_understore::{
-    COPY, Condition, Error, FileId, OrphanedWrite, Result, STAGING, Settled, Staged, StagedBody, StagedRecord,
-    StorePath, SweepReport, VersionToken, staging_path, staging_path_beside,
+    AttributeChange, COPY, Condition, Error, FileId, OrphanedWrite, Result, STAGING, Settled, Staged, StagedBody,
+    StagedRecord, StorePath, SweepReport, VersionToken, staging_path, staging_path_beside,
 };
 
 /// Attempts to create a temporary file: a sweep may remove the empty folder after this writer has created it.
@@ -115,9 +115,18 @@ impl Staged for StagedTemp {
         }
         let node = inner.make_version_distinct(&temp, node, target.as_ref()).await?;
         let tag_hash = if inner.protocol.rules().keeps_tags { hash_tag(&node.tag) } else { 0 };
-        let body = StagedBody::Temp { name: temp, inode: tag_hash, mtime_ns: node.mtime_ns };
+        let body = StagedBody::Temp { name: temp, inode: tag_hash, mtime_ns: node.mtime_ns, has_attributes: false };
         let record = StagedRecord { path: self.path.clone(), file_id: self.file_id, len: self.len, body };
         Ok(self.sealed.insert(record).clone())
+    }
+
+    async fn set_attributes(&mut self, change: &AttributeChange) -> Result<()> {
+        self.seal().await?;
+        self.inner.set_mode(&self.temp, NodeKind::File, change).await?;
+        if let Some(StagedRecord { body: StagedBody::Temp { has_attributes, .. }, .. }) = &mut self.sealed {
+            *has_attributes |= change.attributes.mode.is_some();
+        }
+        Ok(())
     }
 
     async fn publish(&mut self, condition: &Condition) -> Result<VersionToken> {
@@ -195,6 +204,7 @@ impl Inner {
         self.require_distinct_version(path, &node, target.as_ref())?;
         if let Some(mode) = target.as_ref().and_then(|target| target.mode)
             && node.mode.is_some_and(|now| now != mode)
+            && matches!(record.body, StagedBody::Temp { has_attributes: false, .. })
         {
             // A replaced file keeps its permission bits, as if an editor had changed it.
             self.call(IDEMPOTENT_CHANGE, path, || self.protocol.set_mode(temp, mode)).await?;

@@ -3,7 +3,7 @@
 //! Bytes of a token (little endian): `mtime_ns i64 | len u64 | tag...`. The token holds the length so that a read knows
 //! the end of its version without a request.
 
-use citius_understore::{Error, Kind, Result, Stat, TOKEN_BYTES_MAX, VersionToken};
+use citius_understore::{Error, Result, Stat, TOKEN_BYTES_MAX, VersionToken};
 
 use super::protocol::{Node, NodeKind};
 
@@ -13,11 +13,13 @@ const TAG_BYTES_MAX: usize = TOKEN_BYTES_MAX - 16;
 /// Converts a node to a stat. Fails for nodes that are neither files nor directories.
 pub(super) fn to_stat(path: &str, node: &Node) -> Result<Stat> {
     let mtime_ms = node.mtime_ns.div_euclid(1_000_000);
-    match node.kind {
-        NodeKind::Dir => Ok(Stat::dir(mtime_ms)),
-        NodeKind::File => Ok(Stat { kind: Kind::File, len: node.len, token: token_of(node), mtime_ms }),
-        NodeKind::Other(what) => Err(Error::NotAFile { path: path.to_owned(), what }),
-    }
+    let mut stat = match node.kind {
+        NodeKind::Dir => Stat::dir(mtime_ms),
+        NodeKind::File => Stat::file(node.len, token_of(node), mtime_ms),
+        NodeKind::Other(what) => return Err(Error::NotAFile { path: path.to_owned(), what }),
+    };
+    stat.own.mode = node.mode.and_then(|mode| u16::try_from(mode).ok());
+    Ok(stat)
 }
 
 fn token_of(node: &Node) -> VersionToken {

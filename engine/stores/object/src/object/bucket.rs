@@ -67,13 +67,21 @@ impl Inner {
         Ok(nearest.map(|(bytes, _)| self.tree_top_bytes.get_or_init(|| bytes)).is_some())
     }
 
+    /// Keys may be limited to other prefixes, and then find nothing. But a store that refuses all requests for a while
+    /// must not open private files. So a refusal counts only right after an answer for the mount's own prefix.
     async fn keys_if_allowed(
         &self,
         prefix: &str,
         count_max: usize,
         from: &ListStart,
     ) -> Result<(Vec<Key>, Option<String>)> {
-        match self.keys(prefix, false, count_max, from).await {
+        let list = || self.keys(prefix, false, count_max, from);
+        match list().await {
+            Err(Error::PermissionDenied { .. } | Error::NotFound { .. }) => {}
+            listed => return listed,
+        }
+        self.keys(&self.prefix_key(), true, 1, &ListStart::First).await?;
+        match list().await {
             Err(Error::PermissionDenied { .. } | Error::NotFound { .. }) => Ok((Vec::new(), None)),
             listed => listed,
         }

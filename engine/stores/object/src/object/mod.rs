@@ -644,7 +644,7 @@ pub fn version_text(token: &VersionToken) -> Option<&str> {
 
 fn to_stat(path: &str, object: &Object) -> Result<Stat> {
     let token = token_of(path, &object.version)?;
-    Ok(Stat { kind: Kind::File, len: object.len, token, mtime_ms: object.mtime_ms })
+    Ok(Stat::file(object.len, token, object.mtime_ms))
 }
 
 #[cfg(test)]

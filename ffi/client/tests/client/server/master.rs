@@ -39,6 +39,7 @@ impl State {
                 is_mount: true,
                 attributes: None,
                 has_acl: false,
+                own: Default::default(),
             })),
             Operation::Stat { path } => Ok(Outcome::Info(info(path, &find(path)?))),
             Operation::Ring { epoch } => Ok(Outcome::Ring(Box::new(self.ring_of(*epoch)?))),
@@ -194,6 +195,7 @@ pub(super) fn info(path: &str, stored: &Stored) -> FileInfo {
         is_mount: false,
         attributes: None,
         has_acl: false,
+        own: Default::default(),
     }
 }
 

@@ -1,9 +1,14 @@
 package org.citius.spark;
 
 import static org.citius.spark.SparkTests.assertRows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.util.List;
+import org.apache.hadoop.fs.FileStatus;
+import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.spark.sql.SparkSession;
 import org.citius.stores.Mount;
 import org.junit.jupiter.api.AfterAll;
@@ -70,6 +75,21 @@ final class BucketTests {
         lake.close();
         assertRows("[0,0][1,1][2,0][3,1]", spark.read().parquet(direct));
         lake.add();
+    }
+
+    @Test
+    void tableWithAttributesIsReadStraightFromTheBucket() throws IOException {
+        writeWithS3a();
+        lake.add();
+        FileSystem citius = new Path(mounted).getFileSystem(spark.sparkContext().hadoopConfiguration());
+        for (String directory : List.of("", "/month=12", "/month=12/day=1")) {
+            for (FileStatus entry : citius.listStatus(new Path(mounted + directory))) {
+                citius.setPermission(entry.getPath(), new FsPermission("700"));
+            }
+        }
+        assertTrue(lake.store().exists(new Path(lake.direct, ".citius-attributes/table/month=12/day=1")));
+        assertRows("[1,11,30][2,12,1]", spark.read().parquet(direct));
+        assertRows("[1][2]", spark.read().option("recursiveFileLookup", true).parquet(direct));
     }
 
     /** The month used to vanish with the old partition, and the new one was then deleted with the staging directory. */

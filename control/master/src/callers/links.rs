@@ -1,0 +1,64 @@
+//! Shows the symbolic links of a folder to POSIX mounts. All other callers see the files that they lead to.
+
+use citius_wire::{Failure, FileInfo, LinkEnd, MOUNT_INTERFACE, Outcome, OwnAttributes, Status};
+
+use super::Principal;
+
+/// How a caller sees symbolic links. One who sees them also gets the other [`FileInfo::own`] attributes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Links {
+    Seen,
+    Followed,
+}
+
+impl Links {
+    /// Any client can introduce itself as a mount, so this proves no right.
+    pub(crate) fn of(principal: &Principal) -> Self {
+        if principal.peer.login.interface == MOUNT_INTERFACE { Self::Seen } else { Self::Followed }
+    }
+
+    /// Prepares an entry for a listing; `None` if the caller could do nothing with it, or would walk in a circle.
+    pub(crate) fn listed(self, info: FileInfo) -> Option<FileInfo> {
+        let is_hidden =
+            self == Self::Followed && info.own.link.as_ref().is_some_and(|link| link.end != LinkEnd::Inside);
+        (!is_hidden).then_some(info)
+    }
+
+    /// Removes what the caller has no use for, because it costs more to send than the rest.
+    pub(crate) fn trim(self, info: &mut FileInfo) {
+        if self == Self::Followed {
+            info.own = OwnAttributes::default();
+        }
+    }
+
+    /// Prepares the result of a `stat` or an `open`.
+    pub(crate) fn show(self, mut outcome: Outcome) -> Result<Outcome, Failure> {
+        match &mut outcome {
+            Outcome::Info(info) if self == Self::Followed => {
+                check_followed(info)?;
+                self.trim(info);
+            }
+            Outcome::Opened(opened) => self.trim(&mut opened.info),
+            _ => {}
+        }
+        Ok(outcome)
+    }
+}
+
+/// Refuses a link that Citius does not follow.
+pub(crate) fn check_followed(FileInfo { path, own, .. }: &FileInfo) -> Result<(), Failure> {
+    match own.link.as_ref().map(|link| link.end) {
+        None | Some(LinkEnd::Inside | LinkEnd::Above) => Ok(()),
+        Some(LinkEnd::Nowhere) => Err(Failure::new(
+            Status::NotFound,
+            format!("{path}: no such file or directory: it is a symbolic link to nothing"),
+        )),
+        Some(LinkEnd::Outside) => {
+            let message = format!(
+                "{path} is a symbolic link that leads out of the mounted folder, or that Citius may not follow: name its \
+                 target, or use it through a POSIX mount"
+            );
+            Err(Failure::new(Status::PermissionDenied, message))
+        }
+    }
+}

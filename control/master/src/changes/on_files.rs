@@ -1,0 +1,130 @@
+//! Sets attributes on the files of a folder, or of HDFS and SFTP, right after they are logged. `entries/on_files` in
+//! the state has the rules.
+//!
+//! Budget: one call to the store, and a second log entry.
+
+use citius_understore::{Error as StoreError, KeptAttributes};
+use citius_wire::{
+    AccessOperation, AttributeChange, Attributes, Failure, NamespacePath, Operation, SYMLINK_MODE,
+    USER_ATTRIBUTE_PREFIX,
+};
+
+use super::Settings;
+use crate::failure;
+use crate::namespace::resolve::{PathEntry, parse_store_path, relative_to_mount};
+use crate::state::{Change, LOG_FORMAT, Overlay, SetOnFile};
+use crate::stores::table::Mounted;
+
+/// Whether an operation can give attributes to the path that it locks.
+pub(crate) fn sets_attributes(operation: &Operation) -> bool {
+    has_new_acls(operation)
+        || matches!(
+            operation,
+            Operation::SetAttributes { .. } | Operation::SetExtendedAttribute(_) | Operation::Mkdir { .. }
+        )
+}
+
+fn has_new_acls(operation: &Operation) -> bool {
+    matches!(operation, Operation::Access(access) if matches!(**access, AccessOperation::ChangeAcl(..)))
+}
+
+/// The part of a change that a store keeps.
+pub(crate) fn keep_settable(mut change: AttributeChange, kept: KeptAttributes) -> AttributeChange {
+    match kept {
+        KeptAttributes::Nothing => AttributeChange::default(),
+        KeptAttributes::Modes => {
+            let attributes = Attributes::of_mode(change.attributes.mode.filter(|mode| *mode != SYMLINK_MODE));
+            AttributeChange { attributes, ..AttributeChange::default() }
+        }
+        KeptAttributes::AllButOwners => {
+            change.attributes = Attributes { owner: None, group: None, ..change.attributes };
+            change
+        }
+        KeptAttributes::All => change,
+    }
+}
+
+impl Settings {
+    /// Passes on what an operation has logged. The caller still holds the lock on its path.
+    ///
+    /// # Errors
+    /// Only if the log cannot stand in for the file: with `permissions=folder`, and for the removal of an extended
+    /// attribute.
+    pub(crate) async fn set_on_file(&self, path: &NamespacePath, operation: &Operation) -> Result<(), Failure> {
+        let mounted =
+            self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
+        let change = self.change_of_file(&mounted, path, operation);
+        if change.is_empty() {
+            return Ok(());
+        }
+        let modified_ms_max =
+            self.time_of_properties(path).await?.map(|ms| ms.max(change.attributes.modified.map_or(0, |time| time.ms)));
+        let (store, store_path) = (mounted.store()?, parse_store_path(&mounted, path)?);
+        let set = self.leader.fence().run(store.set_attributes(&store_path, &change)).await;
+        self.resolver.record_change(mounted.id, store_path.as_str(), None);
+        let is_required =
+            mounted.folder_permissions.is_some() || change.extended.iter().any(|(_, value)| value.is_none());
+        let result = match set.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() })) {
+            Ok(()) => Ok(()),
+            // It is not persisted yet.
+            Err(StoreError::NotFound { .. }) => return Ok(()),
+            // A new directory is its user's in any case.
+            Err(_) if is_required && matches!(operation, Operation::Mkdir { .. }) => Ok(()),
+            Err(error) if is_required => Err(failure::of_store("changing", &error, path)),
+            Err(error) => {
+                tracing::info!(%path, %error, "cannot set attributes in the under-store; the masters keep them");
+                return Ok(());
+            }
+        };
+        if result.is_ok() || mounted.folder_permissions.is_some() {
+            let set = SetOnFile { mount: mounted.id, store_path: store_path.to_string(), change, modified_ms_max };
+            self.leader.propose(None, Change::SetOnFile(Box::new(set))).await?;
+        }
+        result
+    }
+
+    /// A file that is being replaced gets its attributes with its next content. Only what could not wait for that is
+    /// set now.
+    fn change_of_file(&self, mounted: &Mounted, path: &NamespacePath, operation: &Operation) -> AttributeChange {
+        let kept = mounted.kept_attributes();
+        let mut change = self
+            .leader
+            .state(|state| {
+                let found =
+                    state.resolve(path).ok().filter(|_| !mounted.read_only && state.log_format() >= LOG_FORMAT)?;
+                let waits =
+                    matches!(found.overlay, Overlay::File(_)) || found.writer.is_some() && kept != KeptAttributes::All;
+                let mut change =
+                    state.attributes_to_set(mounted.id, relative_to_mount(mounted, path), has_new_acls(operation));
+                if let Operation::SetAttributes { attributes, .. }
+                | Operation::Mkdir { attributes: Some(attributes), parents: false, .. } = operation
+                {
+                    change.attributes = Attributes {
+                        modified: attributes.modified,
+                        accessed: attributes.accessed,
+                        ..change.attributes
+                    };
+                }
+                (!waits).then_some(change)
+            })
+            .unwrap_or_default();
+        if let Operation::SetExtendedAttribute(removal) = operation
+            && removal.value.is_none()
+            && removal.name.starts_with(USER_ATTRIBUTE_PREFIX)
+            && !mounted.read_only
+        {
+            change.extended.push((removal.name.clone(), None));
+        }
+        keep_settable(change, kept)
+    }
+
+    /// The modification time of a stored file, if it has properties.
+    async fn time_of_properties(&self, path: &NamespacePath) -> Result<Option<u64>, Failure> {
+        let PathEntry::StoredFile(file) = self.resolver.resolve(path, self.leader.now_ms()).await?.entry else {
+            return Ok(None);
+        };
+        let has_any =
+            self.leader.state(|state| !state.properties(path, Some(file.version), file.modified_ms).is_empty());
+        Ok(has_any.then_some(file.modified_ms))
+    }
+}

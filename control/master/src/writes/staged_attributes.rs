@@ -1,0 +1,65 @@
+//! Gives a file its attributes before it appears in a file system, so that it is never seen without them.
+//!
+//! ```text
+//!  seal ──▶ PublishIntent ──AttributesToSet──▶ the worker sets them ──▶ PublishIntent, logged ──▶ publish ──▶ done, SetOnFile
+//! ```
+//! Budget: nothing for a file without attributes; otherwise one more request of its worker, and no log entry.
+
+use std::num::NonZeroUsize;
+
+use citius_understore::KeptAttributes;
+use citius_wire::{AttributeChange, FileKey, MountId, Operation, Outcome, SYMLINK_MODE};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use super::Writes;
+use crate::changes::on_files::keep_settable;
+use crate::state::{Change, LOG_FORMAT, SetOnFile};
+
+/// Far more than are published at the same time.
+const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
+
+/// The attributes of staged files, by the ids of their publications. If they are forgotten, they also stay in the log.
+pub(super) struct StagedAttributes(Mutex<LruCache<FileKey, AttributeChange>>);
+
+impl Default for StagedAttributes {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::sparse(PUBLICATIONS_MAX)))
+    }
+}
+
+impl Writes {
+    /// The answer to an intent whose file lacks attributes that it can get; `None` if the operation can be logged.
+    pub(crate) fn ask_for_attributes(&self, operation: &Operation) -> Option<Outcome> {
+        let Operation::PublishIntent { file: id, attributes, staged_attributes: Some(staged), .. } = operation else {
+            return None;
+        };
+        let wanted = self.leader.rights(|rights| {
+            let state = rights.state;
+            let file = state.file(state.backlog().attempt(*id).map_or(*id, |(file, _)| file))?;
+            let kept =
+                self.leader.stores.get(file.mount).filter(|_| state.log_format() >= LOG_FORMAT)?.kept_attributes();
+            let mut wanted = state.attributes_to_publish(file, attributes.as_ref().map(|given| &given.attributes));
+            // Such a store follows links, past the directories that guard their targets. Only an owner can make one.
+            if wanted.attributes.mode == Some(SYMLINK_MODE) && kept == KeptAttributes::AllButOwners {
+                let owner = rights.permissions(&state.path_of(file), false).ok()?.owner;
+                let is_restricted = owner.and_then(|name| state.user(&name)).is_some_and(|user| !user.is_superuser());
+                wanted.attributes.mode.take_if(|_| is_restricted);
+            }
+            Some(keep_settable(wanted, kept))
+        })?;
+        if wanted != **staged {
+            return Some(Outcome::AttributesToSet(Box::new(wanted)));
+        }
+        if !wanted.is_empty() {
+            self.staged_attributes.0.lock().put(*id, wanted);
+        }
+        None
+    }
+
+    /// The change that follows the end of a publication, if its file has got attributes.
+    pub(super) fn take_staged_attributes(&self, id: FileKey, mount: MountId, store_path: String) -> Option<Change> {
+        let change = self.staged_attributes.0.lock().pop(&id)?;
+        Some(Change::SetOnFile(Box::new(SetOnFile { mount, store_path, change, modified_ms_max: None })))
+    }
+}

@@ -1,0 +1,226 @@
+//! Sets modes, times, owners, ACLs and extended attributes on the files of a folder.
+//!
+//! A file is opened once, without following a link, and all calls go through that descriptor. So they cannot reach
+//! another file, whatever happens to its name. Nothing gets setuid or setgid.
+//!
+//! Budget: one system call for each attribute, and one fsync. A staged file needs none: that of its directory commits
+//! the same journal.
+
+use std::{
+    os::fd::{AsRawFd, OwnedFd},
+    sync::LazyLock,
+};
+
+use citius_wire::{Acl, AclTag, AttributeChange, Attributes, SYMLINK_MODE, Time, USER_ATTRIBUTE_PREFIX};
+use rustix::{
+    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid, XattrFlags},
+    io::Errno,
+};
+
+use super::{
+    Inner,
+    root::{io_error, to_stat},
+};
+use crate::{
+    Result, StorePath,
+    account::{group_id, user_id},
+    fence::BlockingChange,
+};
+
+const ACCESS_ACL: &str = "system.posix_acl_access";
+pub(super) const DEFAULT_ACL: &str = "system.posix_acl_default";
+/// The longest value of an extended attribute, and the longest list of their names, that Linux allows.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+const NEW_FILE_MODE: u32 = 0o666;
+
+/// The umask of this process, which no call returns without changing it.
+static UMASK: LazyLock<u32> = LazyLock::new(|| {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let digits = status.lines().find_map(|line| line.strip_prefix("Umask:"));
+    digits.and_then(|digits| u32::from_str_radix(digits.trim(), 8).ok()).unwrap_or(0o077)
+});
+
+/// A path that leads to an open file, for the calls that refuse a descriptor of `O_PATH`.
+pub(super) fn path_of(fd: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", fd.as_raw_fd())
+}
+
+/// See [`crate::UnderStore::set_attributes`].
+pub(super) fn set_at(inner: &Inner, path: &StorePath, wanted: &AttributeChange, change: &BlockingChange) -> Result<()> {
+    let failed = |errno| io_error(path.as_str(), "chmod", errno);
+    let fd = inner.root().open_name(path)?;
+    let stat = fs::fstat(&fd).map_err(failed)?;
+    let is_link = FileType::from_raw_mode(stat.st_mode) == FileType::Symlink;
+    // Pipes and devices are refused here, and not opened.
+    let readable = match is_link {
+        true => None,
+        false => to_stat(path.as_str(), &stat).map(|_| open_readable(&fd).ok())?,
+    };
+    change.check(path.as_str())?;
+    if path.is_root() {
+        // Its removal would change the time again.
+        super::staging::remove_empty_folder(inner);
+    }
+    let mut watched = fd.try_clone().ok().and_then(|fd| inner.same_content.watch(fd));
+    if let Some(watched) = &mut watched {
+        watched.set_mtime_ns = wanted.attributes.modified.and_then(|time| i64::try_from(time.ns()).ok());
+    }
+    let all_set = set(&fd, wanted).and(set_owner(&fd, &wanted.attributes));
+    drop(watched);
+    all_set.map_err(failed)?;
+    let synced = readable.map_or_else(|| inner.root().open_parent(path), Ok)?;
+    fs::fsync(synced).map_err(|errno| io_error(path.as_str(), "fsync", errno))
+}
+
+pub(super) fn open_readable(fd: &OwnedFd) -> Result<OwnedFd, Errno> {
+    fs::open(path_of(fd), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
+}
+
+/// Sets all but owner and group. It goes on after a failure, so that a private mode is set in any case.
+pub(super) fn set(fd: &OwnedFd, wanted: &AttributeChange) -> Result<(), Errno> {
+    let (path, stat) = (path_of(fd), fs::fstat(fd)?);
+    let Attributes { mode, modified, accessed, .. } = wanted.attributes;
+    let kind = FileType::from_raw_mode(stat.st_mode);
+    let mut result = Ok(());
+    if kind == FileType::Symlink {
+        if wanted.extended.iter().any(|(_, value)| value.is_some()) {
+            result = Err(Errno::PERM);
+        }
+    } else {
+        // Before the mode, which may take away the right to set them.
+        for (name, value) in wanted.extended.iter().filter(|(name, _)| name.starts_with(USER_ATTRIBUTE_PREFIX)) {
+            result = result.and(set_extended(&path, name, value.as_deref()));
+        }
+        if let Some(acl) = wanted.default_acl.as_ref().filter(|_| kind == FileType::Directory) {
+            let value = (!acl.0.is_empty()).then(|| encode(acl));
+            result = result.and(set_extended(&path, DEFAULT_ACL, value.as_deref()));
+        }
+        if let Some(acl) = &wanted.access_acl {
+            let value = acl.is_extended().then(|| encode(acl));
+            result = result.and(set_extended(&path, ACCESS_ACL, value.as_deref()));
+        }
+        if let Some(mode) = mode.filter(|mode| *mode != SYMLINK_MODE) {
+            result = result.and(fs::chmod(&path, safe_mode(mode, &stat)));
+        }
+    }
+    if modified.or(accessed).is_some() {
+        let times = Timestamps { last_access: timespec(accessed), last_modification: timespec(modified) };
+        result = result.and(fs::utimensat(fs::CWD, &path, &times, AtFlags::empty()));
+    }
+    result
+}
+
+/// Fails with `INVAL` for a name that this machine does not know.
+pub(super) fn set_owner(fd: &OwnedFd, wanted: &Attributes) -> Result<(), Errno> {
+    let stat = fs::fstat(fd)?;
+    let new_id = |name: &Option<String>, find: fn(&str) -> Option<u32>, own| match name {
+        Some(name) => find(name).map(|id| (id != own).then_some(id)).ok_or(Errno::INVAL),
+        None => Ok(None),
+    };
+    match (new_id(&wanted.owner, user_id, stat.st_uid)?, new_id(&wanted.group, group_id, stat.st_gid)?) {
+        (None, None) => Ok(()),
+        (uid, gid) => fs::chownat(fd, "", uid.map(Uid::from_raw), gid.map(Gid::from_raw), AtFlags::EMPTY_PATH),
+    }
+}
+
+/// A directory keeps a setgid bit that it has. Without root, Citius must not lock itself out.
+fn safe_mode(mode: u32, now: &fs::Stat) -> Mode {
+    let (kept, needed) = match FileType::from_raw_mode(now.st_mode) {
+        FileType::Directory => (now.st_mode & Mode::SGID.bits(), 0o700),
+        _ => (0, 0o400),
+    };
+    let needed = if rustix::process::geteuid().is_root() { 0 } else { needed };
+    Mode::from_raw_mode(mode & (0o1777 | kept) | needed)
+}
+
+fn timespec(time: Option<Time>) -> Timespec {
+    match time {
+        Some(Time { ms, extra_ns }) => {
+            Timespec { tv_sec: (ms / 1000) as i64, tv_nsec: (ms % 1000 * 1_000_000 + u64::from(extra_ns)) as _ }
+        }
+        None => Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+    }
+}
+
+/// Users and groups that this machine does not know are left out: no process here has their rights.
+fn encode(acl: &Acl) -> Vec<u8> {
+    let id_of = |tag: &AclTag| match tag {
+        AclTag::User(name) => user_id(name),
+        AclTag::Group(name) => group_id(name),
+        _ => Some(u32::MAX),
+    };
+    let known = Acl(acl.0.iter().filter(|entry| id_of(&entry.tag).is_some()).cloned().collect());
+    known.to_linux(|tag| id_of(tag).unwrap_or(u32::MAX))
+}
+
+fn set_extended(path: &str, name: &str, value: Option<&[u8]>) -> Result<(), Errno> {
+    match value {
+        Some(value) => fs::setxattr(path, name, value, XattrFlags::empty()),
+        // Without the right to remove one, the kernel does not say that there is none.
+        None if get_extended(path, name) == Ok(None) => Ok(()),
+        None => fs::removexattr(path, name),
+    }
+}
+
+fn get_extended(path: &str, name: &str) -> Result<Option<Vec<u8>>, Errno> {
+    let mut value = Vec::with_capacity(VALUE_BYTES_MAX);
+    match fs::getxattr(path, name, rustix::buffer::spare_capacity(&mut value)) {
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+        read => read.map(|_| Some(value.to_vec())),
+    }
+}
+
+/// The `user.*` attributes of a file. Without the right to read it, it has none.
+pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
+    let path = path_of(fd);
+    let mut names = Vec::with_capacity(VALUE_BYTES_MAX);
+    match fs::listxattr(&path, rustix::buffer::spare_capacity(&mut names)) {
+        Ok(_) | Err(Errno::NOTSUP) => {}
+        Err(errno) => return Err(errno),
+    }
+    let mut all = Vec::new();
+    let names = names.split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok());
+    for name in names.filter(|name| name.starts_with(USER_ATTRIBUTE_PREFIX)) {
+        match get_extended(&path, name) {
+            Err(Errno::ACCESS) => {}
+            value => all.extend(value?.map(|value| (name.to_owned(), value))),
+        }
+    }
+    Ok(all)
+}
+
+/// Gives a new file the owner, group, mode, ACL and extended attributes of the file that it replaces. Setuid and setgid
+/// end, as with any write by a user: the new content would run with the rights of that owner.
+///
+/// # Errors
+/// `ACCESS` if this thread may neither keep the owner nor write to the file: then no program like it could replace the
+/// content.
+pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
+    let (own, old) = (fs::fstat(new)?, fs::fstat(replaced)?);
+    let (path, old_path) = (path_of(new), path_of(replaced));
+    for (name, value) in extended(replaced)? {
+        set_extended(&path, &name, Some(&value))?;
+    }
+    let (owner, group) = (Some(Uid::from_raw(old.st_uid)), Some(Gid::from_raw(old.st_gid)));
+    if (own.st_uid, own.st_gid) != (old.st_uid, old.st_gid) && fs::chown(&path, owner, group).is_err() {
+        if own.st_uid != old.st_uid {
+            fs::accessat(fs::CWD, &old_path, fs::Access::WRITE_OK, AtFlags::EACCESS)?;
+        }
+        // The group at least can be kept by its members.
+        let _ = fs::chown(&path, None, group);
+    }
+    set_extended(&path, ACCESS_ACL, get_extended(&old_path, ACCESS_ACL)?.as_deref())?;
+    fs::chmod(&path, Mode::from_raw_mode(old.st_mode) - Mode::SUID - Mode::SGID)
+}
+
+/// Gives a file that was created private the mode that a program's new file gets in its directory.
+pub(super) fn set_default_mode(new: &OwnedFd, dir: &OwnedFd) -> Result<(), Errno> {
+    let acl = get_extended(&path_of(dir), DEFAULT_ACL)?;
+    let acl = acl.and_then(|value| Acl::from_linux(&value, |id| id.to_string(), |id| id.to_string()));
+    let mode = NEW_FILE_MODE & acl.filter(|acl| !acl.0.is_empty()).map_or(!*UMASK, |acl| acl.mode());
+    match fs::chmod(path_of(new), Mode::from_raw_mode(mode)) {
+        // The file system has no modes.
+        Err(Errno::PERM | Errno::NOTSUP | Errno::NOSYS) => Ok(()),
+        other => other,
+    }
+}

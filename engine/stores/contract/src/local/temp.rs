@@ -1,0 +1,121 @@
+//! The temporary file of a sealed write: finds it by its record, and gives it its attributes before it is published.
+
+use std::{fs::File, io::Read, os::fd::OwnedFd};
+
+use citius_wire::{AttributeChange, SYMLINK_MODE};
+use rustix::{
+    fs::{self, AtFlags, FileType, Mode, OFlags},
+    io::Errno,
+};
+
+use super::{Inner, attributes, root::io_error};
+use crate::{Error, Result, StagedBody, StagedRecord, staging_path};
+
+/// The end of the name of a symbolic link that is about to take the place of its temporary file.
+pub(super) const LINK_SUFFIX: &str = ".link";
+/// The longest target of a symbolic link.
+const TARGET_BYTES_MAX: u64 = 4095;
+
+/// See [`crate::Staged::set_attributes`]. Updates the record.
+pub(super) fn set_attributes(inner: &Inner, record: &mut StagedRecord, change: &AttributeChange) -> Result<()> {
+    let mut temp = Temp::open(inner, record)?.ok_or_else(|| lost(record, "the temporary file is missing"))?;
+    temp.inherit_attributes(&inner.root().open_parent(&record.path)?, record)?;
+    let linked = if change.attributes.mode == Some(SYMLINK_MODE) { temp.make_link(record.len) } else { Ok(()) };
+    let result = linked.and(attributes::set(&temp.fd, change));
+    // As on a disk, a user's new file is that user's, whatever else was asked for.
+    let _ = attributes::set_owner(&temp.fd, &change.attributes);
+    let failed = |errno| io_error(record.path.as_str(), "chmod", errno);
+    let stat = fs::fstat(&temp.fd).map_err(failed)?;
+    let result = result.map_err(failed);
+    if let StagedBody::Temp { inode, mtime_ns: sealed_ns, has_attributes, .. } = &mut record.body {
+        *inode = stat.st_ino;
+        *sealed_ns = mtime_ns(&stat);
+        *has_attributes = true;
+    }
+    result
+}
+
+/// The temporary file of a sealed write.
+pub(super) struct Temp {
+    pub(super) dir: OwnedFd,
+    pub(super) name: String,
+    fd: OwnedFd,
+}
+
+impl Temp {
+    /// `None` if it is missing.
+    pub(super) fn open(inner: &Inner, record: &StagedRecord) -> Result<Option<Self>> {
+        let StagedBody::Temp { name, .. } = &record.body else {
+            return Err(Error::BadRecord { reason: "it does not belong to a write to a local file system" });
+        };
+        let opened = open_directory_of(inner, name).and_then(|(dir, name)| {
+            let fd = open_name(&dir, name)?;
+            Ok((fs::fstat(&fd)?, Self { dir, name: name.to_owned(), fd }))
+        });
+        match opened {
+            Ok((stat, temp)) if is_same(&stat, record) => Ok(Some(temp)),
+            Ok(_) => Err(lost(record, "the temporary file was changed after the seal")),
+            Err(Errno::NOENT) => Ok(None),
+            Err(errno) => Err(io_error(record.path.as_str(), "stat", errno)),
+        }
+    }
+
+    /// Gives it the attributes of the file that it will replace in `parent`, or of a new file there, unless it has
+    /// some.
+    pub(super) fn inherit_attributes(&self, parent: &OwnedFd, record: &StagedRecord) -> Result<()> {
+        let StagedBody::Temp { name, has_attributes: false, .. } = &record.body else { return Ok(()) };
+        let is_file = |stat: fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
+        let inherited = match open_name(parent, record.path.name()) {
+            Ok(replaced) if fs::fstat(&replaced).is_ok_and(is_file) => attributes::inherit(&self.fd, &replaced),
+            _ if *name == staging_path(record.file_id) => Ok(()),
+            _ => attributes::set_default_mode(&self.fd, parent),
+        };
+        inherited.map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
+    }
+
+    /// Replaces it by a symbolic link to its content, unless it is one. After a failure it is as before.
+    fn make_link(&mut self, len: u64) -> Result<(), Errno> {
+        if FileType::from_raw_mode(fs::fstat(&self.fd)?.st_mode) == FileType::Symlink {
+            return Ok(());
+        }
+        let mut target = String::new();
+        let read = File::from(attributes::open_readable(&self.fd)?).take(TARGET_BYTES_MAX).read_to_string(&mut target);
+        if read.ok() != usize::try_from(len).ok() {
+            return Err(Errno::INVAL);
+        }
+        let link = format!("{}{LINK_SUFFIX}", self.name);
+        fs::symlinkat(&target, &self.dir, &link)?;
+        let moved = open_name(&self.dir, &link)
+            .and_then(|fd| fs::renameat(&self.dir, &link, &self.dir, &self.name).map(|()| fd));
+        self.fd = moved.inspect_err(|_| _ = fs::unlinkat(&self.dir, &link, AtFlags::empty()))?;
+        Ok(())
+    }
+}
+
+pub(super) fn open_name(dir: &OwnedFd, name: &str) -> Result<OwnedFd, Errno> {
+    fs::openat(dir, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+}
+
+/// Opens the directory of a temporary file beneath the mount, like all paths, and returns it with the file's name.
+pub(super) fn open_directory_of<'a>(inner: &Inner, temp: &'a str) -> Result<(OwnedFd, &'a str), Errno> {
+    let (dir, name) = temp.rsplit_once('/').unwrap_or((".", temp));
+    Ok((inner.root().resolve(dir, OFlags::PATH | OFlags::DIRECTORY, Mode::empty())?, name))
+}
+
+pub(super) fn is_same(stat: &fs::Stat, record: &StagedRecord) -> bool {
+    match &record.body {
+        StagedBody::Temp { inode, mtime_ns: sealed_ns, .. } => {
+            stat.st_ino == *inode && stat.st_size as u64 == record.len && mtime_ns(stat) == *sealed_ns
+        }
+        _ => false,
+    }
+}
+
+pub(super) fn mtime_ns(stat: &fs::Stat) -> i64 {
+    stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(stat.st_mtime_nsec as i64)
+}
+
+pub(super) fn lost(record: &StagedRecord, reason: &str) -> Error {
+    let path = record.path.to_string();
+    Error::StagedLost { path, file_id: record.file_id.to_string(), reason: reason.to_owned() }
+}
