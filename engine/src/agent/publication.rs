@@ -19,7 +19,8 @@ use citius_understore::{
     StagedRecord, StorePath, UnderStore, VersionToken,
 };
 use citius_wire::{
-    Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Properties, Status, WriterAttributes,
+    Attributes, Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Properties,
+    SYMLINK_MODE, Status, WriterAttributes,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,22 +192,35 @@ impl<'a> Publication<'a> {
         length: u64,
         attributes: Option<Box<WriterAttributes>>,
     ) -> Result<Outcome, StepError> {
-        let keeps_any = |(store, _): &(Arc<dyn UnderStore>, _)| store.kept_attributes() != KeptAttributes::Nothing;
-        let mut staged_attributes = self.staged.as_ref().is_some_and(keeps_any).then(Box::default);
-        loop {
-            let outcome = self.send_intent(record, length, attributes.clone(), staged_attributes).await?;
-            let Outcome::AttributesToSet(wanted) = outcome else { return Ok(outcome) };
-            let set = self.begin().await?.set_attributes(&wanted).await;
-            if let Err(error) = &set {
-                if error.is_transient() {
-                    return Err(self.store_error(WRITING, error));
-                }
-                tracing::info!(path = self.path, %error, "cannot set attributes in the under-store; the masters keep them");
-            }
-            staged_attributes = set.is_ok().then_some(wanted);
-            let sealed = self.begin().await?.seal().await;
-            *record = self.relative_to_mount(sealed.map_err(|error| self.store_error(WRITING, &error))?).await?;
+        let kept = self.staged.as_ref().map_or(KeptAttributes::Nothing, |(store, _)| store.kept_attributes());
+        let mut staged_attributes = (kept != KeptAttributes::Nothing).then(Box::default);
+        if let Some(likely) = attributes.as_ref().and_then(|given| likely_change(&given.attributes, kept)) {
+            staged_attributes = self.set_attributes(Box::new(likely), record).await?;
         }
+        loop {
+            match self.send_intent(record, length, attributes.clone(), staged_attributes).await? {
+                Outcome::AttributesToSet(wanted) => staged_attributes = self.set_attributes(wanted, record).await?,
+                outcome => return Ok(outcome),
+            }
+        }
+    }
+
+    /// Returns the change if the staged file has got it.
+    async fn set_attributes(
+        &mut self,
+        change: Box<AttributeChange>,
+        record: &mut StagedRecord,
+    ) -> Result<Option<Box<AttributeChange>>, StepError> {
+        let set = self.begin().await?.set_attributes(&change).await;
+        if let Err(error) = &set {
+            if error.is_transient() {
+                return Err(self.store_error(WRITING, error));
+            }
+            tracing::info!(path = self.path, %error, "cannot set attributes in the under-store; the masters keep them");
+        }
+        let sealed = self.begin().await?.seal().await;
+        *record = self.relative_to_mount(sealed.map_err(|error| self.store_error(WRITING, &error))?).await?;
+        Ok(set.is_ok().then_some(change))
     }
 
     /// One request of [`Self::log_intent`].
@@ -341,6 +355,14 @@ impl<'a> Publication<'a> {
         let status = if error.is_not_found() { Status::VersionChanged } else { failure.status };
         StepError::Store(Failure { status, ..failure })
     }
+}
+
+/// The change that the master will most likely ask for, given the attributes of a close. Making it first saves a
+/// request. Only the master can allow a link or an owner.
+fn likely_change(closing: &Attributes, kept: KeptAttributes) -> Option<AttributeChange> {
+    let attributes = Attributes { owner: None, group: None, ..closing.clone() };
+    (kept == KeptAttributes::AllButOwners && closing.mode != Some(SYMLINK_MODE) && !attributes.is_empty())
+        .then(|| AttributeChange { attributes, ..AttributeChange::default() })
 }
 
 /// A group of files is written by one thread, which has the rights of only one user.

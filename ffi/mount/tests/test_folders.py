@@ -23,10 +23,8 @@ def test_a_second_rsync_finds_nothing_to_change_in_the_folder(fuse, there, clust
     for name in "bin/run", "shared":
         os.setxattr(tmp_path / "source" / name, "user.origin", b"test")
     here = fuse(f"--write-type={write_type}")
-    for _ in range(1 if write_type == "cache-through" else 2):
-        # A file that is persisted later moves the time of its directory.
-        shell(f"rsync -aAX source/ {here.path}/tree/", tmp_path)
-        cluster.run("persist", directory)
+    shell(f"rsync -aAX source/ {here.path}/tree/", tmp_path)
+    cluster.run("persist", directory)
     for target in stored(), there.path:
         assert shell(f"rsync -aAXni --checksum --modify-window=-1 source/ {target}/tree/", tmp_path) == ""
 

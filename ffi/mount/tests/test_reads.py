@@ -62,6 +62,7 @@ def test_a_cached_file_is_read_without_the_server_and_outlives_it(here, cached):
 def test_the_worker_frees_a_file_only_after_its_last_mapping(here, cluster, directory, cached):
     cached("cat", Path(shutil.which("cat")).read_bytes() + DATA)
     (here / "cat").chmod(0o755)
+    cluster.run("load", f"{directory}/cat")
     before = joined_files(cluster)
     assert shell("echo runs | ./cat", here.path) == "runs\n"
     (inode,) = joined_files(cluster) - before

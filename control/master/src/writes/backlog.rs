@@ -108,7 +108,7 @@ impl Writes {
         step: Change,
         guard: Option<LockGuard>,
     ) -> Result<Reply, Failure> {
-        let mut set_on_file = None;
+        let mut set_on_files = Vec::new();
         // Before the state forgets the file: the metadata cache must not show what was at the path earlier.
         if let Change::PublishDone { token, .. } = &step
             && let Some(Published { file, store_path, found }) = self.published_file(id, token)?
@@ -117,10 +117,11 @@ impl Writes {
             // Only a stat tells the mode and the time that it has in a file system.
             let is_known = self.leader.stores.find(file.mount)?.kept_attributes() == KeptAttributes::Nothing;
             self.resolver.record_change(file.mount, &store_path, is_known.then_some(Found::File(found)));
-            set_on_file = self.take_staged_attributes(id, file.mount, store_path);
+            set_on_files.extend(Box::pin(self.restore_directory_time(file, &store_path)).await);
+            set_on_files.extend(self.take_staged_attributes(id, file.mount, store_path));
         }
         let commands: Vec<_> =
-            [step].into_iter().chain(set_on_file).map(|change| Command { caller: None, change }).collect();
+            [step].into_iter().chain(set_on_files).map(|change| Command { caller: None, change }).collect();
         let reply = self.leader.propose_all(&commands).await.swap_remove(0);
         if self.is_attempt(id) {
             self.persisting.locks.lock().extend(guard.map(|guard| (id, guard)));

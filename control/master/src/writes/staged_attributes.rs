@@ -3,18 +3,19 @@
 //! ```text
 //!  seal ──▶ PublishIntent ──AttributesToSet──▶ the worker sets them ──▶ PublishIntent, logged ──▶ publish ──▶ done, SetOnFile
 //! ```
-//! Budget: nothing for a file without attributes; otherwise one more request of its worker, and no log entry.
+//! Budget: no log entry. One more request of the worker, unless a file in a folder has only the attributes of its
+//! close.
 
 use std::num::NonZeroUsize;
 
-use citius_understore::KeptAttributes;
+use citius_understore::{KeptAttributes, StorePath};
 use citius_wire::{AttributeChange, FileKey, MountId, Operation, Outcome, SYMLINK_MODE};
 use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Writes;
 use crate::changes::on_files::keep_settable;
-use crate::state::{Change, LOG_FORMAT, SetOnFile};
+use crate::state::{Change, LOG_FORMAT, SetOnFile, WrittenFile, split};
 
 /// Far more than are published at the same time.
 const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
@@ -55,6 +56,25 @@ impl Writes {
             self.staged_attributes.0.lock().put(*id, wanted);
         }
         None
+    }
+
+    /// A file that is persisted late moves the time of its directory in a folder. This puts back a time that was set
+    /// after the file's close, as by rsync and tar, and returns the change to log.
+    pub(super) async fn restore_directory_time(&self, file: WrittenFile, store_path: &str) -> Option<Change> {
+        let (directory, _) = split(store_path);
+        let mounted = self.leader.stores.get(file.mount)?;
+        if !file.is_complete() || mounted.kept_attributes() < KeptAttributes::AllButOwners {
+            return None;
+        }
+        let mut change = AttributeChange::default();
+        change.attributes.modified =
+            Some(self.leader.state(|state| state.time_of_pending_directory(file.mount, directory))?);
+        let at = StorePath::parse(directory).ok()?;
+        let set = self.leader.fence().run(mounted.open()?.set_attributes(&at, &change)).await;
+        self.resolver.record_change(file.mount, directory, None);
+        set?.ok()?;
+        let store_path = directory.to_owned();
+        Some(Change::SetOnFile(Box::new(SetOnFile { mount: file.mount, store_path, change, modified_ms_max: None })))
     }
 
     /// The change that follows the end of a publication, if its file has got attributes.

@@ -112,6 +112,13 @@ impl State {
         change
     }
 
+    /// The time that a user has given a directory while files in it waited to be persisted, unless it has changed
+    /// since.
+    pub fn time_of_pending_directory(&self, mount: MountId, store_path: &str) -> Option<Time> {
+        // The log implies such a directory, and so it has no time of its own.
+        self.entries.attributes(mount, store_path)?.modified(0)
+    }
+
     /// The mode that a file or directory has in its under-store, unless one in the log is to be shown instead. That is
     /// one that was not set on the file, one that has resulted in `own`, or one of a root that keeps users out.
     pub fn own_mode_to_show(&self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {

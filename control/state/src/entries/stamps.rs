@@ -5,6 +5,7 @@
 //! goes. The stamp of a file names the version that it describes, so it also shows when another program has replaced
 //! the object.
 
+use super::AttributeEntry;
 use super::CLOCK_SKEW_MS_MAX;
 use crate::State;
 use crate::command::Action;
@@ -112,10 +113,12 @@ impl State {
     }
 
     fn stamp_directory(&mut self, mount: MountId, store_path: &str, now_ms: u64) {
+        if self.entries.attributes(mount, store_path).is_some_and(|entry| entry.attributes.modified.is_some()) {
+            self.entries.change_attributes(mount, store_path, AttributeEntry::end_set_time);
+        }
         let time_ms = self.time_of_day_ms(now_ms);
         if self.may_stamp(mount, store_path) {
             self.entries.change(mount, store_path, |entry| {
-                entry.attributes.iter_mut().for_each(|attributes| attributes.end_set_time());
                 // Programs notice a change by another time, also within one millisecond.
                 let modified_ms = entry.stamp.as_ref().map_or(time_ms, |stamp| time_ms.max(stamp.modified_ms + 1));
                 entry.stamp = Some(Box::new(Stamp { modified_ms, stamped_ms: time_ms, subject: Stamped::Directory }));

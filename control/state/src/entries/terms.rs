@@ -189,7 +189,7 @@ impl State {
         let path = self.path_of(file);
         let terms = terms.unwrap_or_default();
         let store_path = self.store_path(file.mount, &path);
-        if self.is_bucket(file.mount) && self.replaced_by(file).is_none() {
+        if self.replaced_by(file).is_none() {
             self.stamp_directory_of(file.mount, store_path, now_ms);
         }
         self.entries.change(file.mount, store_path, |entry| {
