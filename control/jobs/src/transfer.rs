@@ -126,6 +126,9 @@ fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
 
 /// Like mv(1), it leaves out an owner or a group that the user cannot give.
 fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Error> {
+    let client = &attempt.client;
+    // Before the mode, which may take away the right to set them.
+    client.copy_extended_attributes(&from.path, to)?;
     let mut attributes = from.info.attributes.as_deref().cloned().unwrap_or_default();
     if from.info.kind == EntryKind::File {
         // Its times have come with its content.
@@ -134,7 +137,6 @@ fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Erro
     if attributes.is_empty() {
         return Ok(());
     }
-    let client = &attempt.client;
     let source = client.permissions(&from.path)?;
     let user = client.whoami()?;
     if !user.is_superuser() {

@@ -86,7 +86,8 @@ pub use conditions::{ConditionChange, Conflict, PersistCondition};
 pub use copies::{CopyTarget, Exposure, WorkerChange};
 pub use create_many::{CreateMany, NewFile};
 pub use entries::{
-    BucketChange, Changed, CopiedFile, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split,
+    BucketChange, Changed, CopiedFile, SetOccasion, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join,
+    split,
 };
 pub use exchanges::{Exchange, ExchangeChange};
 pub use files::{

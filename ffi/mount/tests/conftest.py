@@ -85,14 +85,17 @@ class Mount:
         wait_until(lambda: server not in children(self.supervisor.pid))
 
 
-@pytest.fixture(scope="session")
-def cluster(tmp_path_factory):
-    top = tmp_path_factory.mktemp("cluster")
+def folder_cluster(top):
     (top / "folder").mkdir()
     for name in ["CITIUS_MASTER", "CITIUS_TOKEN_FILE"]:
         os.environ.pop(name, None)
     os.umask(0o022)
-    with servers.citius_local(top, 512, "--shards=1", "--hugepage-pool=false", f"--mount=/folder={top}/folder") as citius:
+    return servers.citius_local(top, 512, "--shards=1", "--hugepage-pool=false", f"--mount=/folder={top}/folder")
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory):
+    with folder_cluster(tmp_path_factory.mktemp("cluster")) as citius:
         yield citius
 
 

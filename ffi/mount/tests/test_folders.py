@@ -3,12 +3,20 @@
 import errno
 import os
 import stat
+from unittest import mock
 
 import pytest
-from conftest import on_a_folder, raises, shell
+from conftest import folder_cluster, on_a_folder, raises, shell
 
 pytestmark = on_a_folder
 TIME_NS = 1_234_567_890_123_456_789
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Other tests add users to theirs, which then makes no real links."""
+    with mock.patch.dict(os.environ), folder_cluster(tmp_path_factory.mktemp("cluster")) as citius:
+        yield citius
 
 
 @pytest.mark.parametrize("write_type", ["cache-through", "async-through"])
@@ -43,6 +51,18 @@ def test_files_show_their_own_modes_times_and_extended_attributes(fuse, stored):
         assert stat.S_IMODE((seen / "d/f").stat().st_mode) == mode
 
 
+def test_a_private_file_stays_private_below_a_root_with_an_owner(here, cluster, directory, tmp_path):
+    store = tmp_path / "store"
+    shell("mkdir store; cd store; touch private moved program; chmod 600 private moved; chmod 755 program", tmp_path)
+    os.setxattr(store / "moved", "user.origin", b"folder")
+    cluster.run("mount", "add", f"{directory}/m", store)
+    cluster.run("chown", "root:root", f"{directory}/m")
+    shell("chmod u+x m/private; m/program", here.path)
+    cluster.run("mv", f"{directory}/m/moved", f"{directory}/moved")
+    assert shell("stat -c %a private", store) + shell("stat -c %a moved", here.path) == "700\n600\n"
+    assert os.getxattr(here / "moved", "user.origin") == b"folder"
+
+
 def test_nothing_becomes_setuid_and_owners_stay(here, stored):
     shell("mkdir d; install -m 6755 /dev/null new; touch old; chown daemon old; chmod 6755 d old", here.path)
     assert shell("stat -c '%U %a' d new old", stored()) == "root 755\n" * 3
@@ -56,7 +76,7 @@ def test_links_are_real_and_can_be_moved_and_replaced(here, there, stored):
     assert os.path.samefile(stored() / "hard", stored() / "v1/f")
     with raises(errno.EEXIST):
         os.link(here / "v1/f", here / "hard")
-    shell("rm current sub/link hard", there.path)
+    shell("ln -f v1/f hard; rm current sub/link hard", there.path)
     assert sorted(os.listdir(stored())) == ["sub", "v1", "v2"] and (stored() / "v1/f").read_text() == "text\n"
 
 

@@ -29,6 +29,18 @@ def test_a_mount_has_the_rights_of_its_user(cluster, directory, fuse, tmp_path):
 
 
 @on_a_folder
+def test_links_lead_past_no_rights(cluster, directory, here, stored):
+    eve = f"eve-{os.path.basename(directory)}"
+    cluster.run("user", "add", eve)
+    (here / "f").write_text("public")
+    os.setxattr(here / "f", "user.origin", b"here")
+    shell("ln f hard; ln -s f symbolic; chmod 600 f; echo secret >f", here.path)
+    assert shell(f"{cluster.program} --act-for {eve} cat {directory}/hard {directory}/symbolic", here.path) == "publicf"
+    assert (stored() / "hard").stat().st_mode & 0o044 and (here / "symbolic").read_text() == "secret\n"
+    assert os.getxattr(here / "hard", "user.origin") == b"here"
+
+
+@on_a_folder
 def test_new_files_keep_their_mode_below_an_open_root(cluster, directory, fuse, tmp_path):
     (tmp_path / "store").mkdir()
     cluster.run("mount", "add", f"{directory}/m", tmp_path / "store")

@@ -12,7 +12,7 @@ use citius_wire::{
 use super::Settings;
 use crate::failure;
 use crate::namespace::resolve::{PathEntry, parse_store_path, relative_to_mount};
-use crate::state::{Change, LOG_FORMAT, Overlay, SetOnFile};
+use crate::state::{Change, LOG_FORMAT, Overlay, SetOccasion, SetOnFile, State};
 use crate::stores::table::Mounted;
 
 /// Whether an operation can give attributes to the path that it locks.
@@ -26,6 +26,11 @@ pub(crate) fn sets_attributes(operation: &Operation) -> bool {
 
 fn has_new_acls(operation: &Operation) -> bool {
     matches!(operation, Operation::Access(access) if matches!(**access, AccessOperation::ChangeAcl(..)))
+}
+
+/// Whether links become real ones. The log's rights belong to paths, so a real link would lead users past them.
+pub(crate) fn makes_real_links(state: &State, kept: KeptAttributes) -> bool {
+    kept == KeptAttributes::All || kept == KeptAttributes::AllButOwners && !state.has_added_users()
 }
 
 /// The part of a change that a store keeps.
@@ -77,7 +82,8 @@ impl Settings {
             }
         };
         if result.is_ok() || mounted.folder_permissions.is_some() {
-            let set = SetOnFile { mount: mounted.id, store_path: store_path.to_string(), change, modified_ms_max };
+            let occasion = SetOccasion::Request { modified_ms_max };
+            let set = SetOnFile { mount: mounted.id, store_path: store_path.to_string(), change, occasion };
             self.leader.propose(None, Change::SetOnFile(Box::new(set))).await?;
         }
         result

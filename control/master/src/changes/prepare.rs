@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use citius_understore::{Error as StoreError, KeptAttributes};
+use citius_understore::Error as StoreError;
 use citius_wire::{Attributes, EntryKind, Failure, MountId, NamespacePath, Status};
 use futures::StreamExt;
 use futures::future::join;
 
 use super::Intents;
 use super::hidden_versions::check_replaceable;
+use super::on_files::makes_real_links;
 use crate::access::names::{NewName, Parents};
 use crate::callers::{Links, Principal};
 use crate::failure;
@@ -75,11 +76,13 @@ impl Intents {
     pub(crate) async fn prepare_link(&self, from: &str, to: &str, batch_cache: &BatchCache) -> Result<Change, Failure> {
         let [from, to] = [NamespacePath::parse(from)?, NamespacePath::parse(to)?];
         let source = self.resolver.resolve_uncached(&from).await?;
+        let kept = source.mounted.kept_attributes();
         let is_possible = self.leader.state(|state| {
             state.log_format() >= LOG_FORMAT
+                && makes_real_links(state, kept)
                 && state.mount_of(&to).is_some_and(|mount| mount.id == source.mounted.id)
                 && state.resolve(&from).is_ok_and(|found| found.writer.is_none())
-        }) && source.mounted.kept_attributes() >= KeptAttributes::AllButOwners;
+        });
         let token = match &source.entry {
             PathEntry::Missing => return Err(not_found(&from)),
             PathEntry::StoredFile(file) if is_possible && !source.entry.is_link() => file.token.as_bytes().to_vec(),

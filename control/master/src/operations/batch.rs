@@ -374,7 +374,10 @@ impl Service {
                 let rename =
                     self.intents.prepare_rename(&from, &to, *overwrite, Links::of(principal), batch_cache).await?;
                 self.access.check_move_of_link(&principal.user, &rename)?;
-                self.resolver.check_rename_of_link(&from, &to, &rename)?;
+                // A caller who sees symbolic links can have two names of one file only by a hard link.
+                if Links::of(principal) == Links::Followed {
+                    self.resolver.check_rename_of_link(&from, &to, &rename)?;
+                }
                 self.settings.check_rename_keeps_settings(&from, &to).map(|()| rename)
             }
             Operation::Link(from, to) => Box::pin(self.intents.prepare_link(from, to, batch_cache)).await,

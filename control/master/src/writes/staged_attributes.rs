@@ -14,8 +14,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Writes;
-use crate::changes::on_files::keep_settable;
-use crate::state::{Change, LOG_FORMAT, SetOnFile, WrittenFile, split};
+use crate::changes::on_files::{keep_settable, makes_real_links};
+use crate::state::{Change, LOG_FORMAT, SetOccasion, SetOnFile, WrittenFile, split};
 
 /// Far more than are published at the same time.
 const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
@@ -35,18 +35,12 @@ impl Writes {
         let Operation::PublishIntent { file: id, attributes, staged_attributes: Some(staged), .. } = operation else {
             return None;
         };
-        let wanted = self.leader.rights(|rights| {
-            let state = rights.state;
+        let wanted = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(*id).map_or(*id, |(file, _)| file))?;
             let kept =
                 self.leader.stores.get(file.mount).filter(|_| state.log_format() >= LOG_FORMAT)?.kept_attributes();
             let mut wanted = state.attributes_to_publish(file, attributes.as_ref().map(|given| &given.attributes));
-            // Such a store follows links, past the directories that guard their targets. Only an owner can make one.
-            if wanted.attributes.mode == Some(SYMLINK_MODE) && kept == KeptAttributes::AllButOwners {
-                let owner = rights.permissions(&state.path_of(file), false).ok()?.owner;
-                let is_restricted = owner.and_then(|name| state.user(&name)).is_some_and(|user| !user.is_superuser());
-                wanted.attributes.mode.take_if(|_| is_restricted);
-            }
+            wanted.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE && !makes_real_links(state, kept));
             Some(keep_settable(wanted, kept))
         })?;
         if wanted != **staged {
@@ -74,12 +68,13 @@ impl Writes {
         self.resolver.record_change(file.mount, directory, None);
         set?.ok()?;
         let store_path = directory.to_owned();
-        Some(Change::SetOnFile(Box::new(SetOnFile { mount: file.mount, store_path, change, modified_ms_max: None })))
+        let occasion = SetOccasion::Request { modified_ms_max: None };
+        Some(Change::SetOnFile(Box::new(SetOnFile { mount: file.mount, store_path, change, occasion })))
     }
 
     /// The change that follows the end of a publication, if its file has got attributes.
     pub(super) fn take_staged_attributes(&self, id: FileKey, mount: MountId, store_path: String) -> Option<Change> {
         let change = self.staged_attributes.0.lock().pop(&id)?;
-        Some(Change::SetOnFile(Box::new(SetOnFile { mount, store_path, change, modified_ms_max: None })))
+        Some(Change::SetOnFile(Box::new(SetOnFile { mount, store_path, change, occasion: SetOccasion::Publication })))
     }
 }

@@ -354,7 +354,7 @@ impl State {
         assert!(all.all(|entry| !entry.is_empty() && entry.attributes.check().is_ok()));
     }
 
-    fn attributed_paths(&self) -> usize {
+    pub(super) fn attributed_paths(&self) -> usize {
         self.entries.indexes().attributed_paths.values().sum()
     }
 }

@@ -40,7 +40,7 @@ mod ttls;
 
 pub(crate) use attributes::{AttributeEntry, Details};
 pub(crate) use cache_rules::Rule;
-pub use on_files::SetOnFile;
+pub use on_files::{SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
 pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Field};
 pub use stamps::{CopiedFile, Stamp, Stamped};

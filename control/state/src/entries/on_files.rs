@@ -5,7 +5,8 @@
 //! ```
 //! Invariants:
 //! - A change is in the log first, and stays there if the store refuses it.
-//! - Rights stay in the log, which enforces them. Only with `permissions=folder` do they leave it.
+//! - Rights stay in the log, which enforces them. They leave it only with `permissions=folder`, or if they keep
+//!   nobody out and the log is crowded.
 //! - The root of a mount keeps its rights to itself: they are those of the mount, and the folder's own protect all of
 //!   it.
 //! - Nothing is set on a file unless a user changes that file. So an upgrade changes no mode.
@@ -24,6 +25,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The modes that programs show for a file and a directory that have none.
 const USUAL_FILE_MODE: u32 = 0o644;
 const USUAL_DIRECTORY_MODE: u32 = 0o755;
+/// Beyond this many paths with attributes, the log keeps only what it cannot do without.
+const REPEATED_PATHS_MAX: usize = if cfg!(test) { 4 } else { 100_000 };
 
 /// Attributes that have been set on a file or directory of an under-store.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -34,8 +37,20 @@ pub struct SetOnFile {
     pub store_path: String,
     /// The attributes that it has got.
     pub change: AttributeChange,
-    /// If it has properties, they go on with the version that it has now. It was modified until this time.
-    pub modified_ms_max: Option<u64>,
+    /// How it has got them.
+    pub occasion: SetOccasion,
+}
+
+/// The occasion on which a file gets attributes.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetOccasion {
+    /// With its content.
+    Publication,
+    /// By a call of its own.
+    Request {
+        /// If it has properties, they go on with the version that it has now. It was modified until this time.
+        modified_ms_max: Option<u64>,
+    },
 }
 
 impl AttributeEntry {
@@ -55,12 +70,22 @@ impl AttributeEntry {
         ACL_NAMES.into_iter().for_each(|name| self.set_text(name, None));
     }
 
-    /// A time with nanoseconds stays, because only POSIX mounts get those of a file.
-    fn forget_times(&mut self, set: &Attributes) {
+    /// While there is room, nanoseconds and an access time stay: only POSIX mounts get the former from a file, and
+    /// nobody the latter.
+    fn forget_times(&mut self, set: &Attributes, has_room: bool) {
         let Some(time) = self.attributes.modified.filter(|time| set.modified == Some(*time)) else { return };
-        self.attributes.accessed.take_if(|accessed| *accessed == time);
+        self.attributes.accessed.take_if(|accessed| *accessed == time || !has_room);
         self.date_content(time.ms, None);
-        self.attributes.modified.take_if(|time| time.extra_ns == 0);
+        self.attributes.modified.take_if(|time| time.extra_ns == 0 || !has_room);
+    }
+
+    /// Whether its only right is a mode that lets everybody read.
+    fn is_public(&self) -> bool {
+        let Attributes { owner, group, mode, .. } = &self.attributes;
+        owner.is_none()
+            && group.is_none()
+            && !mode.is_some_and(lacks_rights)
+            && ACL_NAMES.iter().all(|name| self.text(name).is_none())
     }
 }
 
@@ -68,6 +93,18 @@ impl AttributeEntry {
 fn is_set_as(own: u32, mode: u32, kind: EntryKind) -> bool {
     let (compared, needed) = if kind == EntryKind::Directory { (0o1777, 0o700) } else { (0o777, 0o400) };
     [mode, mode | needed].iter().any(|set| (own ^ set) & compared == 0)
+}
+
+/// A path without a mode shows that of a root that keeps users out. But programs pass on what they see, so a private
+/// path stays private, and a program keeps its x. `None` if that makes no difference.
+fn mode_below_root(root: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> {
+    let inherited = match kind {
+        EntryKind::Directory => root.unwrap_or(USUAL_DIRECTORY_MODE),
+        EntryKind::File => root.map_or(USUAL_FILE_MODE, |mode| mode & 0o666),
+    };
+    let with_x = inherited | own & (inherited & 0o444) >> 2;
+    let shown = if lacks_rights(own) { with_x & (own | !0o077) } else { with_x };
+    (shown != inherited).then_some(shown)
 }
 
 impl State {
@@ -119,17 +156,26 @@ impl State {
         self.entries.attributes(mount, store_path)?.modified(0)
     }
 
-    /// The mode that a file or directory has in its under-store, unless one in the log is to be shown instead. That is
-    /// one that was not set on the file, one that has resulted in `own`, or one of a root that keeps users out.
+    /// The mode to show for a path that has the mode `own` in its under-store; `None` if the log has it. That is so for
+    /// one that was not set on the file, or that has resulted in `own`.
     pub fn own_mode_to_show(&self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {
-        let entry = |store_path| self.entries.attributes(mount, store_path);
-        let is_shown = match entry(store_path).and_then(|entry| Some((entry.attributes.mode?, entry.is_mode_on_file))) {
-            Some((mode, is_on_file)) => is_on_file && !is_set_as(own, mode, kind),
-            None => entry("").map(|root| &root.attributes).is_none_or(|root| {
-                root.owner.is_none() && root.group.is_none() && !root.mode.is_some_and(lacks_rights)
-            }),
+        if self.mount(mount)?.has_folder_permissions() {
+            return None;
+        }
+        let mode_at = |store_path| {
+            let entry = self.entries.attributes(mount, store_path)?;
+            Some((entry.attributes.mode?, entry.is_mode_on_file))
         };
-        (is_shown && !self.mount(mount)?.has_folder_permissions()).then_some(own)
+        match mode_at(store_path) {
+            Some((mode, is_on_file)) => (is_on_file && !is_set_as(own, mode, kind)).then_some(own),
+            None if self.has_public_root(mount) => Some(own),
+            None if store_path.is_empty() => None,
+            None => mode_below_root(mode_at("").map(|(mode, _)| mode), own, kind),
+        }
+    }
+
+    fn has_public_root(&self, mount: MountId) -> bool {
+        self.entries.attributes(mount, "").is_none_or(AttributeEntry::is_public)
     }
 
     /// Puts that mode into the attributes of a path. A usual one is left out if there are no others, so a reply stays
@@ -146,13 +192,21 @@ impl State {
 
     /// Drops from an entry what its file shows now. What has changed again meanwhile stays.
     pub(crate) fn note_set_on_file(&mut self, set: &SetOnFile) -> Reply {
-        let SetOnFile { mount, ref store_path, ref change, modified_ms_max } = *set;
+        let SetOnFile { mount, ref store_path, ref change, occasion } = *set;
         let Some(path) = self.path_in(mount, store_path) else { return Reply::Done };
         let has_folder_permissions = self.mount(mount).is_some_and(|mount| mount.has_folder_permissions());
         // The time of a directory that the log implies does not come from its under-store.
         let shows_own_time = self.namespace.find(&path).is_none();
+        let has_room = self.attributed_paths() <= REPEATED_PATHS_MAX;
+        // Such a file then has the rights of its mount, like one of another program.
+        let needs_no_public_mode =
+            !has_room && occasion == SetOccasion::Publication && !self.has_added_users() && self.has_public_root(mount);
         self.entries.change(mount, store_path, |entry| {
-            entry.properties.iter_mut().zip(modified_ms_max).for_each(|(properties, ms)| properties.renamed(ms));
+            if let (Some(properties), SetOccasion::Request { modified_ms_max: Some(ms) }) =
+                (&mut entry.properties, occasion)
+            {
+                properties.renamed(ms);
+            }
             let Some(entry) = &mut entry.attributes else { return };
             for (name, value) in &change.extended {
                 if entry.extended().iter().any(|(own, known)| own == name && value.as_ref() == Some(known)) {
@@ -160,11 +214,12 @@ impl State {
                 }
             }
             if shows_own_time {
-                entry.forget_times(&change.attributes);
+                entry.forget_times(&change.attributes, has_room);
             }
             match change.attributes.mode.filter(|mode| entry.attributes.mode == Some(*mode)) {
                 _ if has_folder_permissions && !store_path.is_empty() => entry.forget_rights(),
                 Some(SYMLINK_MODE) => entry.attributes.mode = None,
+                Some(_) if needs_no_public_mode && entry.is_public() => entry.attributes.mode = None,
                 Some(_) => entry.is_mode_on_file = true,
                 None => {}
             }

@@ -2,7 +2,7 @@
 
 use super::attributes::rights;
 use super::*;
-use crate::SetOnFile;
+use crate::{SetOccasion, SetOnFile};
 use citius_wire::{AttributeChange, EntryKind, Expected, StableId, Time, WriteTerms};
 
 const TIME: Time = Time::from_ns(1_000_000_007);
@@ -17,6 +17,11 @@ fn create_with(number: u8, write_type: WriteType, replaces: Option<&[u8]>, terms
 
 fn publish(number: u8) -> Change {
     Change::PublishDone { file: key(number), token: vec![number] }
+}
+
+fn set_on_file(name: &str, attributes: Attributes, occasion: SetOccasion) -> Change {
+    let change = AttributeChange { attributes, ..AttributeChange::default() };
+    Change::SetOnFile(SetOnFile { mount: ROOT, store_path: name.into(), change, occasion }.into())
 }
 
 /// Mode and time of `/f`, if its content has this time in the folder.
@@ -38,12 +43,26 @@ fn narrow_rights_come_before_the_content_and_all_else_with_it() {
         fixture.done(publish(1));
         fixture.restart();
         assert_eq!(shown(fixture, CONTENT_MS), (Some(new), Some(TIME)));
-        let change = AttributeChange { attributes: dated(new), ..AttributeChange::default() };
-        let set = SetOnFile { mount: ROOT, store_path: "f".into(), change, modified_ms_max: None };
-        fixture.done(Change::SetOnFile(set.into()));
+        fixture.done(set_on_file("f", dated(new), SetOccasion::Publication));
         assert_eq!(shown(fixture, TIME.ms), (Some(new), Some(TIME)));
         assert_eq!(shown(fixture, CONTENT_MS + 1000), (Some(new), None), "another program has changed it");
     }
+}
+
+#[test]
+fn a_crowded_log_keeps_of_a_folders_files_only_the_modes_that_may_keep_somebody_out() {
+    let fixture = &mut Fixture::new();
+    let is_kept = |fixture: &mut Fixture, name: &str, mode, occasion| {
+        fixture.done(set_attributes(&format!("/{name}"), dated(mode)));
+        fixture.done(set_on_file(name, dated(mode), occasion));
+        fixture.state.entries.attributes(ROOT, name).is_some()
+    };
+    let published = (0..100).filter(|name| is_kept(fixture, &name.to_string(), 0o755, SetOccasion::Publication));
+    assert_eq!(published.count(), 4);
+    assert!(is_kept(fixture, "private", 0o640, SetOccasion::Publication));
+    assert!(is_kept(fixture, "protected", 0o444, SetOccasion::Request { modified_ms_max: None }));
+    fixture.done(crate::AccessChange::AddUser(citius_wire::User::new("ada", citius_wire::UserRole::Writer)).into());
+    assert!(is_kept(fixture, "with users", 0o755, SetOccasion::Publication));
 }
 
 /// Otherwise a writer could undo what an administrator has done meanwhile.

@@ -50,6 +50,7 @@ impl Client {
         async fn delete(path: &str, recursive: bool) -> ();
         async fn rename(from: &str, to: &str, overwrite: bool) -> ();
         async fn set_attributes(path: &str, attributes: Attributes) -> ();
+        async fn copy_extended_attributes(from: &str, to: &str) -> ();
         async fn writers(path: &str) -> Vec<WriterInfo>;
 
         async fn mount_add(path: &str, uri: &str, options: MountOptions) -> MountInfo;

@@ -47,6 +47,17 @@ impl AsyncClient {
         self.execute_expecting_done(Operation::SetExtendedAttribute(Box::new(change)), &path).await
     }
 
+    /// Gives a path the extended attributes of another.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::set_extended_attribute`].
+    pub async fn copy_extended_attributes(&self, from: &str, to: &str) -> Result<(), Error> {
+        for (name, value) in self.extended_attributes(from).await? {
+            self.set_extended_attribute(to, &name, Some(&value)).await?;
+        }
+        Ok(())
+    }
+
     /// The target of a symbolic link in a mounted folder; `None` if the path is no link. Other calls follow links.
     ///
     /// # Errors

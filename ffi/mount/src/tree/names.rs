@@ -106,6 +106,10 @@ impl Vfs {
         } else {
             let source = self.client().open(&from).await?;
             Box::pin(self.copy_as_link((id, &source), (parent, &to), &change)).await?;
+            // The name is taken by now, and programs that use it as a lock must learn that.
+            if let Err(error) = Box::pin(self.client().copy_extended_attributes(&from, &to)).await {
+                tracing::warn!(%error, "a link lacks extended attributes of its file");
+            }
             source.info().version
         };
         drop(file);
