@@ -33,10 +33,12 @@ fn attributes_survive_a_rename_and_a_crash() {
         client.mkdir("/m/d", false).unwrap();
         fs::write(folder.path().join("d/f"), "x").unwrap();
         fs::write(folder.path().join("d/plain"), "x").unwrap();
-        for path in ["/m", "/m/d", "/m/d/f"] {
+        for path in ["/m/d", "/m/d/f"] {
             set(&mut client, path).unwrap();
         }
         client.rename("/m/d", "/m/e", false).unwrap();
+        // The rename has moved its time.
+        set(&mut client, "/m").unwrap();
         rig.crash();
         rig.start(|_| {});
 
