@@ -58,7 +58,7 @@ pub(crate) fn check_followed(FileInfo { path, own, .. }: &FileInfo) -> Result<()
                 "{path} is a symbolic link that leads out of the mounted folder, or that Citius may not follow: name its \
                  target, or use it through a POSIX mount"
             );
-            Err(Failure::new(Status::PermissionDenied, message))
+            Err(Failure::new(Status::EscapesMount, message))
         }
     }
 }
