@@ -107,6 +107,16 @@ fn users_write_a_folder_as_themselves() {
     assert_eq!(daemon.write_file("/nfs/own/later", b"", later).unwrap_err().status(), Status::Unsupported);
 }
 
+#[test]
+fn a_shared_file_stays_its_owners_when_another_user_writes_it() {
+    let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let shell = |script| shell_in(folder.path(), script);
+    shell("chmod 777 .; install -m 600 -o nobody -g root /dev/null log; setfacl -m u:daemon:rw log");
+    let before = shell("getfacl log");
+    write(&mount_for_daemon(&team, folder.path()), "/nfs/log").unwrap();
+    assert_eq!(shell("test -s log; getfacl log"), before);
+}
+
 /// The servers are root. The owner of a directory swaps what the master has checked for a link, and for root's
 /// directory.
 #[test]

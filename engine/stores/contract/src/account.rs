@@ -81,6 +81,20 @@ impl Drop for AsUser {
     }
 }
 
+/// The id of the user as whom this thread [uses files](AsUser), if that is not the one of this process.
+pub(crate) fn user_of_thread() -> Option<u32> {
+    let id = unistd::setfsuid(Uid::from_raw(u32::MAX));
+    (id != unistd::geteuid()).then(|| id.as_raw())
+}
+
+/// Makes a call with the rights of this process, on a thread that [uses files](AsUser) as another user.
+pub(crate) fn as_process<T>(call: impl FnOnce() -> T) -> T {
+    let user = unistd::setfsuid(unistd::geteuid());
+    let result = call();
+    unistd::setfsuid(user);
+    result
+}
+
 fn ids_of(name: &str) -> Option<(Uid, Gid, Vec<Gid>)> {
     let Some(user) = User::from_name(name).ok()? else {
         return Some((Uid::from_raw(number(name)?), NO_GROUP, Vec::new()));

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     Result, StorePath,
-    account::{group_id, user_id},
+    account::{as_process, group_id, user_id, user_of_thread},
     fence::BlockingChange,
 };
 
@@ -198,19 +198,35 @@ pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
 pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
     let (own, old) = (fs::fstat(new)?, fs::fstat(replaced)?);
     let (path, old_path) = (path_of(new), path_of(replaced));
-    for (name, value) in extended(replaced)? {
-        set_extended(&path, &name, Some(&value))?;
-    }
-    let (owner, group) = (Some(Uid::from_raw(old.st_uid)), Some(Gid::from_raw(old.st_gid)));
-    if (own.st_uid, own.st_gid) != (old.st_uid, old.st_gid) && fs::chown(&path, owner, group).is_err() {
-        if own.st_uid != old.st_uid {
-            fs::accessat(fs::CWD, &old_path, fs::Access::WRITE_OK, AtFlags::EACCESS)?;
+    let mode = Mode::from_raw_mode(old.st_mode) - Mode::SUID - Mode::SGID;
+    let group = Some(Gid::from_raw(old.st_gid));
+    let keep_owner = || fs::chown(&path, Some(Uid::from_raw(old.st_uid)), group);
+    let keep_rest = || {
+        for (name, value) in extended(replaced)? {
+            set_extended(&path, &name, Some(&value))?;
         }
-        // The group at least can be kept by its members.
-        let _ = fs::chown(&path, None, group);
+        set_extended(&path, ACCESS_ACL, get_extended(&old_path, ACCESS_ACL)?.as_deref())?;
+        fs::chmod(&path, mode)
+    };
+    let user = user_of_thread();
+    if (own.st_uid, own.st_gid) == (old.st_uid, old.st_gid) {
+        // An earlier attempt may have taken it away from this user.
+        let is_done = user.is_some_and(|user| user != own.st_uid) && Mode::from_raw_mode(own.st_mode) == mode;
+        return if is_done { Ok(()) } else { keep_rest() };
     }
-    set_extended(&path, ACCESS_ACL, get_extended(&old_path, ACCESS_ACL)?.as_deref())?;
-    fs::chmod(&path, Mode::from_raw_mode(old.st_mode) - Mode::SUID - Mode::SGID)
+    if keep_owner().is_ok() {
+        return keep_rest();
+    }
+    if own.st_uid != old.st_uid {
+        fs::accessat(fs::CWD, &old_path, fs::Access::WRITE_OK, AtFlags::EACCESS)?;
+    }
+    // The user could have written in place, which changes no owner. Root gives away only that user's own file.
+    if user == Some(own.st_uid) && as_process(keep_owner).is_ok() {
+        return as_process(keep_rest);
+    }
+    // The group at least can be kept by its members.
+    let _ = fs::chown(&path, None, group);
+    keep_rest()
 }
 
 /// Gives a file that was created private the mode that a program's new file gets in its directory.

@@ -589,3 +589,23 @@ async fn changes_for_a_user_have_only_the_rights_of_that_user() {
         assert_eq!(fs::metadata(root.join(name.to_string())).unwrap().uid(), 0);
     }
 }
+
+#[tokio::test]
+async fn new_content_of_another_user_keeps_the_owner_also_at_a_second_attempt() {
+    let root = tempfile::tempdir().unwrap();
+    let file = root.path().join("shared");
+    fs::write(&file, "old").unwrap();
+    fs::set_permissions(root.path(), Permissions::from_mode(0o777)).unwrap();
+    std::os::unix::fs::chown(&file, Some(1234), Some(1234)).unwrap();
+    fs::set_permissions(&file, Permissions::from_mode(0o4766)).unwrap();
+    let store = LocalStore::with(root.path().to_owned(), CallTimeouts::default(), FolderPermissions::OfUsers).unwrap();
+    act_for(Some("4321"), async {
+        let (mut staged, _) = sealed(&store, "shared", b"new", 1).await;
+        assert!(matches!(staged.publish(&Condition::MustNotExist).await, Err(Error::AlreadyExists { .. })));
+        staged.publish(&Condition::Any).await.unwrap();
+    })
+    .await;
+    let metadata = fs::metadata(&file).unwrap();
+    assert_eq!((metadata.uid(), metadata.gid(), mode_of(&file)), (1234, 1234, 0o766));
+    assert_eq!(fs::read(file).unwrap(), b"new");
+}
