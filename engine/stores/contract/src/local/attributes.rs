@@ -198,14 +198,17 @@ pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
 pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
     let (own, old) = (fs::fstat(new)?, fs::fstat(replaced)?);
     let (path, old_path) = (path_of(new), path_of(replaced));
+    // All is read before the first change, because the replaced file can vanish.
+    let old_extended = extended(replaced)?;
+    let old_acl = get_extended(&old_path, ACCESS_ACL)?;
     let mode = Mode::from_raw_mode(old.st_mode) - Mode::SUID - Mode::SGID;
     let group = Some(Gid::from_raw(old.st_gid));
     let keep_owner = || fs::chown(&path, Some(Uid::from_raw(old.st_uid)), group);
     let keep_rest = || {
-        for (name, value) in extended(replaced)? {
-            set_extended(&path, &name, Some(&value))?;
+        for (name, value) in &old_extended {
+            set_extended(&path, name, Some(value))?;
         }
-        set_extended(&path, ACCESS_ACL, get_extended(&old_path, ACCESS_ACL)?.as_deref())?;
+        set_extended(&path, ACCESS_ACL, old_acl.as_deref())?;
         fs::chmod(&path, mode)
     };
     let user = user_of_thread();

@@ -15,6 +15,8 @@ use crate::{Error, Result, StagedBody, StagedRecord, staging_path};
 pub(super) const LINK_SUFFIX: &str = ".link";
 /// The longest target of a symbolic link.
 const TARGET_BYTES_MAX: u64 = 4095;
+/// How often the replaced file is looked up, if other writers keep replacing it.
+const LOOKUPS_MAX: usize = 64;
 
 /// See [`crate::Staged::set_attributes`]. Updates the record.
 pub(super) fn set_attributes(inner: &Inner, record: &mut StagedRecord, change: &AttributeChange) -> Result<()> {
@@ -65,12 +67,16 @@ impl Temp {
     pub(super) fn inherit_attributes(&self, parent: &OwnedFd, record: &StagedRecord) -> Result<()> {
         let StagedBody::Temp { name, has_attributes: false, .. } = &record.body else { return Ok(()) };
         let is_file = |stat: fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
-        let inherited = match open_name(parent, record.path.name()) {
-            Ok(replaced) if fs::fstat(&replaced).is_ok_and(is_file) => attributes::inherit(&self.fd, &replaced),
+        let inherit = || match open_name(parent, record.path.name()) {
+            Ok(replaced) if is_file(fs::fstat(&replaced)?) => attributes::inherit(&self.fd, &replaced),
+            Err(errno) if errno != Errno::NOENT => Err(errno),
             _ if *name == staging_path(record.file_id) => Ok(()),
             _ => attributes::set_default_mode(&self.fd, parent),
         };
-        inherited.map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
+        // The server of a network file system forgets an open file when another writer replaces it.
+        let inherited =
+            (0..LOOKUPS_MAX).map(|_| inherit()).find(|result| !matches!(result, Err(Errno::STALE | Errno::NOENT)));
+        inherited.unwrap_or(Err(Errno::STALE)).map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
     }
 
     /// Replaces it by a symbolic link to its content, unless it is one. After a failure it is as before.
