@@ -15,7 +15,9 @@ use crate::cluster::Cluster;
 use crate::volume::{Options, parse_path};
 use citius_client::{AsyncClient, Config, connect_patiently};
 use citius_keeper::{DescriptorId, Format, Link};
-use citius_mount::{Callers, MountOptions, Server, ServerConfig, Session, SpoolSpace, is_mounted, unmount};
+use citius_mount::{
+    Callers, MountOptions, Server, ServerConfig, Session, SpoolSpace, device_number, is_mounted, unmount,
+};
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -102,7 +104,12 @@ impl Mounts {
                 continue;
             };
             let [device, nodes] = descriptor_ids(number).map(|id| kept.remove(&id));
-            mounts.spawn(number, record, device.zip(nodes).map(|(device, nodes)| Session { device, nodes }), None);
+            let session = device.zip(nodes).map(|(device, nodes)| Session {
+                device,
+                nodes,
+                number: device_number(&record.target),
+            });
+            mounts.spawn(number, record, session, None);
         }
         kept.into_keys().for_each(|id| drop(mounts.keeper.release(id)));
         for number in numbers_in(drafts_dir, "")?.into_iter().filter(|number| !mounts.file(*number).exists()) {

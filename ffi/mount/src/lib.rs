@@ -25,10 +25,11 @@ mod tree;
 
 pub use citius_client::SpoolSpace;
 pub use error::Error;
-pub use mount::{Callers, MountOptions, Session, check_access, is_mounted, mount, unmount};
+pub use mount::{Callers, MountOptions, Session, check_access, device_number, is_mounted, mount, unmount};
 pub use protocol::{Server, ServerConfig, can_die_in_recall, can_pass_through, passthrough_of_mounts};
 pub use supervisor::{Supervisor, serve_supervised};
 pub use tree::{
-    Accounts, Attempt, BackingFiles, BackingId, Call, Close, Config, DirEntry, Entry, Handle, LeasedName, ListingCache,
-    Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Opened, StatPurpose, Vfs, Write,
+    Accounts, Attempt, BackingFiles, BackingId, Call, Close, CloseQuestion, Config, DirEntry, Entry, Handle,
+    LOG_CHECK_INTERVAL, LeasedName, ListingCache, LogCondition, Metadata, MetadataChange, NewNode, NodeId, OpenFlags,
+    Opened, StatPurpose, Vfs, Write,
 };

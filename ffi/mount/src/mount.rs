@@ -63,6 +63,8 @@ pub struct Session {
     pub device: OwnedFd,
     /// A file in memory with the nodes and handles that the kernel knows.
     pub nodes: OwnedFd,
+    /// The [`device_number`] of the mount. Without it, the close of a duplicated descriptor publishes too.
+    pub number: Option<String>,
 }
 
 /// Checks that this process can mount.
@@ -80,7 +82,8 @@ pub fn check_access() -> io::Result<()> {
 /// If this process may not.
 pub fn mount(dir: &Path, options: &MountOptions) -> io::Result<Session> {
     let nodes = rustix::fs::memfd_create("citius-nodes", rustix::fs::MemfdFlags::CLOEXEC)?;
-    Ok(Session { device: mount_device(dir, options)?.into(), nodes })
+    let device = mount_device(dir, options)?.into();
+    Ok(Session { device, nodes, number: device_number(dir) })
 }
 
 fn mount_device(dir: &Path, options: &MountOptions) -> io::Result<File> {
@@ -117,8 +120,8 @@ pub fn is_mounted(dir: &Path) -> bool {
     device_number(dir).is_some()
 }
 
-/// `MAJOR:MINOR` of the mount; see proc_pid_mountinfo(5).
-pub(crate) fn device_number(dir: &Path) -> Option<String> {
+/// `MAJOR:MINOR` of the mount at a canonical path; see proc_pid_mountinfo(5).
+pub fn device_number(dir: &Path) -> Option<String> {
     let escape = |character: char| {
         if " \t\n\\".contains(character) { format!("\\{:03o}", character as u32) } else { character.into() }
     };

@@ -1,6 +1,7 @@
 //! Keeps a mount alive while its server is replaced. As long as some process holds /dev/fuse, callers wait instead of failing.
 //!
-//! A server gets the device as its standard input, the saved nodes as its standard output, and the folder of its drafts in a variable.
+//! A server gets the device as its standard input, the saved nodes as its standard output, and the folder of its drafts
+//! and the number of its mount in variables.
 
 use crate::drafts_dir::DraftsDir;
 use crate::mount::{MountOptions, Session, device_number, mount, unmount};
@@ -20,6 +21,7 @@ use std::time::Instant;
 use tokio::signal::unix::{SignalKind, signal};
 
 const DRAFTS_VARIABLE: &str = "CITIUS_DRAFTS_DIR";
+const NUMBER_VARIABLE: &str = "CITIUS_MOUNT_NUMBER";
 /// The program of this process, also after its file was replaced.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 /// Keeps a server that crashes at its start from taking a whole core.
@@ -61,14 +63,15 @@ impl Supervisor {
     ///
     /// # Errors
     /// If either fails.
-    pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, command: Command) -> io::Result<Self> {
+    pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, mut command: Command) -> io::Result<Self> {
         let drafts = DraftsDir::create(spool_dir)?;
-        let Session { device, nodes } = mount(dir, options)?;
+        let Session { device, nodes, number } = mount(dir, options)?;
+        command.envs(number.iter().map(|number| (NUMBER_VARIABLE, number)));
         let server =
             spawn(command.get_program(), &command, [&device, &nodes], &drafts).inspect_err(|_| drop(unmount(dir)))?;
         Ok(Self {
             dir: dir.to_owned(),
-            number: device_number(dir),
+            number,
             device,
             nodes,
             command,
@@ -213,7 +216,8 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
     let (device, nodes) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
     rustix::fs::fcntl_get_seals(&nodes).map_err(|_| io::Error::other("only `citius fuse` starts this process"))?;
     let drafts_dir = PathBuf::from(std::env::var_os(DRAFTS_VARIABLE).unwrap_or_default());
-    let server = Server::new(client, config, Session { device, nodes }, &drafts_dir).await?;
+    let session = Session { device, nodes, number: std::env::var(NUMBER_VARIABLE).ok() };
+    let server = Server::new(client, config, session, &drafts_dir).await?;
     let _in_use = DraftsDir::open(drafts_dir);
     let retired = async {
         upgrade.recv().await;

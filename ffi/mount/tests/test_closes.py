@@ -1,7 +1,9 @@
 """When a write, a close or a program has ended, its bytes are in the under-store, or other hosts wait for them."""
 
+import collections
 import concurrent.futures
 import dataclasses
+import errno
 import http.client
 import http.server
 import os
@@ -12,7 +14,7 @@ import threading
 import time
 
 import pytest
-from conftest import NUMBERS, TIMEOUT, on_a_folder, shell
+from conftest import NUMBERS, TIMEOUT, on_a_folder, raises, shell, wait_until
 
 MIB = 1 << 20
 on_s3 = pytest.mark.parametrize("store", ["s3"])
@@ -26,6 +28,11 @@ class Gate(http.server.ThreadingHTTPServer):
     def __init__(self, bucket):
         super().__init__(("127.0.0.1", 0), GateRequest)
         self.bucket, self.name, self.before_request = bucket, f"gate-{os.getpid()}-{next(NUMBERS)}", lambda _: False
+        # By key. A slow request may be sent twice.
+        self.bodies = collections.defaultdict(set)
+
+    def names(self):
+        return {found.key.removeprefix(f"{self.name}/") for found in self.bucket.objects.filter(Prefix=f"{self.name}/")} - {""}
 
     def stored(self, name):
         return self.bucket.Object(f"{self.name}/{name}").get()["Body"].read()
@@ -34,6 +41,8 @@ class Gate(http.server.ThreadingHTTPServer):
 class GateRequest(http.server.BaseHTTPRequestHandler):
     def forward(self):
         body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        if self.command == "PUT":
+            self.server.bodies[self.path.partition(f"/{self.server.name}/")[2]].add(body)
         if self.server.before_request(self.command):
             refusal = b"<Error><Code>SlowDown</Code></Error>"
             return self.answer(503, [("content-length", len(refusal))], refusal)
@@ -93,6 +102,69 @@ def test_an_empty_file_is_stored_when_its_close_returns(gate):
 def test_a_redirection_publishes_nothing_before_its_program_ends(here, stored):
     (here / "old").write_text("old")
     assert shell(f"(ls {stored()} >&3; cat {stored()}/old >&3) 3>&1 >new 2>old", here.path).split() == ["old", "old"]
+
+
+@on_s3
+@pytest.mark.parametrize("wrapper", [[], ["unshare", "--pid", "--fork"]])
+def test_a_file_that_is_written_through_duplicates_is_uploaded_once(gate, wrapper):
+    """As by NumPy's `tofile`. The child of a fork keeps the file open, and must not take the publication with it."""
+    script = """import os
+file = os.open("tokens", os.O_WRONLY | os.O_CREAT)
+for _ in range(10):
+    duplicate = os.dup(file); os.write(duplicate, b"array"); os.close(duplicate)
+if os.fork():
+    os.close(file); print("closed", flush=True)
+os.read(0, 1)"""
+    gate.before_request = lambda method: method == "PUT" and time.sleep(0.3)
+    with subprocess.Popen([*wrapper, sys.executable, "-c", script], cwd=gate.here, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        assert program.stdout.readline() == b"closed\n"
+        assert gate.stored("tokens") == b"array" * 10
+    assert gate.bodies["tokens"] == {b"array" * 10}
+
+
+@on_s3
+def test_a_close_publishes_although_its_process_has_another_open_of_the_path(gate):
+    (gate.here / "f").write_bytes(b"old")
+    gate.before_request = lambda method: method == "PUT" and time.sleep(0.3)
+    for other_mount, content in (gate.here, b"first"), (gate.there, b"second"):
+        with open(other_mount / "f", "ab"):
+            (gate.here / "f").write_bytes(content)
+            assert gate.stored("f") == content
+
+
+@on_a_folder
+def test_the_last_close_returns_the_refusal(here, there):
+    (here / "f").write_bytes(b"old")
+    file = os.open(here / "f", os.O_WRONLY)
+    os.write(file, b"n")
+    (there / "f").write_bytes(b"other")
+    os.close(os.dup(file))
+    with raises(errno.ESTALE):
+        os.close(file)
+
+
+@on_s3
+def test_open_logs_arrive_and_outlast_an_outage_but_other_files_wait(gate, here):
+    top, is_away = here / "gate" / gate.name, threading.Event()
+    (top / "log").write_bytes(b"0")
+    is_away.set()
+    gate.before_request = lambda method: method == "PUT" and is_away.is_set()
+    with (
+        open(top / "checkpoint", "wb", buffering=0) as checkpoint,
+        open(top / "log", "ab", buffering=0) as log,
+        subprocess.Popen(["sh", "-c", "exec cat >output"], cwd=top, stdin=subprocess.PIPE, bufsize=0) as program,
+    ):
+        for file in checkpoint, log, program.stdin:
+            file.write(b"1")
+        wait_until(lambda: here.log.read_text().count("cannot publish a log") >= 2)
+        is_away.clear()
+        for file in checkpoint, log, program.stdin:
+            file.write(b"2")
+        wait_until(lambda: time.sleep(0.2) or gate.names() >= {"output"} and gate.stored("log") != b"0")
+        assert (gate.names(), gate.stored("log"), gate.stored("output")) == ({"log", "output"}, b"012", b"12")
+        for file in checkpoint, log, program.stdin:
+            file.write(b"3")
+    assert [gate.stored(name) for name in ("checkpoint", "log", "output")] == [b"123", b"0123", b"123"]
 
 
 @on_s3

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use citius_mount::{Attempt, Close, Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Opened, Write};
+use citius_mount::{
+    Attempt, Close, CloseQuestion, Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Opened, Write,
+};
 use citius_wire::Lock;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -313,8 +315,9 @@ impl Descriptor {
         let Inode { kernel, node, .. } = *self.inode;
         let handle = self.opened.handle;
         let author = Some(self.owner);
+        let thread = self.owner as u32;
         let write = kernel.call(Kind::Write, &(node, offset, text.clone()), move |vfs, call| async move {
-            vfs.write(node, handle, Write { bytes: text.as_bytes(), offset, author, call: Some(call) }).await
+            vfs.write(node, handle, Write { bytes: text.as_bytes(), offset, author, thread, call: Some(call) }).await
         });
         write.await
     }
@@ -379,7 +382,8 @@ impl Descriptor {
         let flushed = if needs_flush {
             let flush = kernel.call(Kind::Flush, &node, move |vfs, _| async move {
                 // The server looks into `/proc` for this. A program here has only one descriptor.
-                let is_opener = vfs.opener_of_unwritten(node) == Some(owner as u32);
+                let is_opener =
+                    vfs.question_of_close(node, handle, owner) == Some(CloseQuestion::IsLastOfOpener(owner as u32));
                 vfs.flush(node, handle, owner, if is_opener { Close::Last } else { Close::InPassing }).await
             });
             flush.await

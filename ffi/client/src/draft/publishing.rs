@@ -4,7 +4,7 @@
 use super::attempts::Attempts;
 use super::base::{Base, FileVersion, Series, lasting_metadata};
 use super::state::{Found, Phase, State, Verdict};
-use super::{CHUNK_BYTES, Draft, Owner, open_if_there};
+use super::{CHUNK_BYTES, Draft, Effort, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms};
 use citius_rpc::Runtime;
 use citius_wire::{ClientId, Expected};
@@ -109,12 +109,24 @@ impl Draft {
         }
     }
 
-    pub(super) async fn write_out_until_done(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
+    pub(super) async fn write_out_with(
+        &mut self,
+        effort: Effort,
+        before_close: impl Fn(FileKey, u64),
+    ) -> Result<(), Error> {
         let mut retries = self.retries();
-        while let Err(error) = Box::pin(self.write_out(&before_close, &retries)).await {
-            self.start_over(error, &mut retries).await?;
+        loop {
+            match Box::pin(self.write_out(&before_close, &retries)).await {
+                Err(error) if effort == Effort::Full => self.start_over(error, &mut retries).await?,
+                result => return result,
+            }
         }
-        Ok(())
+    }
+
+    /// Whether the spool has all that another writer needs.
+    pub(super) fn can_start_over(&self) -> bool {
+        let is_spooled = self.state.is_spooled() && (self.spool.bytes() > 0 || self.spool.has_room(1));
+        is_spooled && !self.state.has_failed() && self.is_dirty()
     }
 
     /// The version that a write of its content has become, under this key and length.
@@ -140,11 +152,9 @@ impl Draft {
         Retries { attempts: Attempts::new(config.timeout), runtime: config.runtime, began: config.runtime.now() }
     }
 
-    /// Prepares for another writer, if that may succeed and the spool has all that it needs. Otherwise returns the
-    /// error.
+    /// Prepares for another writer, if that may succeed. Otherwise returns the error.
     async fn start_over(&mut self, error: Error, retries: &mut Retries) -> Result<(), Error> {
-        let is_spooled = self.state.is_spooled() && (self.spool.bytes() > 0 || self.spool.has_room(1));
-        if self.state.has_failed() || !is_spooled || !self.is_dirty() {
+        if !self.can_start_over() {
             return Err(error);
         }
         let now = retries.elapsed();

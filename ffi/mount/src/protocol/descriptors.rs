@@ -1,42 +1,113 @@
-//! Whether a process closes its last descriptor of a file. The kernel reports each close alike, also that of the
-//! duplicate which a shell makes for `>`, so the answer comes from `/proc`.
+//! The descriptors that a process has of a file. The kernel reports each close alike, also that of the duplicate which
+//! a shell makes for `>` or NumPy for `tofile`, so the answers come from `/proc`.
+//!
+//! Budget: one hop to a blocking thread, and one read for each descriptor of the process.
 
-use crate::tree::{Close, NodeId};
+use crate::tree::{Close, CloseQuestion, NodeId};
 use core::time::Duration;
 use rustix::fs::OFlags;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A process that closes files in `execve` may hold a lock that `/proc` needs, until this close is answered.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// A search of more descriptors for a duplicate would cost more than most publications.
+const DESCRIPTORS_MAX: usize = 256;
+/// Standard output and standard error.
+const OUTPUTS: [&str; 2] = ["1", "2"];
 
-/// Classifies a close by the thread `closer`, of a file that the thread `opener` has opened.
-pub(super) async fn classify_close(node: NodeId, opener: u32, closer: u32) -> Close {
-    let inspection = tokio::task::spawn_blocking(move || inspect(node, opener, closer));
-    match tokio::time::timeout(INSPECTION_TIMEOUT, inspection).await {
-        Ok(Ok(Some(close))) => close,
-        _ => Close::Unknown,
-    }
+/// The process of a thread, which cannot be seen if it is in another namespace of processes, or is another user's.
+struct Process(PathBuf);
+
+/// An entry of proc_pid_fdinfo(5).
+struct Descriptor {
+    inode_number: u64,
+    mount_id: u64,
+    can_write: bool,
 }
 
-/// `None` if the closer is in another namespace of processes, or belongs to another user.
-fn inspect(node: NodeId, opener: u32, closer: u32) -> Option<Close> {
-    let process = Path::new("/proc").join(closer.to_string());
-    let descriptors = process.join("fdinfo").read_dir().ok()?;
-    if !process.join(format!("task/{opener}")).exists() {
-        return Some(Close::InPassing);
+/// Classifies a close by the thread `closer`, on the mount with this [number](crate::device_number).
+pub(super) async fn classify_close(node: NodeId, question: CloseQuestion, closer: u32, mount: Option<String>) -> Close {
+    let classify = move || match question {
+        CloseQuestion::IsLastOfOpener(opener) => Process::of(closer).close_of_unwritten(node, opener),
+        CloseQuestion::IsOfDuplicate => Process::of(closer).writes_to(node, &mount?).then_some(Close::OfDuplicate),
+    };
+    inspect(classify).await.unwrap_or(Close::Unknown)
+}
+
+/// Whether a file is the standard output or the standard error of a thread's process.
+pub(super) async fn is_output_of(node: NodeId, thread: u32) -> bool {
+    let find = move || {
+        let folder = Process::of(thread).0.join("fdinfo");
+        OUTPUTS
+            .into_iter()
+            .find(|number| Descriptor::read(&folder.join(number)).is_some_and(|output| output.writes_to(node)))
+    };
+    inspect(find).await.is_some()
+}
+
+async fn inspect<T: Send + 'static>(look: impl FnOnce() -> Option<T> + Send + 'static) -> Option<T> {
+    tokio::time::timeout(INSPECTION_TIMEOUT, tokio::task::spawn_blocking(look)).await.ok()?.ok()?
+}
+
+impl Process {
+    fn of(thread: u32) -> Self {
+        Self(Path::new("/proc").join(thread.to_string()))
     }
-    // Other threads may close descriptors meanwhile.
-    for info in descriptors.flatten().filter_map(|entry| std::fs::read_to_string(entry.path()).ok()) {
-        if writes_to(&info, node.inode_number())? {
+
+    /// The entries of its descriptors.
+    fn entries(&self) -> Option<impl Iterator<Item = PathBuf>> {
+        Some(self.0.join("fdinfo").read_dir().ok()?.flatten().map(|entry| entry.path()))
+    }
+
+    fn close_of_unwritten(&self, node: NodeId, opener: u32) -> Option<Close> {
+        let entries = self.entries()?;
+        if !self.0.join(format!("task/{opener}")).exists() {
             return Some(Close::InPassing);
         }
+        // Other threads may close descriptors meanwhile.
+        for info in entries.filter_map(|entry| std::fs::read_to_string(entry).ok()) {
+            if Descriptor::parse(&info)?.writes_to(node) {
+                return Some(Close::InPassing);
+            }
+        }
+        Some(Close::Last)
     }
-    Some(Close::Last)
+
+    /// False in doubt. Two mounts give one path the same inode number, so that alone proves nothing.
+    fn writes_to(&self, node: NodeId, mount: &str) -> bool {
+        let entries: Vec<_> = self.entries().into_iter().flatten().take(DESCRIPTORS_MAX + 1).collect();
+        let is_on_mount = |descriptor: &Descriptor| {
+            let mounts = std::fs::read(self.0.join("mountinfo")).unwrap_or_default();
+            number_of_mount(&String::from_utf8_lossy(&mounts), descriptor.mount_id) == Some(mount)
+        };
+        let mut descriptors = entries.iter().filter_map(|entry| Descriptor::read(entry));
+        entries.len() <= DESCRIPTORS_MAX && descriptors.any(|found| found.writes_to(node) && is_on_mount(&found))
+    }
 }
 
-/// Reads an entry of proc_pid_fdinfo(5). `None` before Linux 5.14, which shows no inode there.
-fn writes_to(info: &str, inode_number: u64) -> Option<bool> {
-    let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let flags = OFlags::from_bits_retain(u32::from_str_radix(field("flags:")?, 8).ok()?);
-    Some(field("ino:")?.parse() == Ok(inode_number) && flags.intersects(OFlags::WRONLY | OFlags::RDWR))
+impl Descriptor {
+    fn read(entry: &Path) -> Option<Self> {
+        Self::parse(&std::fs::read_to_string(entry).ok()?)
+    }
+
+    /// `None` before Linux 5.14, which shows no inode there.
+    fn parse(info: &str) -> Option<Self> {
+        let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        let flags = OFlags::from_bits_retain(u32::from_str_radix(field("flags:")?, 8).ok()?);
+        Some(Self {
+            inode_number: field("ino:")?.parse().ok()?,
+            mount_id: field("mnt_id:")?.parse().ok()?,
+            can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),
+        })
+    }
+
+    fn writes_to(&self, node: NodeId) -> bool {
+        self.can_write && self.inode_number == node.inode_number()
+    }
+}
+
+/// Looks a mount up in proc_pid_mountinfo(5).
+fn number_of_mount(mounts: &str, id: u64) -> Option<&str> {
+    let start = format!("{id} ");
+    mounts.lines().find(|line| line.starts_with(&start))?.split(' ').nth(2)
 }

@@ -292,7 +292,8 @@ impl Server {
         let call = (kind & WRITE_OF_PAGE_CACHE == 0).then(|| request.call());
         let appends = flags & OFlags::APPEND.bits() != 0 && call.is_some();
         let (offset, author) = ((!appends).then_some(offset), (kind & WRITE_HAS_OWNER != 0).then_some(owner));
-        vfs.write(request.node, Handle(handle), Write { bytes: arguments.0, offset, author, call }).await?;
+        let write = Write { bytes: arguments.0, offset, author, thread: request.thread, call };
+        vfs.write(request.node, Handle(handle), write).await?;
         self.meter.count_written(arguments.0.len());
         // `RWF_DSYNC`, or a mount with `sync`. After a write through its cache, the kernel sends an fsync by itself.
         if flags & SYNCHRONOUS != 0 && call.is_some() && Handle(handle).is_direct() {
@@ -324,11 +325,12 @@ impl Server {
         let handle = Handle(arguments.u64s::<2>()?[0]);
         let result = match request.opcode {
             Opcode::Flush => {
-                let close = match vfs.opener_of_unwritten(node).filter(|_| handle.can_write()) {
-                    Some(opener) => classify_close(node, opener, request.thread).await,
+                let [owner] = arguments.u64s()?;
+                let close = match vfs.question_of_close(node, handle, owner) {
+                    Some(question) => classify_close(node, question, request.thread, self.number.clone()).await,
                     None => Close::InPassing,
                 };
-                vfs.flush(node, handle, arguments.u64s::<1>()?[0], close).await
+                vfs.flush(node, handle, owner, close).await
             }
             _ => vfs.sync(node, handle).await,
         };
@@ -451,7 +453,7 @@ impl Server {
     /// The kernel would learn a greater length by itself, but ignores the reply if any notification overtakes it, and
     /// ends the read at the old length. Under a lock that would lose data, so it is given the last byte, and so the
     /// length.
-    async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
+    pub(super) async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
         let refresh = async {
             if let Some((offset, byte)) = Box::pin(self.vfs.last_locked_byte(node)).await {
                 let server = Arc::clone(self);

@@ -84,7 +84,9 @@ impl Server {
             if stale_nodes.as_ref().is_some_and(|nodes| nodes.contains(&name.node)) {
                 server.device.invalidate(name.node, false);
             }
-            server.unless_closed(|| server.device.expire_name(name.parent, &name.name));
+            if let Some(_work) = server.begin_own_work() {
+                server.device.expire_name(name.parent, &name.name);
+            }
         };
         drop(spawn_blocking(move || names.iter().for_each(expire)).await);
     }

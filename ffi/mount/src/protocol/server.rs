@@ -59,6 +59,8 @@ pub struct Server {
     pub(crate) callers: Callers,
     pub(crate) vfs: Vfs,
     pub(crate) device: Device,
+    /// See [`Session::number`].
+    pub(crate) number: Option<String>,
     pub(crate) timeouts: Timeouts,
     pub(crate) wants_passthrough: bool,
     pub(crate) wants_leases: bool,
@@ -72,12 +74,22 @@ pub struct Server {
 struct Calls {
     /// By their `unique`. The kernel bounds them: each has a thread, or is one of few in the background.
     running: HashMap<u64, RunningCall>,
-    /// Notifications that may wait for a request. The process could not end while that is unanswered.
-    notifications: usize,
+    /// The number of [`OwnWork`]s.
+    own_work: usize,
     /// Further requests are left to the next server.
     is_closed: bool,
-    /// So are those that nothing waits for, and further notifications.
+    /// So are those that nothing waits for, and no further work of its own begins.
     is_draining: bool,
+}
+
+/// Work that no request has asked for, such as a notification. It may wait for requests, so the server goes on
+/// answering them, and does not end, while this exists.
+pub(crate) struct OwnWork<'a>(&'a Mutex<Calls>);
+
+impl Drop for OwnWork<'_> {
+    fn drop(&mut self) {
+        self.0.lock().own_work -= 1;
+    }
 }
 
 struct RunningCall {
@@ -102,7 +114,7 @@ impl Calls {
         let may_drop_pages =
             || self.running.values().any(|call| !call.is_waiting && !matches!(call.opcode, Read | Write));
         !self.is_closed
-            && (!self.is_draining || self.notifications > 0 || matches!(opcode, Read | Write) && may_drop_pages())
+            && (!self.is_draining || self.own_work > 0 || matches!(opcode, Read | Write) && may_drop_pages())
     }
 }
 
@@ -120,7 +132,8 @@ impl Server {
     ) -> io::Result<Arc<Self>> {
         let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, wants_leases, callers } =
             config;
-        let (Session { device, nodes }, acts_for_callers) = (session, callers == Callers::ClusterUsers);
+        let Session { device, nodes, number } = session;
+        let acts_for_callers = callers == Callers::ClusterUsers;
         let [users, groups]: [Box<dyn Accounts>; 2] = match callers.common_ids() {
             Some((uid, gid)) => {
                 [uid, gid].map(|id| Box::new(CommonAccount { id, name: client.config().acts_for.clone() }) as _)
@@ -157,6 +170,7 @@ impl Server {
             callers,
             vfs,
             device: Device::new(device)?,
+            number,
             timeouts,
             wants_passthrough,
             wants_leases,
@@ -188,6 +202,7 @@ impl Server {
             _ = futures::future::join(self.vfs.resume_drafts(), self.vfs.renew_locks()) => {}
             () = self.meter.keep_reporting(&self.client) => {}
             () = self.follow_recalls() => {}
+            () = self.publish_logs() => {}
         }
         self.close_when(|| true).await;
         self.vfs.finish().await.map_err(io::Error::other)
@@ -361,14 +376,13 @@ impl Server {
         if set_waiting(false) { core::future::pending().await } else { result }
     }
 
-    /// Sends a notification that may wait for requests, unless these are left to the next server.
-    pub(crate) fn unless_closed(&self, notify: impl FnOnce()) {
+    /// `None` once requests are left to the next server.
+    pub(crate) fn begin_own_work(&self) -> Option<OwnWork<'_>> {
         let mut calls = self.calls.lock();
-        if !calls.is_closed && !calls.is_draining {
-            calls.notifications += 1;
-            parking_lot::MutexGuard::unlocked(&mut calls, notify);
-            calls.notifications -= 1;
-        }
+        (!calls.is_closed && !calls.is_draining).then(|| {
+            calls.own_work += 1;
+            OwnWork(&self.calls)
+        })
     }
 
     /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.
@@ -376,7 +390,7 @@ impl Server {
         let try_to_close = || {
             let mut calls = self.calls.lock();
             let is_idle = calls.running.values().all(RunningCall::can_be_dropped);
-            calls.is_closed |= is_idle && calls.notifications == 0 && can_end();
+            calls.is_closed |= is_idle && calls.own_work == 0 && can_end();
             calls.is_closed
         };
         while !try_to_close() {

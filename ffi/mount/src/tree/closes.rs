@@ -1,6 +1,6 @@
 //! When a draft is published: by fsync, by the close of a process that has written to it, by its last writable handle,
 //! and before it gets another name or loses a lock. Shells and child processes close a file in passing, which publishes
-//! nothing.
+//! nothing. Nor does the close of a duplicate, while its process provably still has the same open file.
 //!
 //! No program waits for the release of a handle, so two cases would otherwise reach other hosts too late:
 //! - A file that was only created or emptied is published when its opener closes its last descriptor.
@@ -8,33 +8,49 @@
 //!   answers their write, and the opens of other hosts wait.
 
 use super::editor::Editor;
-use super::nodes::Node;
+use super::nodes::{Node, Nodes};
 use super::path_locks::Access;
 use super::saved::Record;
 use super::{Call, Handle, NodeId, Vfs};
 use crate::error::{Error, Result};
-use citius_client::AsyncClient;
+use citius_client::{AsyncClient, Effort};
 use citius_rpc::race;
 use citius_wire::CLOSE_NOTICE;
 use core::time::Duration;
 
 const ANNOUNCEMENT_INTERVAL: Duration = CLOSE_NOTICE.checked_div(4).expect("it is not 0");
 
-/// The kind of a close of a file that nobody has written to; see [`Vfs::opener_of_unwritten`].
+/// The kind of a close, as far as its [question](Vfs::question_of_close) goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Close {
     /// The process that has opened the file has no descriptor of it left.
     Last,
     /// It has one left, or this is another process.
     InPassing,
-    /// That cannot be told. A new file is published then, because that replaces nothing.
+    /// The closing process still has a writable descriptor with the inode number of the file, on this mount.
+    OfDuplicate,
+    /// That cannot be told. Written bytes are published then, and so is a new file, because that replaces nothing.
     Unknown,
 }
 
+/// The question about a closing process on which a publication depends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseQuestion {
+    /// This thread has created or emptied the file, and nothing was written since.
+    IsLastOfOpener(u32),
+    /// It has written to the file.
+    IsOfDuplicate,
+}
+
 impl Vfs {
-    /// The thread that has created or emptied a file, if that is unpublished and nothing was written since.
-    pub fn opener_of_unwritten(&self, id: NodeId) -> Option<u32> {
-        self.nodes.lock().get(id).ok().filter(|node| node.authors.is_empty())?.opener
+    /// `None` if the kind of this close makes no difference.
+    pub fn question_of_close(&self, id: NodeId, handle: Handle, owner: u64) -> Option<CloseQuestion> {
+        let nodes = self.nodes.lock();
+        let node = nodes.get(id).ok().filter(|_| handle.can_write())?;
+        if node.authors.is_empty() {
+            return node.opener.map(CloseQuestion::IsLastOfOpener);
+        }
+        (node.has_author(owner) && nodes.has_one_writer(id)).then_some(CloseQuestion::IsOfDuplicate)
     }
 
     /// A process closes a descriptor: publishes what it has written, and ends its `fcntl` locks.
@@ -46,10 +62,7 @@ impl Vfs {
         let mut file = self.edit(id).await?;
         let mut result = file.check(handle);
         if result.is_ok() && handle.can_write() {
-            let must_publish = self.nodes.lock().update(id, |node| {
-                node.expects_close = false;
-                node.is_published_by(owner, close)
-            })?;
+            let must_publish = self.nodes.lock().note_close(id, owner, close)?;
             if must_publish {
                 result = file.publish().await;
             }
@@ -66,11 +79,7 @@ impl Vfs {
             return Err(Error::lost("an earlier write of this file has failed: write it again"));
         }
         file.publish().await?;
-        // Other hosts can rename it from now on, and it stays open.
-        if let Some(open) = file.open.as_mut().filter(|_| handle.can_write()) {
-            open.tracked_mut().identify().await?;
-        }
-        Ok(())
+        if handle.can_write() { file.follow_renames().await } else { Ok(()) }
     }
 
     /// Ends a handle, after its last descriptor and mapping. `flock_owner` is the owner of its `flock`, if it had one.
@@ -130,12 +139,36 @@ impl Vfs {
     }
 }
 
+impl Nodes {
+    /// Returns whether the close of a writable descriptor publishes its file.
+    fn note_close(&mut self, id: NodeId, owner: u64, close: Close) -> Result<bool> {
+        // With several handles, the descriptor that was found may be of another open.
+        if close == Close::OfDuplicate && self.has_one_writer(id) {
+            return Ok(false);
+        }
+        self.update(id, |node| {
+            node.expects_close = false;
+            node.is_published_by(owner, close)
+        })
+    }
+
+    /// Whether all writable descriptors with its inode number are duplicates of one.
+    fn has_one_writer(&self, id: NodeId) -> bool {
+        let versions = self.with_number(id.inode_number()).filter_map(|version| self.get(version).ok());
+        versions.map(|node| node.record.writers).sum::<u32>() == 1
+    }
+}
+
 impl Node {
+    fn has_author(&self, owner: u64) -> bool {
+        self.authors.contains(&None) || self.authors.contains(&Some(owner))
+    }
+
     fn is_published_by(&self, owner: u64, close: Close) -> bool {
         match close {
-            _ if !self.authors.is_empty() => self.authors.contains(&None) || self.authors.contains(&Some(owner)),
+            _ if !self.authors.is_empty() => self.has_author(owner),
             Close::Last => true,
-            Close::InPassing => false,
+            Close::InPassing | Close::OfDuplicate => false,
             Close::Unknown => self.record.version.is_none(),
         }
     }
@@ -146,7 +179,7 @@ impl Editor<'_> {
     pub(super) async fn publish(&mut self) -> Result<()> {
         let is_announced = self.vfs.nodes.lock().update(self.id, |node| node.announced_at.take().is_some())?;
         let Some((client, path)) = self.place_to_announce().filter(|_| is_announced) else {
-            return self.publish_draft().await;
+            return self.publish_draft(Effort::Full).await;
         };
         let keep_announcing = async {
             loop {
@@ -154,9 +187,15 @@ impl Editor<'_> {
                 announce(&client, &path, true).await;
             }
         };
-        let published = Box::pin(race(self.publish_draft(), keep_announcing)).await;
+        let published = Box::pin(race(self.publish_draft(Effort::Full), keep_announcing)).await;
         announce(&client, &path, false).await;
         published
+    }
+
+    /// Other hosts can rename a file once it is published, although it stays open.
+    pub(super) async fn follow_renames(&mut self) -> Result<()> {
+        let Some(open) = self.open.as_mut() else { return Ok(()) };
+        Ok(open.tracked_mut().identify().await?)
     }
 
     /// Has other hosts wait for the changes of the draft, unless they have just been told to.
@@ -185,7 +224,7 @@ impl Editor<'_> {
         Ok(())
     }
 
-    async fn publish_draft(&mut self) -> Result<()> {
+    pub(super) async fn publish_draft(&mut self, effort: Effort) -> Result<()> {
         let vfs = self.vfs;
         let id = self.id;
         let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
@@ -194,8 +233,8 @@ impl Editor<'_> {
             Box::pin(self.keep_rights()).await?;
         }
         let Some(draft) = self.draft_if_any() else { return Ok(()) };
-        let published =
-            draft.publish_with(|write, length| vfs.note_publication(id, write, length)).await.map_err(Error::of_draft);
+        let note = |write, length| vfs.note_publication(id, write, length);
+        let published = draft.publish_with(effort, note).await.map_err(Error::of_draft);
         if is_dirty {
             // The call may go on to give up locks. The next process must not find a failed draft then, and try it
             // again.

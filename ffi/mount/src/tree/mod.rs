@@ -7,7 +7,7 @@
 //! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
 //! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
 //! | `handle`, `open_file`, `editor` | how a file was opened; what its handles share; exclusive access to that |
-//! | `files`, `closes` | opens, creates and writes; when a draft is published |
+//! | `files`, `closes`, `logs` | opens, creates and writes; when a draft is published; when time does that |
 //! | `versions` | what an open file does when another host has changed it |
 //! | `moved_appends` | readers of appends that another host has overtaken |
 //! | `takeover` | how the next process goes on with drafts, and with the calls that were interrupted |
@@ -31,6 +31,7 @@ mod handle;
 mod leases;
 mod links;
 mod locks;
+mod logs;
 mod metadata;
 mod moved_appends;
 mod names;
@@ -43,11 +44,12 @@ mod saved;
 mod takeover;
 mod versions;
 
-pub use closes::Close;
+pub use closes::{Close, CloseQuestion};
 pub use directories::{DirEntry, ListingCache};
 pub use files::Write;
 pub use handle::{Attempt, Handle, OpenFlags, Opened};
 pub use leases::LeasedName;
+pub use logs::{LOG_CHECK_INTERVAL, LogCondition};
 pub use metadata::{Accounts, Metadata, MetadataChange};
 pub use nodes::NodeId;
 pub use passthrough::{BackingFiles, BackingId};

@@ -102,6 +102,10 @@ pub(super) struct Node {
     pub(super) moved_to: Option<String>,
     /// The last thread that has opened it for writing while it had something to publish.
     pub(super) opener: Option<u32>,
+    /// The last thread that has written to it.
+    pub(super) last_writer: Option<u32>,
+    /// Since when written bytes are known to wait for their publication (`logs`).
+    pub(super) waits_since: Option<Instant>,
     /// Why its last draft was lost.
     pub(super) failure: Option<Error>,
     /// The processes whose close publishes it, as owners of locks; `None` stands for all.
@@ -451,7 +455,7 @@ impl Nodes {
             && !is_successor()
     }
 
-    fn with_number(&self, inode_number: u64) -> impl Iterator<Item = NodeId> {
+    pub(super) fn with_number(&self, inode_number: u64) -> impl Iterator<Item = NodeId> {
         let first = Some(NodeId(inode_number)).filter(|id| self.by_id.contains_key(id));
         let later = self.later_versions.range((inode_number, NodeId(0))..(inode_number + 1, NodeId(0)));
         first.into_iter().chain(later.map(|(_, id)| *id))

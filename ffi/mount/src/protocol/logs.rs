@@ -1,0 +1,32 @@
+//! Publishes the logs that stay open. `tree/logs` has the rules.
+
+use super::descriptors::is_output_of;
+use super::server::Server;
+use crate::tree::{LOG_CHECK_INTERVAL, LogCondition, NodeId};
+use std::sync::Arc;
+
+impl Server {
+    /// Never returns. Each publication is a task of its own, because cancelling it would lose its draft.
+    pub(super) async fn publish_logs(self: &Arc<Self>) {
+        loop {
+            tokio::time::sleep(LOG_CHECK_INTERVAL).await;
+            for (node, condition) in self.vfs.due_logs() {
+                tokio::spawn(Arc::clone(self).publish_log(node, condition));
+            }
+        }
+    }
+
+    async fn publish_log(self: Arc<Self>, node: NodeId, condition: LogCondition) {
+        if let LogCondition::IsOutputOf(thread) = condition
+            && !is_output_of(node, thread).await
+        {
+            return;
+        }
+        let Some(_work) = self.begin_own_work() else { return };
+        if let Err(error) = self.vfs.publish_log(node).await {
+            let inode = node.inode_number();
+            tracing::warn!(inode, %error, "cannot publish a log yet; its bytes are kept unless its writer gets an error");
+        }
+        self.drop_stale_pages(node).await;
+    }
+}
