@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     Result, StorePath,
-    account::{as_process, group_id, user_id, user_of_thread},
+    account::{as_process, group_id, user_id},
     fence::BlockingChange,
 };
 
@@ -196,40 +196,71 @@ pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
 /// `ACCESS` if this thread may neither keep the owner nor write to the file: then no program like it could replace the
 /// content.
 pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
-    let (own, old) = (fs::fstat(new)?, fs::fstat(replaced)?);
-    let (path, old_path) = (path_of(new), path_of(replaced));
     // All is read before the first change, because the replaced file can vanish.
+    let old = Rights::of(replaced)?;
     let old_extended = extended(replaced)?;
-    let old_acl = get_extended(&old_path, ACCESS_ACL)?;
-    let mode = Mode::from_raw_mode(old.st_mode) - Mode::SUID - Mode::SGID;
-    let group = Some(Gid::from_raw(old.st_gid));
-    let keep_owner = || fs::chown(&path, Some(Uid::from_raw(old.st_uid)), group);
-    let keep_rest = || {
-        for (name, value) in &old_extended {
-            set_extended(&path, name, Some(value))?;
+    let (own, path) = (fs::fstat(new)?, path_of(new));
+    for (name, value) in old_extended {
+        set_extended(&path, &name, Some(&value))?;
+    }
+    if (own.st_uid, own.st_gid) != (old.uid, old.gid) && old.set_owner(new).is_err() {
+        if own.st_uid != old.uid {
+            check_writable(replaced)?;
         }
-        set_extended(&path, ACCESS_ACL, old_acl.as_deref())?;
-        fs::chmod(&path, mode)
-    };
-    let user = user_of_thread();
-    if (own.st_uid, own.st_gid) == (old.st_uid, old.st_gid) {
-        // An earlier attempt may have taken it away from this user.
-        let is_done = user.is_some_and(|user| user != own.st_uid) && Mode::from_raw_mode(own.st_mode) == mode;
-        return if is_done { Ok(()) } else { keep_rest() };
+        // The group at least can be kept by its members.
+        let _ = fs::chown(&path, None, Some(Gid::from_raw(old.gid)));
     }
-    if keep_owner().is_ok() {
-        return keep_rest();
+    old.set_mode(new)
+}
+
+/// The owner, group, mode and ACL of a file, without setuid and setgid.
+pub(super) struct Rights {
+    uid: u32,
+    gid: u32,
+    mode: Mode,
+    acl: Option<Vec<u8>>,
+}
+
+impl Rights {
+    fn of(fd: &OwnedFd) -> Result<Self, Errno> {
+        let stat = fs::fstat(fd)?;
+        let mode = Mode::from_raw_mode(stat.st_mode) - Mode::SUID - Mode::SGID;
+        Ok(Self { uid: stat.st_uid, gid: stat.st_gid, mode, acl: get_extended(&path_of(fd), ACCESS_ACL)? })
     }
-    if own.st_uid != old.st_uid {
-        fs::accessat(fs::CWD, &old_path, fs::Access::WRITE_OK, AtFlags::EACCESS)?;
+
+    /// The rights of a file that a user is about to replace, if only root can give them to the new one. On a disk that
+    /// user would have written in place, which changes no owner.
+    ///
+    /// The user can tamper with the new file, so it must be a regular one of that user. If it has rights of its own,
+    /// it stays that user's: its content may be private.
+    pub(super) fn to_restore(user: u32, new: &OwnedFd, replaced: &OwnedFd) -> Option<Self> {
+        let is_file = |fd| fs::fstat(fd).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
+        if !is_file(new) || !is_file(replaced) {
+            return None;
+        }
+        let (own, old) = Self::of(new).ok().zip(Self::of(replaced).ok())?;
+        let is_inherited = own.uid == user && own.mode == old.mode && own.acl == old.acl;
+        let has_other_owner = own.uid != old.uid || own.gid != old.gid;
+        (is_inherited && has_other_owner && check_writable(replaced).is_ok()).then_some(old)
     }
-    // The user could have written in place, which changes no owner. Root gives away only that user's own file.
-    if user == Some(own.st_uid) && as_process(keep_owner).is_ok() {
-        return as_process(keep_rest);
+
+    /// Sets them as root. The mode too, because the user could change it until now.
+    pub(super) fn restore(&self, fd: &OwnedFd) -> Result<(), Errno> {
+        as_process(|| self.set_owner(fd).and_then(|()| self.set_mode(fd)))
     }
-    // The group at least can be kept by its members.
-    let _ = fs::chown(&path, None, group);
-    keep_rest()
+
+    fn set_owner(&self, fd: &OwnedFd) -> Result<(), Errno> {
+        fs::chown(path_of(fd), Some(Uid::from_raw(self.uid)), Some(Gid::from_raw(self.gid)))
+    }
+
+    fn set_mode(&self, fd: &OwnedFd) -> Result<(), Errno> {
+        set_extended(&path_of(fd), ACCESS_ACL, self.acl.as_deref())?;
+        fs::chmod(path_of(fd), self.mode)
+    }
+}
+
+fn check_writable(fd: &OwnedFd) -> Result<(), Errno> {
+    fs::accessat(fs::CWD, path_of(fd), fs::Access::WRITE_OK, AtFlags::EACCESS)
 }
 
 /// Gives a file that was created private the mode that a program's new file gets in its directory.

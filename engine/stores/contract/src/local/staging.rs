@@ -412,7 +412,8 @@ fn rename_into_place(
         };
     };
     temp.inherit_attributes(parent, record)?;
-    rename_checked(inner, (&temp.dir, &temp.name), (parent, &record.path), condition)?;
+    let rename = || rename_checked(inner, (&temp.dir, &temp.name), (parent, &record.path), condition);
+    temp.keeping_owner(parent, record, rename)?;
     Ok(None)
 }
 

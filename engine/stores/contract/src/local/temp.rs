@@ -8,8 +8,12 @@ use rustix::{
     io::Errno,
 };
 
-use super::{Inner, attributes, root::io_error};
-use crate::{Error, Result, StagedBody, StagedRecord, staging_path};
+use super::{
+    Inner,
+    attributes::{self, Rights},
+    root::io_error,
+};
+use crate::{Error, Result, StagedBody, StagedRecord, account::user_of_thread, staging_path};
 
 /// The end of the name of a symbolic link that is about to take the place of its temporary file.
 pub(super) const LINK_SUFFIX: &str = ".link";
@@ -77,6 +81,23 @@ impl Temp {
         let inherited =
             (0..LOOKUPS_MAX).map(|_| inherit()).find(|result| !matches!(result, Err(Errno::STALE | Errno::NOENT)));
         inherited.unwrap_or(Err(Errno::STALE)).map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
+    }
+
+    /// Runs the rename that publishes it. If that replaces a file for a user, it then gets the owner of that file. Not
+    /// before: the user could neither repeat a failed attempt then, nor remove it.
+    pub(super) fn keeping_owner(
+        &self,
+        parent: &OwnedFd,
+        record: &StagedRecord,
+        rename: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let rights = user_of_thread()
+            .and_then(|user| Rights::to_restore(user, &self.fd, &open_name(parent, record.path.name()).ok()?));
+        rename()?;
+        if let Some(Err(errno)) = rights.map(|rights| rights.restore(&self.fd)) {
+            tracing::info!(path = %record.path, %errno, "a file now belongs to the user who has written it");
+        }
+        Ok(())
     }
 
     /// Replaces it by a symbolic link to its content, unless it is one. After a failure it is as before.

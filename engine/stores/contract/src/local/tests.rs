@@ -591,21 +591,28 @@ async fn changes_for_a_user_have_only_the_rights_of_that_user() {
 }
 
 #[tokio::test]
-async fn new_content_of_another_user_keeps_the_owner_also_at_a_second_attempt() {
+async fn new_content_of_another_user_keeps_the_owner_unless_it_is_private_or_a_link() {
     let root = tempfile::tempdir().unwrap();
-    let file = root.path().join("shared");
-    fs::write(&file, "old").unwrap();
     fs::set_permissions(root.path(), Permissions::from_mode(0o777)).unwrap();
-    std::os::unix::fs::chown(&file, Some(1234), Some(1234)).unwrap();
-    fs::set_permissions(&file, Permissions::from_mode(0o4766)).unwrap();
     let store = LocalStore::with(root.path().to_owned(), CallTimeouts::default(), FolderPermissions::OfUsers).unwrap();
-    act_for(Some("4321"), async {
-        let (mut staged, _) = sealed(&store, "shared", b"new", 1).await;
-        assert!(matches!(staged.publish(&Condition::MustNotExist).await, Err(Error::AlreadyExists { .. })));
-        staged.publish(&Condition::Any).await.unwrap();
-    })
-    .await;
-    let metadata = fs::metadata(&file).unwrap();
-    assert_eq!((metadata.uid(), metadata.gid(), mode_of(&file)), (1234, 1234, 0o766));
-    assert_eq!(fs::read(file).unwrap(), b"new");
+    for (name, mode, expected) in [
+        ("inherited", None, (1234, 0o777)),
+        ("private", Some(0o600), (4321, 0o600)),
+        ("link", Some(SYMLINK_MODE), (4321, 0o777)),
+    ] {
+        let file = root.path().join(name);
+        fs::write(&file, "old").unwrap();
+        std::os::unix::fs::chown(&file, Some(1234), Some(1234)).unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(0o4777)).unwrap();
+        act_for(Some("4321"), async {
+            let (mut staged, _) = sealed(&store, name, b"new", 1).await;
+            if let Some(mode) = mode {
+                staged.set_attributes(&chmod(mode)).await.unwrap();
+            }
+            assert!(matches!(staged.publish(&Condition::MustNotExist).await, Err(Error::AlreadyExists { .. })));
+            staged.publish(&Condition::Any).await.unwrap();
+        })
+        .await;
+        assert_eq!((fs::symlink_metadata(&file).unwrap().uid(), mode_of(&file)), expected, "{name}");
+    }
 }
