@@ -2,6 +2,7 @@
 //! warning. Durations are measured by the clock of the log.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use citius_wire::WorkerId;
 use parking_lot::Mutex;
@@ -13,6 +14,9 @@ use crate::state::Change;
 
 /// The time of day in the log is corrected when it is off by more.
 const TIME_OF_DAY_ERROR_MS_MAX: u64 = 1000;
+/// How long a new leader waits for another master's clock, and how often it looks.
+const READINGS_TIMEOUT: Duration = Duration::from_secs(2);
+const READINGS_INTERVAL: Duration = Duration::from_millis(20);
 /// A machine whose clock differs by more is a warning.
 const MACHINE_DIFFERENCE_MS_MAX: u64 = 5000;
 /// The same for an under-store, whose answer may have been slow.
@@ -22,14 +26,48 @@ const STORE_DIFFERENCE_MS_MAX: u64 = 30_000;
 #[derive(Default)]
 pub(crate) struct WorkerClocks(Mutex<BTreeMap<WorkerId, i64>>);
 
+/// The median of the masters' wall clocks.
+struct MedianClock {
+    /// How far it is ahead of this master's.
+    ahead_ms: i64,
+    /// Whether it has the time of every master that answers.
+    is_complete: bool,
+}
+
+impl MedianClock {
+    /// `None` while only this master's clock is known, and others may still answer.
+    fn of(readings: &[Option<i64>]) -> Option<Self> {
+        let known: Vec<_> = readings.iter().flatten().copied().collect();
+        let is_complete = known.len() == readings.len();
+        (is_complete || known.len() > 1).then(|| Self { ahead_ms: median(known), is_complete })
+    }
+
+    /// Whether the time of day moves by this much. An incomplete median may be a clock that is behind, so it only moves
+    /// the time forward.
+    fn corrects(&self, step_ms: i64) -> bool {
+        step_ms.unsigned_abs() > TIME_OF_DAY_ERROR_MS_MAX && (step_ms > 0 || self.is_complete)
+    }
+}
+
 impl Masters {
+    /// Corrects the time of day before a term serves. The clock of the log misses the time that no master has measured,
+    /// and a stamp that is too early makes its object look replaced. Only a leader that finds such a gap waits.
+    pub(crate) async fn catch_up_time_of_day(&self) {
+        let is_behind = wall_ms() > self.leader.time_of_day_ms() + TIME_OF_DAY_ERROR_MS_MAX;
+        let readings = async {
+            while is_behind && self.median_clock().is_none() {
+                tokio::time::sleep(READINGS_INTERVAL).await;
+            }
+        };
+        drop(tokio::time::timeout(READINGS_TIMEOUT, readings).await);
+        self.adjust_time_of_day().await;
+    }
+
     /// Logs the median of the masters' wall clocks as the time of day, if that has changed.
     pub(crate) async fn adjust_time_of_day(&self) {
-        let clocks = self.master_clocks();
-        // The median needs the time of every master that answers.
-        let Some(readings) = clocks.into_iter().map(|(_, ahead_ms)| ahead_ms).collect() else { return };
-        let time_of_day_ms = wall_ms().saturating_add_signed(median(readings));
-        if time_of_day_ms.abs_diff(self.leader.time_of_day_ms()) > TIME_OF_DAY_ERROR_MS_MAX
+        let Some(clock) = self.median_clock() else { return };
+        let time_of_day_ms = wall_ms().saturating_add_signed(clock.ahead_ms);
+        if clock.corrects(difference(time_of_day_ms, self.leader.time_of_day_ms()))
             && let Err(failure) = self
                 .leader
                 .propose(None, Change::SetTimeOfDay { offset_ms: difference(time_of_day_ms, self.leader.now_ms()) })
@@ -61,6 +99,11 @@ impl Masters {
             warning(name, ahead_ms.saturating_sub(cluster_ms), MACHINE_DIFFERENCE_MS_MAX)
         });
         machines.chain(stores).collect()
+    }
+
+    fn median_clock(&self) -> Option<MedianClock> {
+        let readings: Vec<_> = self.master_clocks().into_iter().map(|(_, ahead_ms)| ahead_ms).collect();
+        MedianClock::of(&readings)
     }
 
     /// The masters that answer, and how far the wall clock of each is ahead of this one's, if that is known.
@@ -101,6 +144,19 @@ mod tests {
     #[test]
     fn one_wrong_clock_of_three_does_not_change_the_time_of_day() {
         assert_eq!([vec![0, 9_000_000, 2], vec![-9_000_000, 0, 2], vec![7], vec![]].map(median), [2, 0, 7, 0]);
+    }
+
+    /// A new leader served with a time of day that lacked the whole outage, until it had heard from every master. Files
+    /// that were written then lost the times that their programs had set.
+    #[test]
+    fn two_clocks_of_three_move_the_time_of_day_but_only_forward() {
+        assert!(MedianClock::of(&[Some(0), None, None]).is_none());
+        let partial = MedianClock::of(&[Some(0), Some(9_000_000), None]).unwrap();
+        assert_eq!(
+            (partial.ahead_ms, [2500, 900, -2500].map(|step| partial.corrects(step))),
+            (0, [true, false, false])
+        );
+        assert!(MedianClock::of(&[Some(0)]).unwrap().corrects(-2500));
     }
 
     #[test]

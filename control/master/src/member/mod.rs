@@ -144,7 +144,7 @@ impl Member {
     /// Starts to serve.
     pub(crate) async fn begin(&self, service: Arc<Service>) -> Term {
         service.leader.open_mounts().await;
-        service.masters.adjust_time_of_day().await;
+        service.masters.catch_up_time_of_day().await;
         if self.raft.members().len() == 1 {
             self.raise_log_format(&service.leader).await;
         }
