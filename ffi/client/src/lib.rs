@@ -60,9 +60,7 @@ pub use client::{AsyncClient, connect_patiently};
 pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
-pub use draft::{
-    Draft, Effort, FILE_BYTES_MAX, FileVersion, OpenMode, SavedDraft, SpoolSpace, TrackedFile, open_if_there,
-};
+pub use draft::{Draft, FILE_BYTES_MAX, FileVersion, OpenMode, SavedDraft, SpoolSpace, TrackedFile, open_if_there};
 pub use endpoint::{Endpoint, Location};
 pub use error::{Error, none_if_missing};
 pub use mapped::file_map::FileMap;

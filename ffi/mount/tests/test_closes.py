@@ -2,6 +2,7 @@
 
 import collections
 import concurrent.futures
+import contextlib
 import dataclasses
 import errno
 import http.client
@@ -144,27 +145,35 @@ def test_the_last_close_returns_the_refusal(here, there):
 
 
 @on_s3
-def test_open_logs_arrive_and_outlast_an_outage_but_other_files_wait(gate, here):
-    top, is_away = here / "gate" / gate.name, threading.Event()
-    (top / "log").write_bytes(b"0")
-    is_away.set()
-    gate.before_request = lambda method: method == "PUT" and is_away.is_set()
-    with (
-        open(top / "checkpoint", "wb", buffering=0) as checkpoint,
-        open(top / "log", "ab", buffering=0) as log,
-        subprocess.Popen(["sh", "-c", "exec cat >output"], cwd=top, stdin=subprocess.PIPE, bufsize=0) as program,
-    ):
-        for file in checkpoint, log, program.stdin:
-            file.write(b"1")
-        wait_until(lambda: here.log.read_text().count("cannot publish a log") >= 2)
-        is_away.clear()
-        for file in checkpoint, log, program.stdin:
-            file.write(b"2")
-        wait_until(lambda: time.sleep(0.2) or gate.names() >= {"output"} and gate.stored("log") != b"0")
-        assert (gate.names(), gate.stored("log"), gate.stored("output")) == ({"log", "output"}, b"012", b"12")
-        for file in checkpoint, log, program.stdin:
+def test_open_logs_arrive_also_while_the_bucket_is_away_but_other_files_wait(gate):
+    script = """import sys, threading
+print(end=input(), flush=True)
+for line in sys.stdin:
+    threading.Thread(target=lambda: print(end=line.strip(), flush=True)).start()"""
+    logs = ["log", "output", "rotated", "added", "idle"]
+    (gate.here / "log").write_bytes(b"0")
+    with contextlib.ExitStack() as stack:
+        files = [stack.enter_context(open(gate.here / name, mode, buffering=0)) for name, mode in [("checkpoint", "wb"), ("log", "ab"), ("idle", "ab")]]
+        for name in logs[1:4]:
+            with open(gate.here / name, "wb") as output:
+                files.append(stack.enter_context(subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=output, bufsize=0)).stdin)
+        gate.before_request = lambda method: method == "PUT"
+        for file in files[:3]:
+            file.write(b"12")
+        for file in files[3:]:
+            file.write(b"1\n2\n")
+        (gate.here / "log").touch()
+        wait_until(lambda: time.sleep(0.5) or sorted(os.listdir(gate.there)) == sorted(logs) and (gate.there / "log").read_bytes() != b"0")
+        assert [(gate.there / name).read_bytes() for name in logs] == [b"012"] + [b"12"] * 4
+        # Nothing is added to this one, but its close must still wait for the bucket.
+        threading.Timer(1, lambda: setattr(gate, "before_request", lambda _: False)).start()
+        files[2].close()
+        assert gate.stored("idle") == b"12"
+        wait_until(lambda: gate.names() == set(logs))
+        shell("mv rotated old; printf + >>added", gate.there)
+        for file in files[:2] + files[3:]:
             file.write(b"3")
-    assert [gate.stored(name) for name in ("checkpoint", "log", "output")] == [b"123", b"0123", b"123"]
+    assert [gate.stored(name) for name in ("checkpoint", "log", "output", "old", "added")] == [b"123", b"0123", b"123", b"123", b"12+3"]
 
 
 @on_s3

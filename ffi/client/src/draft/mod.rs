@@ -66,16 +66,6 @@ pub enum OpenMode {
     ExistingOrCreate,
 }
 
-/// How hard a publication tries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effort {
-    /// It starts again until its time limit, and its failure is final.
-    Full,
-    /// It tries once. After a failure the draft keeps its changes for a later one, unless the spool lacks some, the
-    /// under-store has refused them for good, or they may have been published.
-    OneAttempt,
-}
-
 #[derive(Clone, Copy)]
 enum Owner {
     Program,
@@ -194,19 +184,14 @@ impl Draft {
     /// `Conflict` if another client has changed the file, unless the draft only appends or has emptied it. `FileBusy`
     /// if another client has been writing it for the whole time limit. Otherwise as [`AsyncWriter::close`].
     pub async fn publish(&mut self) -> Result<(), Error> {
-        self.publish_with(Effort::Full, |_, _| {}).await
+        self.publish_with(|_, _| {}).await
     }
 
     /// As [`Draft::publish`]. `before_close` gets the key and the length of each write before that can take effect.
-    pub async fn publish_with(&mut self, effort: Effort, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
+    pub async fn publish_with(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin(Step::Publishing)?;
         let has_appended = self.has_only_appended();
-        let result = if self.is_dirty() { Box::pin(self.write_out_with(effort, before_close)).await } else { Ok(()) };
-        if result.is_err() && effort == Effort::OneAttempt && self.can_start_over() {
-            self.abort_writer_for_restart().await;
-            self.state.finish();
-            return result.map_err(|error| error.with_path(&self.file.path));
-        }
+        let result = if self.is_dirty() { Box::pin(self.write_out_until_done(before_close)).await } else { Ok(()) };
         self.end(result)?;
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }

@@ -3,9 +3,9 @@
 
 use super::attempts::Attempts;
 use super::base::{Base, FileVersion, Series, lasting_metadata};
-use super::state::{Found, Phase, State, Verdict};
-use super::{CHUNK_BYTES, Draft, Effort, Owner, open_if_there};
-use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms};
+use super::state::{Found, Phase, State, Step, Verdict};
+use super::{CHUNK_BYTES, Draft, Owner, open_if_there};
+use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
 use citius_rpc::Runtime;
 use citius_wire::{ClientId, Expected};
 use std::time::{Duration, Instant};
@@ -89,11 +89,10 @@ impl Draft {
 
     pub(super) async fn create_writer(&self, overwrite: bool, terms: &WriteTerms) -> Result<Box<AsyncWriter>, Error> {
         let client = &self.file.client;
+        let options = CreateOptions { overwrite, write_type: self.write_type(), ..self.options };
         let created = match self.holder() {
-            Some(holder) => Box::pin(client.create_reserved(&self.file.path, self.options.write_type, holder)).await,
-            None => {
-                Box::pin(client.create_with(&self.file.path, CreateOptions { overwrite, ..self.options }, terms)).await
-            }
+            Some(holder) => Box::pin(client.create_reserved(&self.file.path, options.write_type, holder)).await,
+            None => Box::pin(client.create_with(&self.file.path, options, terms)).await,
         };
         created.map(Box::new)
     }
@@ -109,22 +108,49 @@ impl Draft {
         }
     }
 
-    pub(super) async fn write_out_with(
-        &mut self,
-        effort: Effort,
-        before_close: impl Fn(FileKey, u64),
-    ) -> Result<(), Error> {
+    pub(super) async fn write_out_until_done(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         let mut retries = self.retries();
-        loop {
-            match Box::pin(self.write_out(&before_close, &retries)).await {
-                Err(error) if effort == Effort::Full => self.start_over(error, &mut retries).await?,
-                result => return result,
-            }
+        while let Err(error) = Box::pin(self.write_out(&before_close, &retries)).await {
+            self.start_over(error, &mut retries).await?;
+        }
+        Ok(())
+    }
+
+    /// Shows others the content so far. No program has asked for this, so it must not hurt one: it is `async-through`
+    /// instead of waiting for the under-store, and then the draft stays dirty for its own write type. It tries once.
+    ///
+    /// # Errors
+    /// As [`Draft::publish`]. The draft keeps its changes, unless the spool lacks some, or the masters are away and
+    /// cannot tell whether they were published.
+    pub async fn publish_interim(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
+        self.begin(Step::PublishingInterim)?;
+        let is_weaker = self.write_type() != self.options.write_type;
+        if is_weaker {
+            self.abort_writer_for_restart().await;
+        }
+        let result = Box::pin(self.write_out(&before_close, &self.retries())).await;
+        if result.is_err() && self.can_start_over() {
+            self.abort_writer_for_restart().await;
+            self.state.finish();
+            return result;
+        }
+        self.end(result)?;
+        if is_weaker {
+            self.state.stay_dirty();
+        }
+        self.prepare_appends().await
+    }
+
+    /// That of the running call.
+    fn write_type(&self) -> WriteType {
+        match self.options.write_type {
+            WriteType::CacheThrough | WriteType::Through if self.state.is_interim() => WriteType::AsyncThrough,
+            own => own,
         }
     }
 
     /// Whether the spool has all that another writer needs.
-    pub(super) fn can_start_over(&self) -> bool {
+    fn can_start_over(&self) -> bool {
         let is_spooled = self.state.is_spooled() && (self.spool.bytes() > 0 || self.spool.has_room(1));
         is_spooled && !self.state.has_failed() && self.is_dirty()
     }
@@ -356,7 +382,7 @@ impl Draft {
             }
             Err(error) => error,
         };
-        if !retries.attempts.may_pass(error.status(), retries.elapsed()) {
+        if !retries.attempts.may_pass(error.status(), retries.elapsed()) && !self.state.is_interim() {
             self.abort_writer().await;
             return Err(self.fail(error));
         }

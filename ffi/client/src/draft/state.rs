@@ -70,6 +70,8 @@ pub(super) enum Step {
     Idle,
     Changing,
     Publishing,
+    /// See [`Draft::publish_interim`](super::Draft::publish_interim).
+    PublishingInterim,
     Failed(Error),
 }
 
@@ -203,13 +205,24 @@ impl State {
             Step::Idle => return Ok(()),
             Step::Failed(error) => return Err(error.clone()),
             Step::Changing => "an earlier write was interrupted: write the file again",
-            Step::Publishing => "an earlier write was interrupted, and may have taken effect: write the file again",
+            Step::Publishing | Step::PublishingInterim => {
+                "an earlier write was interrupted, and may have taken effect: write the file again"
+            }
         };
         Err(Error::new(Status::Aborted, text))
     }
 
     pub(super) fn has_failed(&self) -> bool {
         matches!(self.step, Step::Failed(_))
+    }
+
+    pub(super) fn is_interim(&self) -> bool {
+        matches!(self.step, Step::PublishingInterim)
+    }
+
+    /// Its base is not as durable as it must be, so it is published again even if nothing is added.
+    pub(super) fn stay_dirty(&mut self) {
+        self.advance(Phase::Appending);
     }
 
     /// Begins a call, unless the draft has ended.

@@ -13,7 +13,7 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A search of more descriptors for a duplicate would cost more than most publications.
 const DESCRIPTORS_MAX: usize = 256;
 /// Standard output and standard error.
-const OUTPUTS: [&str; 2] = ["1", "2"];
+const OUTPUTS: [&str; 2] = ["fdinfo/1", "fdinfo/2"];
 
 /// The process of a thread, which cannot be seen if it is in another namespace of processes, or is another user's.
 struct Process(PathBuf);
@@ -34,14 +34,10 @@ pub(super) async fn classify_close(node: NodeId, question: CloseQuestion, closer
     inspect(classify).await.unwrap_or(Close::Unknown)
 }
 
-/// Whether a file is the standard output or the standard error of a thread's process.
-pub(super) async fn is_output_of(node: NodeId, thread: u32) -> bool {
-    let find = move || {
-        let folder = Process::of(thread).0.join("fdinfo");
-        OUTPUTS
-            .into_iter()
-            .find(|number| Descriptor::read(&folder.join(number)).is_some_and(|output| output.writes_to(node)))
-    };
+/// Whether a file is the standard output or the standard error of any of these threads.
+pub(super) async fn is_output_of(node: NodeId, threads: Vec<u32>) -> bool {
+    let outputs = threads.into_iter().flat_map(|thread| OUTPUTS.map(|output| Process::of(thread).0.join(output)));
+    let find = move || outputs.filter_map(|entry| Descriptor::read(&entry)).find(|output| output.writes_to(node));
     inspect(find).await.is_some()
 }
 

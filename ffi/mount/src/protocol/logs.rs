@@ -17,8 +17,8 @@ impl Server {
     }
 
     async fn publish_log(self: Arc<Self>, node: NodeId, condition: LogCondition) {
-        if let LogCondition::IsOutputOf(thread) = condition
-            && !is_output_of(node, thread).await
+        if let LogCondition::IsOutputOf(threads) = condition
+            && !is_output_of(node, threads).await
         {
             return;
         }

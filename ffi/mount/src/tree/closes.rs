@@ -8,12 +8,13 @@
 //!   answers their write, and the opens of other hosts wait.
 
 use super::editor::Editor;
+use super::logs::Log;
 use super::nodes::{Node, Nodes};
 use super::path_locks::Access;
 use super::saved::Record;
 use super::{Call, Handle, NodeId, Vfs};
 use crate::error::{Error, Result};
-use citius_client::{AsyncClient, Effort};
+use citius_client::AsyncClient;
 use citius_rpc::race;
 use citius_wire::CLOSE_NOTICE;
 use core::time::Duration;
@@ -40,6 +41,15 @@ pub enum CloseQuestion {
     IsLastOfOpener(u32),
     /// It has written to the file.
     IsOfDuplicate,
+}
+
+/// The cause of a publication.
+#[derive(Clone, Copy)]
+pub(super) enum Publication {
+    /// A call of a program.
+    Requested,
+    /// The time that a log has waited.
+    Interim,
 }
 
 impl Vfs {
@@ -79,7 +89,11 @@ impl Vfs {
             return Err(Error::lost("an earlier write of this file has failed: write it again"));
         }
         file.publish().await?;
-        if handle.can_write() { file.follow_renames().await } else { Ok(()) }
+        // Other hosts can rename it from now on, and it stays open.
+        if let Some(open) = file.open.as_mut().filter(|_| handle.can_write()) {
+            open.tracked_mut().identify().await?;
+        }
+        Ok(())
     }
 
     /// Ends a handle, after its last descriptor and mapping. `flock_owner` is the owner of its `flock`, if it had one.
@@ -108,6 +122,9 @@ impl Vfs {
             node.executions.retain(|running| *running != handle);
             node.moved_appends.note_release(handle, handles.saturating_sub(writers));
             node.record_stale_readers();
+            if writers == 0 {
+                node.log = Log::default();
+            }
             let record = &mut node.record;
             record.handles = handles;
             record.writers = writers;
@@ -179,7 +196,7 @@ impl Editor<'_> {
     pub(super) async fn publish(&mut self) -> Result<()> {
         let is_announced = self.vfs.nodes.lock().update(self.id, |node| node.announced_at.take().is_some())?;
         let Some((client, path)) = self.place_to_announce().filter(|_| is_announced) else {
-            return self.publish_draft(Effort::Full).await;
+            return self.publish_draft(Publication::Requested).await;
         };
         let keep_announcing = async {
             loop {
@@ -187,15 +204,9 @@ impl Editor<'_> {
                 announce(&client, &path, true).await;
             }
         };
-        let published = Box::pin(race(self.publish_draft(Effort::Full), keep_announcing)).await;
+        let published = Box::pin(race(self.publish_draft(Publication::Requested), keep_announcing)).await;
         announce(&client, &path, false).await;
         published
-    }
-
-    /// Other hosts can rename a file once it is published, although it stays open.
-    pub(super) async fn follow_renames(&mut self) -> Result<()> {
-        let Some(open) = self.open.as_mut() else { return Ok(()) };
-        Ok(open.tracked_mut().identify().await?)
     }
 
     /// Has other hosts wait for the changes of the draft, unless they have just been told to.
@@ -224,7 +235,7 @@ impl Editor<'_> {
         Ok(())
     }
 
-    pub(super) async fn publish_draft(&mut self, effort: Effort) -> Result<()> {
+    pub(super) async fn publish_draft(&mut self, publication: Publication) -> Result<()> {
         let vfs = self.vfs;
         let id = self.id;
         let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
@@ -234,13 +245,16 @@ impl Editor<'_> {
         }
         let Some(draft) = self.draft_if_any() else { return Ok(()) };
         let note = |write, length| vfs.note_publication(id, write, length);
-        let published = draft.publish_with(effort, note).await.map_err(Error::of_draft);
+        let published = match publication {
+            Publication::Requested => draft.publish_with(note).await,
+            Publication::Interim => Box::pin(draft.publish_interim(note)).await,
+        };
         if is_dirty {
             // The call may go on to give up locks. The next process must not find a failed draft then, and try it
             // again.
             self.update_node();
         }
-        published
+        published.map_err(Error::of_draft)
     }
 }
 

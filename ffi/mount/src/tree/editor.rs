@@ -174,7 +174,7 @@ fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool
         node.authors.clear();
         node.moved_appends.note_published();
         node.opener = None;
-        node.waits_since = None;
+        node.log.note_clean();
         node.record.written_by = node.written_by;
         // From its publication on, a file has the time that other hosts see.
         node.source_of_times.take_if(|_| node.record.is_private);

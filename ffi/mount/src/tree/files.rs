@@ -109,7 +109,8 @@ impl Vfs {
             return Ok(());
         }
         file.adopt()?;
-        file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
+        let offset = self.nodes.lock().log(id)?.note_write(handle, &write);
+        file.draft()?.write(write.bytes, offset).await.map_err(Error::of_draft)?;
         let cached_from = file.opened()?.appended_from().filter(|_| !handle.is_direct());
         let expects_close = self.nodes.lock().change(id, |node| {
             if let Some(base_length) = cached_from {
@@ -117,7 +118,6 @@ impl Vfs {
             }
             node.record.metadata.touch();
             node.authors.insert(write.author);
-            node.last_writer = Some(write.thread);
             node.written_by = write.call.map_or(node.written_by, |call| call.id);
             if !handle.has_truncated() && node.record.version.is_some_and(|version| version.length > 0) {
                 node.record.make_mutable();
@@ -187,7 +187,10 @@ impl Editor<'_> {
         if length == 0 {
             self.leave_to_readers()?;
         }
-        self.vfs.nodes.lock().update(self.id, |node| node.link = None)?;
+        self.vfs.nodes.lock().update(self.id, |node| {
+            node.link = None;
+            node.log.note_resize();
+        })?;
         self.draft()?.set_length(length).await?;
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }
@@ -240,6 +243,7 @@ impl Editor<'_> {
             }
         }
         if flags.truncates {
+            vfs.nodes.lock().log(self.id)?.note_resize();
             let draft = self.draft()?;
             draft.set_length(0).await?;
             if !draft.is_dirty() {

@@ -8,7 +8,7 @@ use super::path_locks::Access;
 use super::takeover::NameChange;
 use super::{Call, Entry, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{AsyncFile, Attributes, CopyTarget, Effort, EntryKind, PathChange, Persistence, Status};
+use citius_client::{AsyncFile, Attributes, CopyTarget, EntryKind, PathChange, Persistence, Status};
 use citius_rpc::Deadline;
 use citius_wire::is_at_or_below;
 use core::time::Duration;
@@ -62,7 +62,7 @@ impl Vfs {
             draft.create_exclusively().await.map_err(exists_if_busy)?;
             draft.set_attributes(attributes).await?;
             draft.write(target, None).await?;
-            draft.publish_with(Effort::Full, |write, _| change.note_write(write)).await.map_err(exists_if_busy)?;
+            draft.publish_with(|write, _| change.note_write(write)).await.map_err(exists_if_busy)?;
         }
         Ok(())
     }

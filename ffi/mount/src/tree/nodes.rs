@@ -9,6 +9,7 @@
 use super::callers::Viewer;
 use super::editor::Content;
 use super::links::Link;
+use super::logs::Log;
 use super::metadata::{DIRECTORY_MODE, now_ns};
 use super::moved_appends::MovedAppends;
 use super::reads::KernelPages;
@@ -102,10 +103,7 @@ pub(super) struct Node {
     pub(super) moved_to: Option<String>,
     /// The last thread that has opened it for writing while it had something to publish.
     pub(super) opener: Option<u32>,
-    /// The last thread that has written to it.
-    pub(super) last_writer: Option<u32>,
-    /// Since when written bytes are known to wait for their publication (`logs`).
-    pub(super) waits_since: Option<Instant>,
+    pub(super) log: Log,
     /// Why its last draft was lost.
     pub(super) failure: Option<Error>,
     /// The processes whose close publishes it, as owners of locks; `None` stands for all.
@@ -270,6 +268,11 @@ impl Nodes {
     /// As cheap as [`Nodes::kernel_pages`].
     pub(super) fn moved_appends(&mut self, id: NodeId) -> Option<&mut MovedAppends> {
         self.by_id.get_mut(&id).map(|node| &mut node.moved_appends)
+    }
+
+    /// As cheap as [`Nodes::kernel_pages`].
+    pub(super) fn log(&mut self, id: NodeId) -> Result<&mut Log> {
+        Ok(&mut self.by_id.get_mut(&id).ok_or(Errno::STALE)?.log)
     }
 
     pub(super) fn child(&self, parent: NodeId, name: &str) -> Option<&Node> {
