@@ -1,7 +1,7 @@
 //! The permissions of files that have none in the log: those of their mount, or those that they have in a folder.
 
 use crate::users::{Team, mode, write};
-use citius_client::{Client, Config, CreateOptions, Endpoint, FileInfo, Status, WriteType};
+use citius_client::{Attributes, Client, Config, CreateOptions, Endpoint, FileInfo, Status, WriteType};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::path::Path;
 use std::process::Command;
@@ -115,6 +115,18 @@ fn a_shared_file_stays_its_owners_when_another_user_writes_it() {
     let before = shell("getfacl log");
     write(&mount_for_daemon(&team, folder.path()), "/nfs/log").unwrap();
     assert_eq!(shell("test -s log; getfacl log"), before);
+}
+
+#[test]
+fn content_for_another_group_does_not_go_to_that_of_the_replaced_file() {
+    let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    shell_in(folder.path(), "chmod 777 .; install -m 640 -o daemon -g users /dev/null f");
+    team.local.run(&["mount", "add", "/nfs", folder.path().to_str().unwrap(), "--option=permissions=folder"]);
+    team.local.run(&["user", "add", "daemon", "--groups=daemon"]);
+    let terms = Attributes { group: Some("daemon".to_owned()), ..mode(0o640) }.into();
+    let options = CreateOptions { overwrite: true, ..CreateOptions::default() };
+    let refusal = team.client("daemon").create_with("/nfs/f", options, &terms).map(drop).unwrap_err();
+    assert!(refusal.to_string().contains("change its group first"), "{refusal}");
 }
 
 /// The servers are root. The owner of a directory swaps what the master has checked for a link, and for root's

@@ -12,7 +12,7 @@ use citius_wire::{
 use super::Access;
 use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
-use crate::state::{Action, Change, Rights, State, split};
+use crate::state::{Action, Change, Mount, Rights, State, split};
 use crate::stored_attributes::Use;
 
 impl Access {
@@ -182,7 +182,9 @@ impl Access {
                 _ => rights.check_rights(user, path, WRITE)?,
             }
             let attributes = terms.map(|terms| &terms.attributes).filter(|attributes| attributes.has_rights());
-            attributes.map_or(Ok(()), |attributes| check_attributes(rights, user, path, attributes))
+            let Some(attributes) = attributes else { return Ok(()) };
+            check_attributes(rights, user, path, attributes)?;
+            check_group_of_replacement(rights, user, path, attributes)
         })
     }
 
@@ -196,7 +198,12 @@ impl Access {
         self.leader.rights(|rights| {
             let Some(file) = rights.state.file(file).filter(|_| attributes.has_rights()) else { return Ok(()) };
             let user = rights.state.user(user).ok_or_else(|| denied(format!("the user {user} has been removed")))?;
-            check_attributes(rights, user, &rights.state.path_of(file), attributes)
+            let path = rights.state.path_of(file);
+            check_attributes(rights, user, &path, attributes)?;
+            rights
+                .state
+                .replaced_by(file)
+                .map_or(Ok(()), |_| check_group_of_replacement(rights, user, &path, attributes))
         })
     }
 
@@ -346,6 +353,24 @@ fn check_attributes(rights: Rights<'_>, user: &User, path: &NamespacePath, chang
     }
     rights.check_owner(user, path)?;
     check_owners(user, path, change, rights.permissions(path, false)?.group.as_deref())
+}
+
+/// With `permissions=folder`, a user's new content gets the group of the file that it replaces. Content that is meant for
+/// another group must not go to that one.
+fn check_group_of_replacement(
+    rights: Rights<'_>,
+    user: &User,
+    path: &NamespacePath,
+    change: &Attributes,
+) -> Result<(), Failure> {
+    if change.group.is_none()
+        || user.is_superuser()
+        || !rights.state.mount_of(path).is_some_and(Mount::has_folder_permissions)
+        || rights.permissions(path, false)?.group == change.group
+    {
+        return Ok(());
+    }
+    Err(denied(format!("new content keeps the group of {path}: change its group first, or remove it")))
 }
 
 /// Checks the owner and the group that the owner of a path, which has this group, gives to it.
