@@ -146,34 +146,26 @@ def test_the_last_close_returns_the_refusal(here, there):
 
 @on_s3
 def test_open_logs_arrive_also_while_the_bucket_is_away_but_other_files_wait(gate):
-    script = """import sys, threading
-print(end=input(), flush=True)
-for line in sys.stdin:
-    threading.Thread(target=lambda: print(end=line.strip(), flush=True)).start()"""
-    logs = ["log", "output", "rotated", "added", "idle"]
-    (gate.here / "log").write_bytes(b"0")
+    logs = ["touched", "rotated", "added", "idle"]
+    (gate.here / "touched").write_bytes(b"0")
     with contextlib.ExitStack() as stack:
-        files = [stack.enter_context(open(gate.here / name, mode, buffering=0)) for name, mode in [("checkpoint", "wb"), ("log", "ab"), ("idle", "ab")]]
-        for name in logs[1:4]:
-            with open(gate.here / name, "wb") as output:
-                files.append(stack.enter_context(subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=output, bufsize=0)).stdin)
+        modes = {"checkpoint": "wb", **dict.fromkeys(logs, "ab")}
+        *busy, idle = [stack.enter_context(open(gate.here / name, mode, buffering=0)) for name, mode in modes.items()]
         gate.before_request = lambda method: method == "PUT"
-        for file in files[:3]:
-            file.write(b"12")
-        for file in files[3:]:
-            file.write(b"1\n2\n")
-        (gate.here / "log").touch()
-        wait_until(lambda: time.sleep(0.5) or sorted(os.listdir(gate.there)) == sorted(logs) and (gate.there / "log").read_bytes() != b"0")
-        assert [(gate.there / name).read_bytes() for name in logs] == [b"012"] + [b"12"] * 4
-        # Nothing is added to this one, but its close must still wait for the bucket.
+        for file in *busy, idle:
+            file.write(b"1")
+        open(gate.here / "touched", "r+b").close()
+        wait_until(lambda: time.sleep(0.5) or sorted(os.listdir(gate.there)) == sorted(logs) and (gate.there / "touched").read_bytes() != b"0")
+        assert [(gate.there / name).read_bytes() for name in logs] == [b"01", b"1", b"1", b"1"]
+        # Nothing was added to this one, but its close must still wait for the bucket.
         threading.Timer(1, lambda: setattr(gate, "before_request", lambda _: False)).start()
-        files[2].close()
-        assert gate.stored("idle") == b"12"
+        idle.close()
+        assert gate.stored("idle") == b"1"
         wait_until(lambda: gate.names() == set(logs))
         shell("mv rotated old; printf + >>added", gate.there)
-        for file in files[:2] + files[3:]:
-            file.write(b"3")
-    assert [gate.stored(name) for name in ("checkpoint", "log", "output", "old", "added")] == [b"123", b"0123", b"123", b"123", b"12+3"]
+        for file in busy:
+            file.write(b"2")
+    assert [gate.stored(name) for name in ("checkpoint", "touched", "old", "added")] == [b"12", b"012", b"12", b"1+2"]
 
 
 @on_s3

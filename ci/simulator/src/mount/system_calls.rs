@@ -315,9 +315,8 @@ impl Descriptor {
         let Inode { kernel, node, .. } = *self.inode;
         let handle = self.opened.handle;
         let author = Some(self.owner);
-        let thread = self.owner as u32;
         let write = kernel.call(Kind::Write, &(node, offset, text.clone()), move |vfs, call| async move {
-            vfs.write(node, handle, Write { bytes: text.as_bytes(), offset, author, thread, call: Some(call) }).await
+            vfs.write(node, handle, Write { bytes: text.as_bytes(), offset, author, call: Some(call) }).await
         });
         write.await
     }

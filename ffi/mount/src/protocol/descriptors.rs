@@ -12,8 +12,6 @@ use std::path::{Path, PathBuf};
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A search of more descriptors for a duplicate would cost more than most publications.
 const DESCRIPTORS_MAX: usize = 256;
-/// Standard output and standard error.
-const OUTPUTS: [&str; 2] = ["fdinfo/1", "fdinfo/2"];
 
 /// The process of a thread, which cannot be seen if it is in another namespace of processes, or is another user's.
 struct Process(PathBuf);
@@ -31,18 +29,10 @@ pub(super) async fn classify_close(node: NodeId, question: CloseQuestion, closer
         CloseQuestion::IsLastOfOpener(opener) => Process::of(closer).close_of_unwritten(node, opener),
         CloseQuestion::IsOfDuplicate => Process::of(closer).writes_to(node, &mount?).then_some(Close::OfDuplicate),
     };
-    inspect(classify).await.unwrap_or(Close::Unknown)
-}
-
-/// Whether a file is the standard output or the standard error of any of these threads.
-pub(super) async fn is_output_of(node: NodeId, threads: Vec<u32>) -> bool {
-    let outputs = threads.into_iter().flat_map(|thread| OUTPUTS.map(|output| Process::of(thread).0.join(output)));
-    let find = move || outputs.filter_map(|entry| Descriptor::read(&entry)).find(|output| output.writes_to(node));
-    inspect(find).await.is_some()
-}
-
-async fn inspect<T: Send + 'static>(look: impl FnOnce() -> Option<T> + Send + 'static) -> Option<T> {
-    tokio::time::timeout(INSPECTION_TIMEOUT, tokio::task::spawn_blocking(look)).await.ok()?.ok()?
+    match tokio::time::timeout(INSPECTION_TIMEOUT, tokio::task::spawn_blocking(classify)).await {
+        Ok(Ok(Some(close))) => close,
+        _ => Close::Unknown,
+    }
 }
 
 impl Process {

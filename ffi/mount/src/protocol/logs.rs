@@ -1,8 +1,7 @@
 //! Publishes the logs that stay open. `tree/logs` has the rules.
 
-use super::descriptors::is_output_of;
 use super::server::Server;
-use crate::tree::{LOG_CHECK_INTERVAL, LogCondition, NodeId};
+use crate::tree::{LOG_CHECK_INTERVAL, NodeId};
 use std::sync::Arc;
 
 impl Server {
@@ -10,18 +9,13 @@ impl Server {
     pub(super) async fn publish_logs(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(LOG_CHECK_INTERVAL).await;
-            for (node, condition) in self.vfs.due_logs() {
-                tokio::spawn(Arc::clone(self).publish_log(node, condition));
+            for node in self.vfs.due_logs() {
+                tokio::spawn(Arc::clone(self).publish_log(node));
             }
         }
     }
 
-    async fn publish_log(self: Arc<Self>, node: NodeId, condition: LogCondition) {
-        if let LogCondition::IsOutputOf(threads) = condition
-            && !is_output_of(node, threads).await
-        {
-            return;
-        }
+    async fn publish_log(self: Arc<Self>, node: NodeId) {
         let Some(_work) = self.begin_own_work() else { return };
         if let Err(error) = self.vfs.publish_log(node).await {
             let inode = node.inode_number();

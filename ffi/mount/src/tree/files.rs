@@ -27,8 +27,6 @@ pub struct Write<'a> {
     /// The process whose close publishes them, as an owner of locks. If it is unknown, any close of a writable handle
     /// does.
     pub author: Option<u64>,
-    /// The thread that writes.
-    pub thread: u32,
     /// A file has one such call at a time. `None` for the pages of a mapping, which can be written twice.
     pub call: Option<Call>,
 }
@@ -109,8 +107,7 @@ impl Vfs {
             return Ok(());
         }
         file.adopt()?;
-        let offset = self.nodes.lock().log(id)?.note_write(handle, &write);
-        file.draft()?.write(write.bytes, offset).await.map_err(Error::of_draft)?;
+        file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
         let cached_from = file.opened()?.appended_from().filter(|_| !handle.is_direct());
         let expects_close = self.nodes.lock().change(id, |node| {
             if let Some(base_length) = cached_from {
@@ -118,6 +115,7 @@ impl Vfs {
             }
             node.record.metadata.touch();
             node.authors.insert(write.author);
+            node.log.note_write(write.offset);
             node.written_by = write.call.map_or(node.written_by, |call| call.id);
             if !handle.has_truncated() && node.record.version.is_some_and(|version| version.length > 0) {
                 node.record.make_mutable();
@@ -187,10 +185,7 @@ impl Editor<'_> {
         if length == 0 {
             self.leave_to_readers()?;
         }
-        self.vfs.nodes.lock().update(self.id, |node| {
-            node.link = None;
-            node.log.note_resize();
-        })?;
+        self.vfs.nodes.lock().update(self.id, |node| node.link = None)?;
         self.draft()?.set_length(length).await?;
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }
@@ -243,7 +238,6 @@ impl Editor<'_> {
             }
         }
         if flags.truncates {
-            vfs.nodes.lock().log(self.id)?.note_resize();
             let draft = self.draft()?;
             draft.set_length(0).await?;
             if !draft.is_dirty() {

@@ -270,11 +270,6 @@ impl Nodes {
         self.by_id.get_mut(&id).map(|node| &mut node.moved_appends)
     }
 
-    /// As cheap as [`Nodes::kernel_pages`].
-    pub(super) fn log(&mut self, id: NodeId) -> Result<&mut Log> {
-        Ok(&mut self.by_id.get_mut(&id).ok_or(Errno::STALE)?.log)
-    }
-
     pub(super) fn child(&self, parent: NodeId, name: &str) -> Option<&Node> {
         self.by_id.get(self.by_id.get(&parent)?.children.get(name)?)
     }
