@@ -154,7 +154,7 @@ def test_open_logs_arrive_also_while_the_bucket_is_away_but_other_files_wait(gat
         gate.before_request = lambda method: method == "PUT"
         for file in *busy, idle:
             file.write(b"1")
-        open(gate.here / "touched", "r+b").close()
+        shell("touch touched", gate.here)
         wait_until(lambda: time.sleep(0.5) or sorted(os.listdir(gate.there)) == sorted(logs) and (gate.there / "touched").read_bytes() != b"0")
         assert [(gate.there / name).read_bytes() for name in logs] == [b"01", b"1", b"1", b"1"]
         # Nothing was added to this one, but its close must still wait for the bucket.
