@@ -146,16 +146,18 @@ def test_the_last_close_returns_the_refusal(here, there):
 
 @on_s3
 def test_open_logs_arrive_also_while_the_bucket_is_away_but_other_files_wait(gate):
-    logs = ["touched", "rotated", "added", "idle"]
-    (gate.here / "touched").write_bytes(b"0")
+    logs = ["opened", "rotated", "added", "idle"]
+    (gate.here / "opened").write_bytes(b"0")
     with contextlib.ExitStack() as stack:
         modes = {"checkpoint": "wb", **dict.fromkeys(logs, "ab")}
         *busy, idle = [stack.enter_context(open(gate.here / name, mode, buffering=0)) for name, mode in modes.items()]
         gate.before_request = lambda method: method == "PUT"
+        # After a failure, each close would wait for its time limit.
+        stack.callback(setattr, gate, "before_request", lambda _: False)
         for file in *busy, idle:
             file.write(b"1")
-        shell("touch touched", gate.here)
-        wait_until(lambda: time.sleep(0.5) or sorted(os.listdir(gate.there)) == sorted(logs) and (gate.there / "touched").read_bytes() != b"0")
+        shell(": 1<>opened", gate.here)
+        wait_until(lambda: time.sleep(0.5) or sorted(os.listdir(gate.there)) == sorted(logs) and (gate.there / "opened").read_bytes() != b"0")
         assert [(gate.there / name).read_bytes() for name in logs] == [b"01", b"1", b"1", b"1"]
         # Nothing was added to this one, but its close must still wait for the bucket.
         threading.Timer(1, lambda: setattr(gate, "before_request", lambda _: False)).start()
@@ -165,7 +167,7 @@ def test_open_logs_arrive_also_while_the_bucket_is_away_but_other_files_wait(gat
         shell("mv rotated old; printf + >>added", gate.there)
         for file in busy:
             file.write(b"2")
-    assert [gate.stored(name) for name in ("checkpoint", "touched", "old", "added")] == [b"12", b"012", b"12", b"1+2"]
+    assert [gate.stored(name) for name in ("checkpoint", "opened", "old", "added")] == [b"12", b"012", b"12", b"1+2"]
 
 
 @on_s3
