@@ -1,13 +1,15 @@
 package org.citius.spark;
 
 import static org.citius.spark.SparkTests.assertRows;
-import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;
 
 import java.io.IOException;
+import java.time.Duration;
 import java.util.List;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.PathFilter;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.spark.sql.SparkSession;
 import org.citius.stores.Mount;
@@ -82,12 +84,20 @@ final class BucketTests {
         writeWithS3a();
         lake.add();
         FileSystem citius = new Path(mounted).getFileSystem(spark.sparkContext().hadoopConfiguration());
+        // SeaweedFS may still list the prefix that S3A has emptied.
+        PathFilter isOfTable = path -> !path.getName().equals("_temporary");
         for (String directory : List.of("", "/month=12", "/month=12/day=1")) {
-            for (FileStatus entry : citius.listStatus(new Path(mounted + directory))) {
+            for (FileStatus entry : citius.listStatus(new Path(mounted + directory), isOfTable)) {
                 citius.setPermission(entry.getPath(), new FsPermission("700"));
             }
         }
-        assertTrue(lake.store().exists(new Path(lake.direct, ".citius-attributes/table/month=12/day=1")));
+        // A change of modes reaches the bucket within seconds.
+        Path stored = new Path(lake.direct + "/.citius-attributes/table/month=12/day=1/.citius-attributes.json");
+        assertTimeoutPreemptively(Duration.ofMinutes(1), () -> {
+            while (!lake.store().exists(stored)) {
+                Thread.sleep(100);
+            }
+        });
         assertRows("[1,11,30][2,12,1]", spark.read().parquet(direct));
         assertRows("[1][2]", spark.read().option("recursiveFileLookup", true).parquet(direct));
     }
