@@ -109,7 +109,8 @@ fn users_write_a_folder_as_themselves() {
 
 #[test]
 fn a_shared_file_stays_its_owners_when_another_user_writes_it() {
-    let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let team = Team::start(&[]);
+    let folder = tempfile::tempdir().unwrap();
     let shell = |script| shell_in(folder.path(), script);
     shell("chmod 777 .; install -m 600 -o nobody -g root /dev/null log; setfacl -m u:daemon:rw log");
     let before = shell("getfacl log");
@@ -119,7 +120,8 @@ fn a_shared_file_stays_its_owners_when_another_user_writes_it() {
 
 #[test]
 fn content_for_another_group_does_not_go_to_that_of_the_replaced_file() {
-    let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let team = Team::start(&[]);
+    let folder = tempfile::tempdir().unwrap();
     shell_in(folder.path(), "chmod 777 .; install -m 640 -o daemon -g users /dev/null f");
     team.local.run(&["mount", "add", "/nfs", folder.path().to_str().unwrap(), "--option=permissions=folder"]);
     team.local.run(&["user", "add", "daemon", "--groups=daemon"]);

@@ -200,10 +200,10 @@ impl Access {
             let user = rights.state.user(user).ok_or_else(|| denied(format!("the user {user} has been removed")))?;
             let path = rights.state.path_of(file);
             check_attributes(rights, user, &path, attributes)?;
-            rights
-                .state
-                .replaced_by(file)
-                .map_or(Ok(()), |_| check_group_of_replacement(rights, user, &path, attributes))
+            if rights.state.replaced_by(file).is_some() {
+                check_group_of_replacement(rights, user, &path, attributes)?;
+            }
+            Ok(())
         })
     }
 
@@ -355,8 +355,8 @@ fn check_attributes(rights: Rights<'_>, user: &User, path: &NamespacePath, chang
     check_owners(user, path, change, rights.permissions(path, false)?.group.as_deref())
 }
 
-/// With `permissions=folder`, a user's new content gets the group of the file that it replaces. Content that is meant for
-/// another group must not go to that one.
+/// With `permissions=folder`, a user's new content gets the group of the file that it replaces. Content that is meant
+/// for another group must not go to that one.
 fn check_group_of_replacement(
     rights: Rights<'_>,
     user: &User,

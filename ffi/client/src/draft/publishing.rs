@@ -144,7 +144,7 @@ impl Draft {
     /// That of the running call.
     fn write_type(&self) -> WriteType {
         match self.options.write_type {
-            WriteType::CacheThrough | WriteType::Through if self.state.is_interim() => WriteType::AsyncThrough,
+            own if own.is_persisted_at_close() && self.state.is_interim() => WriteType::AsyncThrough,
             own => own,
         }
     }

@@ -96,10 +96,11 @@ impl Vfs {
         self.nodes.lock().update(id, |node| {
             let is_setback = published.is_err() || self.age(began) > node.usual_wait() / STALL_DIVISOR;
             node.log.setbacks = if is_setback { node.log.setbacks + 1 } else { 0 };
-            node.log.new_bytes = NewBytes::Unnoticed;
             if published.is_ok() {
                 node.log.new_bytes = NewBytes::None;
                 node.moved_appends.note_published();
+            } else {
+                node.log.new_bytes = NewBytes::Unnoticed;
             }
         })?;
         published
