@@ -27,6 +27,7 @@ from functools import partial
 from pathlib import Path
 
 import citius
+import writes
 from mount import FILE_BYTES, MIB, QUIET_INTERVAL, STORE_DELAY, seconds, write_in_order
 from s3 import client
 from servers import START_TIMEOUT, citius_local, delayed, seaweedfs
@@ -167,6 +168,12 @@ def write(rig: Rig) -> None:
         rig.measure(workload, f"citius, {write_type}", partial(by_citius, write_type), names)
 
 
+def trees(rig: Rig) -> None:
+    rig.files("before-trees", 1, MIB)
+    rig.stack.close()
+    writes.compare(rig.bucket, rig.requests, rig.options)
+
+
 def rename(rig: Rig) -> None:
     def move(source: str, target: str) -> None:
         rig.client.rename(f"/far/{source}", f"/far/{target}")
@@ -295,13 +302,14 @@ def sizes(rig: Rig) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in [read, walk, write, rename, spark, sequential, scan, epochs, sizes, events]}
+    parts = {part.__name__: part for part in [read, walk, write, trees, rename, spark, sequential, scan, epochs, sizes, events]}
     parser = argparse.ArgumentParser("citius-perf distant", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
     parser.add_argument("--rclone", metavar="PROGRAM", help="also measure `rclone mount --vfs-cache-mode full`")
     about = "also measure a command that shows $BUCKET of $AWS_ENDPOINT_URL at $DIR until it gets SIGTERM"
     parser.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND", help=about)
-    for name, default in {"rounds": 3, "seconds": 4, "small-files": 5000, "listed-files": 20_000, "large-mib": 1024}.items():
+    parser.add_argument("--before", metavar="PROGRAM", help="also measure the mounts of this build in the part `trees`")
+    for name, default in {"rounds": 3, "source-files": 2000, "seconds": 4, "small-files": 5000, "listed-files": 20_000, "large-mib": 1024}.items():
         parser.add_argument(f"--{name}", type=int, default=default, metavar="N", help="default: %(default)s")
     options = parser.parse_args()
     chosen = [parts.get(name) or parser.error(f"there is no part {name}") for name in options.only.split(",")]

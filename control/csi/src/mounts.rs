@@ -22,6 +22,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -69,6 +70,8 @@ pub(crate) struct Mounts {
     number_next: AtomicU64,
     connects: Semaphore,
     by_target: Mutex<HashMap<PathBuf, Mount>>,
+    /// The numbers of the unmounted ones that wait for their backlog.
+    uploading: Mutex<BTreeSet<u64>>,
     /// `None` once they retire.
     servers: Mutex<Option<Vec<Weak<Server>>>>,
 }
@@ -95,6 +98,7 @@ impl Mounts {
             number_next: AtomicU64::new(numbers.iter().max().unwrap_or(&0) + 1),
             connects: Semaphore::new(CONNECTS_MAX),
             by_target: Mutex::default(),
+            uploading: Mutex::default(),
             servers: Mutex::new(Some(Vec::new())),
         });
         for number in numbers {
@@ -136,14 +140,17 @@ impl Mounts {
         Ok(())
     }
 
-    /// Unmounts a target, if it has a mount.
+    /// Unmounts a target, if it has a mount. Fails while that waits for its backlog; the kubelet then calls again.
     pub(crate) async fn remove(&self, target: &Path) -> io::Result<()> {
         if is_mounted(target) {
             let target = target.to_owned();
             tokio::task::spawn_blocking(move || unmount(&target)).await??;
         }
-        let Some(mount) = self.by_target.lock().remove(target) else { return Ok(()) };
-        drop(timeout(FINISH_TIMEOUT, mount.task).await);
+        let Some(mut mount) = self.by_target.lock().remove(target) else { return Ok(()) };
+        if timeout(FINISH_TIMEOUT, &mut mount.task).await.is_err() && self.uploading.lock().contains(&mount.number) {
+            self.by_target.lock().insert(target.to_owned(), mount);
+            return Err(io::Error::other("the volume's changes are still on their way to the under-store"));
+        }
         fs::remove_file(self.file(mount.number))
     }
 
@@ -227,7 +234,11 @@ impl Mounts {
             // The keeper must go on holding it.
             return core::future::pending().await;
         }
-        Ok(server.run().await?)
+        server.run().await?;
+        self.uploading.lock().insert(number);
+        let uploaded = server.wait_for_backlog().await;
+        self.uploading.lock().remove(&number);
+        Ok(uploaded?)
     }
 
     /// Returns false if it is left to the next driver.
@@ -272,6 +283,7 @@ impl Mounts {
         Ok(ServerConfig {
             root,
             write_type,
+            holds_back_temporary: true,
             spool,
             attribute_timeout,
             wants_passthrough: true,

@@ -33,6 +33,7 @@ use crate::service::Service;
 use crate::state::{Change, Command, LOG_FORMAT, MountOptions, MountSpec};
 use crate::state_machine::StateMachine;
 use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
+use crate::writes::backlog::BacklogScope;
 use crate::{home, raft, rpc};
 
 /// Default writer lease: a write is aborted if its client is silent for this long.
@@ -291,6 +292,11 @@ impl Master {
         self.member.raft.with_state(|machine| machine.state.backlog().files() as u64)
     }
 
+    /// The number of mkdirs and deletes that their buckets still lack.
+    pub fn deferred_changes(&self) -> u64 {
+        self.member.raft.with_state(|machine| machine.state.deferred_count() as u64)
+    }
+
     /// The number of paths whose attributes or stamps the log has.
     pub fn described_paths(&self) -> usize {
         self.member
@@ -301,7 +307,7 @@ impl Master {
     /// Lets the files of the backlog begin that wait for the commit of their job or upload.
     pub fn hasten_backlog(&self) {
         if let Some(service) = self.member.service() {
-            service.writes.hasten(&citius_wire::NamespacePath::root(), u64::MAX);
+            service.writes.hasten(&citius_wire::NamespacePath::root(), u64::MAX, BacklogScope::All);
         }
     }
 

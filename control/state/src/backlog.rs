@@ -171,6 +171,7 @@ impl State {
         self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none())
             && !self.is_changing(file)
             && !self.is_recoverable(file)
+            && (self.deferred.is_empty() || !self.waits_for_deferred(&self.path_of(file), self.named_ms(file)))
     }
 
     /// Whether another operation may be changing the path of a complete file in the under-store.

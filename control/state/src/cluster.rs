@@ -65,6 +65,11 @@ impl State {
             };
             return Err(Failure::new(Status::FileBusy, text));
         }
+        if let Some((changed, _)) = self.deferred_around(&path).next() {
+            let text =
+                format!("the bucket at {path} lacks a change of {changed}: run `citius persist {changed}` first");
+            return Err(Failure::new(Status::FileBusy, text));
+        }
         if let Some(outer) = self.mount_of(&path).map(|mount| mount.id) {
             self.hide_entries(outer, self.store_path(outer, &path), effects);
         }
@@ -94,7 +99,12 @@ impl State {
         })
     }
 
-    pub(super) fn mount_remove(&mut self, path: &str, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+    pub(super) fn mount_remove(
+        &mut self,
+        path: &str,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (inode, id) = self.find_mount(&path)?;
         if inode == Inode::ROOT {
@@ -131,6 +141,8 @@ impl State {
             );
             return Err(Failure::new(Status::FileBusy, text));
         }
+        self.check_mount_caught_up(&path, now_ms)?;
+        self.forget_deferred_below(&path);
         self.mounts.by_id.remove(&id);
         self.lineage.path_changed(|| path.clone());
         self.remove_entries_of(id, effects);

@@ -281,6 +281,8 @@ pub enum Change {
     Exchange(Box<super::ExchangeChange>),
     /// Returns [`Reply::Done`]. It needs the format 2.
     SetOnFile(Box<super::SetOnFile>),
+    /// Changes names before their bucket does. It needs the format 3.
+    Deferred(Box<super::DeferredChange>),
 }
 
 impl Change {

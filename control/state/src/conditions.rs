@@ -161,7 +161,7 @@ impl State {
         if self.is_changing(file) {
             return Err(claimed_failure(&from));
         }
-        if self.namespace.find(&to).is_some() {
+        if self.namespace.find(&to).is_some() || self.deferred_around(&to).next().is_some() {
             return Err(exists_failure(&to));
         }
         if self.entries.indexes().conflicts.len() >= CONFLICTS_MAX || !self.namespace.has_room() {

@@ -11,7 +11,7 @@
 
 use crate::command::{Action, Caller, Reply};
 use crate::intents::IntentId;
-use crate::{LOG_FORMAT, State};
+use crate::{ATTRIBUTES_FORMAT, State};
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -115,7 +115,7 @@ impl State {
     fn begin_exchange(&mut self, paths: &[String; 2], caller: Option<Caller>) -> Result<IntentId, Failure> {
         let first = NamespacePath::parse(&paths[0])?;
         let second = NamespacePath::parse(&paths[1])?;
-        if self.log_format < LOG_FORMAT {
+        if self.log_format < ATTRIBUTES_FORMAT {
             return Err(Failure::new(Status::Unsupported, "paths can be exchanged once all masters are upgraded"));
         }
         if first.is_under(&second) || second.is_under(&first) {
@@ -128,6 +128,9 @@ impl State {
         if self.resolve(&second)?.mount.id != mount {
             return Err(Failure::new(Status::CrossMount, format!("{first} and {second} are in different mounts")));
         }
+        // Nothing catches up while the exchange holds its locks.
+        self.check_tree_caught_up(&first)?;
+        self.check_tree_caught_up(&second)?;
         let directory = first.parent().unwrap_or_else(NamespacePath::root);
         let aside = directory.join(&format!("{ASIDE_PREFIX}{}", self.intents.next.0))?.into_string();
         let id = self.intents.next_id();

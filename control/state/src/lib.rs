@@ -12,6 +12,7 @@
 //! | `markers` | the files that a `_SUCCESS` waits for |
 //! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
+//! | `deferred` | those of them that are acknowledged before their bucket has them |
 //! | `exchanges` | the three renames that swap two paths |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
 //! | `locks` | advisory locks on files |
@@ -48,6 +49,7 @@ mod conditions;
 mod copies;
 mod cow;
 mod create_many;
+mod deferred;
 mod entries;
 mod exchanges;
 mod file_table;
@@ -85,6 +87,7 @@ pub use command::{
 pub use conditions::{ConditionChange, Conflict, PersistCondition};
 pub use copies::{CopyTarget, Exposure, WorkerChange};
 pub use create_many::{CreateMany, NewFile};
+pub use deferred::{Deferred, DeferredChange, Lack};
 pub use entries::{
     BucketChange, Changed, CopiedFile, SetOccasion, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join,
     split,
@@ -98,7 +101,6 @@ pub use frozen::Frozen;
 pub use intents::{INTENTS_MAX, Intent, IntentId};
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
 pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
-pub use markers::is_in_staging_directory;
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
@@ -125,7 +127,10 @@ use workers::Workers;
 
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
 /// an unknown one. Format 2 keeps attributes in buckets, exchanges paths, and has commands with added fields.
-pub const LOG_FORMAT: u32 = 2;
+/// Format 3 defers changes of names.
+pub const LOG_FORMAT: u32 = 3;
+/// The format of the log from which on files keep their attributes in their under-stores.
+pub const ATTRIBUTES_FORMAT: u32 = 2;
 
 /// The cluster's id and keys.
 struct Identity {
@@ -145,6 +150,7 @@ pub struct State {
     orphaned_uploads: BTreeMap<FileKey, OrphanedUpload>,
     write_outcomes: WriteOutcomes,
     intents: Intents,
+    deferred: deferred::DeferredTable,
     entries: Entries,
     locks: locks::LockTable,
     reservations: reservations::Reservations,
@@ -179,6 +185,7 @@ impl State {
             orphaned_uploads: BTreeMap::new(),
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
+            deferred: deferred::DeferredTable::default(),
             entries: Entries::default(),
             locks: locks::LockTable::default(),
             reservations: reservations::Reservations::default(),
@@ -234,7 +241,7 @@ impl State {
         let reply = match &command.change {
             Change::Init { cluster, keys, root } => self.init(*cluster, keys, root, out)?,
             Change::MountAdd { path, spec } => self.mount_add(path, spec, out)?,
-            Change::MountRemove { path } => self.mount_remove(path, out)?,
+            Change::MountRemove { path } => self.mount_remove(path, now_ms, out)?,
             Change::MountSet { path, options } => self.mount_set(path, options, out)?,
             Change::Register { member, backing, memory_bytes } => {
                 let member = member.clone();
@@ -298,6 +305,7 @@ impl State {
             }
             Change::Bucket(mount, change) => self.change_bucket(*mount, change, now_ms)?,
             Change::Exchange(change) => self.change_exchange(change, command.caller)?,
+            Change::Deferred(change) => self.change_deferred(change, now_ms, out)?,
             Change::SetOnFile(set) => self.note_set_on_file(set),
             Change::Workers(change) => self.change_workers(change, now_ms, out)?,
         };
@@ -326,6 +334,7 @@ impl State {
         self.validate_links();
         self.validate_backlog();
         self.validate_conditions();
+        self.validate_deferred();
 
         for (ring, files) in self.workers.rings() {
             let found = self.files.iter().filter(|file| file.epoch == ring.epoch).count();
@@ -370,7 +379,8 @@ impl State {
                 let intent = self.intents.by_id.get(&claim.intent).expect("a claim belongs to an intent");
                 assert_eq!(intent.action.purpose(), claim.purpose);
                 assert!(intent.action.paths().any(|claimed| claimed == path.as_str()), "{path} belongs to the intent");
-                assert!(writer.is_none(), "{path}: claiming a name ends its write");
+                let is_catch_up = self.deferred.get(path.as_str()).is_some();
+                assert!(writer.is_none() || is_catch_up, "{path}: claiming a name ends its write");
             }
         }
         assert_eq!(files, self.files.len());

@@ -8,12 +8,7 @@
 
 use super::State;
 use super::files::WrittenFile;
-use citius_wire::{NamespacePath, SUCCESS_MARKER, UPLOAD_FILE_PREFIX};
-
-/// Whether a path leads through a directory in which Hadoop and Spark collect the output of a job until they commit it.
-pub fn is_in_staging_directory(path: &str) -> bool {
-    path.split('/').rev().skip(1).any(|name| name == "_temporary" || name.starts_with(".spark-staging-"))
-}
+use citius_wire::{NamespacePath, SUCCESS_MARKER, UPLOAD_FILE_PREFIX, is_in_staging_directory};
 
 impl State {
     /// Whether a job is going to rename or delete a file. Allocates.
@@ -51,8 +46,13 @@ impl State {
     /// The files that a file of the backlog waits for; none unless it is a marker.
     pub fn files_awaited_by(&self, file: WrittenFile) -> impl Iterator<Item = WrittenFile> + use<'_> {
         let entry = self.is_marker(file).then(|| self.backlog.get(file.key)).flatten();
-        let named_ms = entry.map(|entry| entry.since_ms.max(file.modified_ms));
+        let named_ms = entry.map(|_| self.named_ms(file));
         named_ms.into_iter().flat_map(move |named_ms| self.files_before(&self.path_of(file), named_ms))
+    }
+
+    /// When a file of the backlog got its path at the latest, if it is a marker.
+    pub(super) fn named_ms(&self, file: WrittenFile) -> u64 {
+        self.backlog.get(file.key).map_or(0, |entry| entry.since_ms).max(file.modified_ms)
     }
 
     /// Puts a marker that was renamed into place behind the files that were closed until then.

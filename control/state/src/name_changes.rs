@@ -67,15 +67,28 @@ impl State {
         action: &Action,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
+        if begun.caller.is_some() || !self.is_catch_up(action, begun.versions) {
+            self.check_intent_caught_up(action)?;
+            return self.begin_change(begun, action, effects).map(Reply::Intent);
+        }
+        let path = NamespacePath::parse(action.paths().next().expect("an action has a path"))?;
+        self.find_writable(&path, begun.mount)?;
+        self.check_room_for_intent()?;
+        if !self.can_catch_up(&path) {
+            return Err(claimed_failure(&path));
+        }
+        Ok(Reply::Intent(self.claim(begun, action.clone(), &[path], false)))
+    }
+
+    /// Checks an action, and claims its names.
+    pub(super) fn begin_change(
+        &mut self,
+        begun: &Begun<'_>,
+        action: &Action,
+        effects: &mut Vec<Effect>,
+    ) -> Result<IntentId, Failure> {
         let mount = begun.mount;
-        if self.intents.is_full() {
-            let text = format!("{INTENTS_MAX} changes of names are in progress: try again when some are done");
-            return Err(Failure::new(Status::Busy, text));
-        }
-        if !self.namespace.has_room() {
-            let text = "the master holds as many names as it can: delete must-cache files";
-            return Err(Failure::new(Status::NoSpace, text));
-        }
+        self.check_room_for_intent()?;
         match action {
             Action::Mkdir { path, parents, attributes } => {
                 let path = NamespacePath::parse(path)?;
@@ -100,9 +113,9 @@ impl State {
                 self.cancel_attempts_below(&path, effects);
                 let action = Action::Delete { path: path.as_str().to_owned(), recursive: *recursive };
                 let moves_overlay_file = self.file_at(&path).is_some();
-                let reply = self.claim(begun, action, &[path], moves_overlay_file);
+                let id = self.claim(begun, action, &[path], moves_overlay_file);
                 affected.writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Deleted, effects));
-                Ok(reply)
+                Ok(id)
             }
             Action::Rename { from, to, overwrite } => {
                 let from = NamespacePath::parse(from)?;
@@ -116,11 +129,23 @@ impl State {
                 let from_text = from.as_str().to_owned();
                 let to_text = to.as_str().to_owned();
                 let action = Action::Rename { from: from_text, to: to_text, overwrite: *overwrite };
-                let reply = self.claim(begun, action, &[from, to], moves_overlay_file);
+                let id = self.claim(begun, action, &[from, to], moves_overlay_file);
                 writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Renamed, effects));
-                Ok(reply)
+                Ok(id)
             }
         }
+    }
+
+    fn check_room_for_intent(&self) -> Result<(), Failure> {
+        if self.intents.is_full() {
+            let text = format!("{INTENTS_MAX} changes of names are in progress: try again when some are done");
+            return Err(Failure::new(Status::Busy, text));
+        }
+        if !self.namespace.has_room() {
+            let text = "the master holds as many names as it can: delete must-cache files";
+            return Err(Failure::new(Status::NoSpace, text));
+        }
+        Ok(())
     }
 
     fn check_mkdir(&self, path: &NamespacePath, mount: MountId, parents: bool) -> Result<(), Failure> {
@@ -193,7 +218,7 @@ impl State {
                 format!("{to} is a file and {from} is a directory: delete {to} first"),
             );
         }
-        if to.as_str().len() + moved.path_bytes_max > PATH_BYTES_MAX {
+        if to.as_str().len() + moved.path_bytes_max.max(self.longest_deferred_below(from)) > PATH_BYTES_MAX {
             let text = format!("a path below {from} would be longer than {PATH_BYTES_MAX} bytes below {to}");
             return refuse(Status::InvalidName, text);
         }
@@ -241,7 +266,13 @@ impl State {
     }
 
     /// Adds the intent and claims its paths.
-    fn claim(&mut self, begun: &Begun<'_>, action: Action, paths: &[NamespacePath], moves_overlay_file: bool) -> Reply {
+    fn claim(
+        &mut self,
+        begun: &Begun<'_>,
+        action: Action,
+        paths: &[NamespacePath],
+        moves_overlay_file: bool,
+    ) -> IntentId {
         let id = self.intents.next_id();
         let claim = Claim { intent: id, purpose: action.purpose() };
         for path in paths {
@@ -261,7 +292,7 @@ impl State {
             began_ms: begun.now_ms,
         };
         self.intents.by_id.insert(id, intent);
-        Reply::Intent(id)
+        id
     }
 
     pub(super) fn intent_done(
@@ -273,10 +304,26 @@ impl State {
     ) -> Reply {
         // The previous leader may have logged it too.
         let Some(intent) = self.intents.by_id.remove(&id) else { return Reply::Done };
+        if self.is_catch_up(&intent.action, &intent.versions) {
+            self.end_catch_up(&intent, result.is_ok());
+        } else {
+            self.end_change(&intent, result, now_ms, effects);
+        }
+        Reply::Done
+    }
+
+    /// Releases the names of an intent that has left the table, and changes them if it has succeeded.
+    pub(super) fn end_change(
+        &mut self,
+        intent: &Intent,
+        result: &Result<(), Failure>,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) {
         let paths: Vec<NamespacePath> =
             intent.action.paths().map(|path| NamespacePath::parse(path).expect("the path was parsed before")).collect();
         if let ([from, to], Ok(())) = (&paths[..], result) {
-            self.rename_conditions(&intent, from, to);
+            self.rename_conditions(intent, from, to);
         }
         // A replaced file has nothing below it.
         let deleted_or_replaced = match (&intent.action, &paths[..]) {
@@ -301,13 +348,13 @@ impl State {
             self.requeue_marker(to, intent.began_ms);
         }
         if result.is_ok() {
-            self.update_entries(&intent, now_ms, effects);
+            self.update_entries(intent, now_ms, effects);
             self.lineage.names_changed(&intent.action, &paths);
             self.locks.names_changed(&intent.action);
+            self.deferred.names_changed(&intent.action);
             self.advance_exchange(&intent.action);
         }
         self.answer_intent(intent.caller, result);
-        Reply::Done
     }
 
     /// Records the result for the operation that waits for it. After a failure that may pass, a retry begins anew.

@@ -2,6 +2,7 @@
 
 use super::State;
 use super::command::Caller;
+use super::deferred::Deferred;
 use super::files::{OrphanedUpload, WorkerIncarnation, Write, WriteOutcome, WrittenFile};
 use super::intents::Intent;
 use super::mounts::Mount;
@@ -13,6 +14,7 @@ use super::{Identity, not_initialized};
 use citius_wire::{
     ClusterId, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, WorkerId, WriteType,
 };
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 /// The state's information about a path, which is looked up before its under-store.
@@ -20,11 +22,11 @@ use std::sync::Arc;
 pub enum Overlay<'a> {
     /// The state has no information: the under-store's answer holds.
     None,
-    /// The path does not exist, even if the under-store has it: a file is above it.
+    /// The path does not exist, even if the under-store has it: a file is above it, or a deferred change says so.
     Hidden,
     /// A file that exists only in memory. It hides what the under-store has at the path.
     File(WrittenFile),
-    /// A directory, because something visible is below it. It hides what the under-store has at the path.
+    /// A directory that is deferred, or has something visible below it. It hides what the under-store has at the path.
     Implied,
     /// A directory that is the root of a mount.
     Mount(&'a Mount),
@@ -88,6 +90,10 @@ impl State {
             }
         }
         let mount = mount.map(|id| &self.mounts.by_id[&id]).ok_or_else(not_initialized)?;
+        if !self.deferred.is_empty() && overlay == Overlay::None {
+            let below = || self.deferred.above(path.as_str()).map(|_| Overlay::Hidden);
+            overlay = self.deferred.get(path.as_str()).map(Deferred::overlay).or_else(below).unwrap_or(overlay);
+        }
         let store_path = path.as_str().get(mount_end + 1..).unwrap_or_default();
         Ok(Resolution {
             mount,
@@ -100,33 +106,45 @@ impl State {
     }
 
     /// The names in a directory that the state has information about, in order, from the first one after `after` (from
-    /// the beginning if `after` is empty). Names that only the under-store has are not included.
+    /// the beginning if `after` is empty). Names that only the under-store has are not included, unless they are
+    /// hidden.
     pub fn children<'a>(
         &'a self,
         path: &NamespacePath,
         after: &str,
     ) -> impl Iterator<Item = (&'a str, Overlay<'a>)> + use<'a> {
-        self.namespace
+        let deferred = self.deferred.in_directory(path.as_str());
+        let deferred = deferred.map(|names| names.range::<str, _>((Excluded(after), Unbounded))).into_iter().flatten();
+        let mut deferred = deferred.map(|(name, change)| (name.as_str(), change.overlay())).peekable();
+        let mut linked = self
+            .namespace
             .find(path)
             .map(|inode| self.namespace.children_after(inode, after))
             .into_iter()
             .flatten()
             .map(|(name, inode)| (name, self.overlay(inode)))
             .filter(|(_, overlay)| *overlay != Overlay::None)
+            .peekable();
+        std::iter::from_fn(move || {
+            let Some((next, _)) = linked.peek() else { return deferred.next() };
+            deferred.next_if(|(name, _)| name == next);
+            deferred.next_if(|(name, _)| name < next).or_else(|| linked.next())
+        })
     }
 
     /// The number of bytes that the longest path of the state below a directory adds to the directory's path.
     pub fn longest_path_below(&self, directory: &NamespacePath) -> usize {
         let below = self.namespace.find(directory).into_iter().flat_map(|inode| self.namespace.subtree(inode));
-        below.map(|(_, bytes)| bytes).max().unwrap_or(0)
+        below.map(|(_, bytes)| bytes).max().unwrap_or(0).max(self.longest_deferred_below(directory))
     }
 
     /// Checks that nothing above a path forbids a change of it.
     ///
     /// # Errors
-    /// `NotADirectory` below a file, also one that is being written; `Unavailable` below a delete or a rename.
+    /// `NotADirectory` below a file, also one that is being written; `Unavailable` below a delete, a rename or a
+    /// deferred change.
     pub fn check_ancestors(&self, path: &NamespacePath) -> Result<(), Failure> {
-        self.find_changeable(path).map(drop)
+        self.find_changeable(path).and_then(|_| self.check_caught_up(path))
     }
 
     /// The mount that contains a path; `None` before the cluster is initialized.

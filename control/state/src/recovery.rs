@@ -92,11 +92,12 @@ impl State {
         // The effects are dropped on purpose: a write that is open here may have been acknowledged since.
         let effects = &mut Vec::new();
         let writes = self.abandon_writes(effects);
-        let changes = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
+        let mut changes: Vec<_> = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
         let interrupted = Err(Failure::new(Status::Aborted, "the masters were recovered: look at the paths"));
         for id in self.intents().map(|intent| intent.id).collect::<Vec<_>>() {
             self.intent_done(id, &interrupted, now_ms, effects);
         }
+        changes.extend(self.deferred.forget_removals());
         let ttls: Vec<_> = self.ttls(None).filter(|ttl| ttl.action == TtlAction::Delete).collect();
         self.abandon_first_runs();
         let jobs: Vec<_> = self.active_jobs().map(|job| job.id).collect();

@@ -18,6 +18,7 @@
 use super::backlog::BacklogEntry;
 use super::command::{MountOptions, PriorVersions, Reply};
 use super::conditions::PersistCondition;
+use super::deferred::{Deferred, DeferredTable};
 use super::entries::{AttributeEntry, BucketRecord, Details, EntryLoader, EntryRecord, Field, Rule};
 use super::exchanges::Exchange;
 use super::files::{OrphanedUpload, WriteOutcome};
@@ -110,6 +111,7 @@ enum Section {
     LogFormat(u32),
     Buckets(Vec<BucketRecord>),
     Exchanges(Vec<Exchange>),
+    Deferred(Vec<(String, Deferred)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -213,6 +215,11 @@ impl State {
             Section::IntentsBegun,
         )?;
         write_all(to, self.exchanges().cloned(), |exchange| 2 * exchange.paths.concat().len(), Section::Exchanges)?;
+        let deferred = self.deferred.clone();
+        to.defer(move |to| {
+            let changes = deferred.below("/").map(|(path, change)| (path, change.clone()));
+            write_all(to, changes, |(path, _)| path.len() + ITEM_BYTES, Section::Deferred)
+        });
         let jobs = self.jobs.clone();
         to.defer(move |to| write_all(to, jobs.records(), JobRecord::bytes, Section::Jobs));
         if self.lineage.last != LineageId(0) {
@@ -326,6 +333,7 @@ struct Contents {
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
     intents: Vec<Intent>,
     exchanges: Vec<Exchange>,
+    deferred: DeferredTable,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     entries: EntryLoader,
     locks: LockTable,
@@ -364,6 +372,12 @@ impl Contents {
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
             Section::Exchanges(items) => self.exchanges.extend(items),
+            Section::Deferred(items) => {
+                for (path, change) in items {
+                    let path = NamespacePath::parse(&path).map_err(|_| invalid("a deferred change has no path"))?;
+                    self.deferred.insert(path.as_str(), change);
+                }
+            }
             Section::IntentsBegun(items) => self.intents_begun.extend(items),
             Section::LastStableId(id) => self.entries.set_last_id(id),
             Section::Entries(items) => items.into_iter().for_each(|record| self.entries.load(record)),
@@ -412,6 +426,7 @@ impl Contents {
         state.conditions = self.conditions;
         state.reservations = self.reservations;
         state.locks = self.locks;
+        state.deferred = self.deferred;
         state.objects = self.objects;
         (state.recovery, state.users) = (self.recovery, self.users);
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);

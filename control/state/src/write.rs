@@ -32,6 +32,7 @@ impl State {
         check_token(create.replaces.as_deref().unwrap_or_default())?;
         self.check_create(create.block_bytes, &path)?;
         let inode = self.find_writable(&path, create.mount)?;
+        self.check_file_caught_up(&path, create.write_type)?;
         let mut expired = None;
         if let Some(inode) = inode {
             let links = self.namespace.links(inode);
@@ -193,6 +194,10 @@ impl State {
             return Err(Failure::new(Status::Aborted, text));
         }
         self.check_not_persisting(file.inode)?;
+        // The bucket is catching up with the removal of an earlier file.
+        if self.namespace.links(file.inode).claim.is_some() {
+            return Err(claimed_failure(&path()));
+        }
         self.add_to_terms(file, attributes)?;
 
         let modified_ms = self.time_of_day_ms(now_ms);
@@ -204,7 +209,12 @@ impl State {
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
         }
-        self.put_condition(key, PersistCondition::replacing(self.files.write(slot).replaces.as_deref()));
+        let removed = match self.deferred.is_empty() {
+            true => None,
+            false => self.take_removed_version(self.namespace.path(inode).as_str()),
+        };
+        let replaces = removed.as_deref().or(self.files.write(slot).replaces.as_deref());
+        self.put_condition(key, PersistCondition::replacing(replaces));
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
         self.lineage.path_changed(|| self.namespace.path(inode));

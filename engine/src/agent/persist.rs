@@ -22,9 +22,25 @@ use tokio::task::{self, JoinSet};
 const PIECE_BYTES: usize = PAGE_BYTES;
 /// A failed attempt keeps its slot this long, so that an outage does not run the whole backlog through the log.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+/// A master of an earlier release does not tell when a program waits.
+const AWAIT_FAILURE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Reports to the master and follows its orders, until the worker stops.
 pub(crate) async fn run_persister(node: Arc<Node>) {
+    tokio::join!(follow_orders(&node), await_urgent_files(&node));
+}
+
+/// Asks for orders as soon as a program waits for a file, and not only at the next heartbeat.
+async fn await_urgent_files(node: &Node) {
+    loop {
+        match node.master.operate(Operation::AwaitBacklog(node.worker), MASTER_TIMEOUT).await {
+            Ok(_) => node.has_backlog.notify_one(),
+            Err(_) => tokio::time::sleep(AWAIT_FAILURE_PAUSE).await,
+        }
+    }
+}
+
+async fn follow_orders(node: &Arc<Node>) {
     let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
     let mut running: HashMap<task::Id, Arc<Attempt>> = HashMap::new();
     loop {
@@ -51,7 +67,7 @@ pub(crate) async fn run_persister(node: Arc<Node>) {
             attempt.is_cancelled.store(true, Ordering::Relaxed);
         }
         for job in orders.start {
-            let attempt = Arc::new(Attempt { node: Arc::clone(&node), job, is_cancelled: AtomicBool::new(false) });
+            let attempt = Arc::new(Attempt { node: Arc::clone(node), job, is_cancelled: AtomicBool::new(false) });
             running.insert(tasks.spawn(Arc::clone(&attempt).run()).id(), attempt);
         }
     }

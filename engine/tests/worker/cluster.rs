@@ -297,6 +297,7 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                 Kind::Batch => {
                     let batch: citius_wire::Batch = head.read().unwrap();
                     let outcome = match &batch.operations[..] {
+                        [Operation::AwaitBacklog(_)] => continue,
                         [Operation::WallClock { .. } | Operation::ReportAccess(_)] => Outcome::Done,
                         [Operation::CompareFolder(it)] => Outcome::SameFolder(Some(Box::new(it.folder))),
                         other => panic!("the test's master does not support {other:?}"),

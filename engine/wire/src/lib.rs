@@ -80,6 +80,7 @@ mod secret;
 mod sign_in;
 mod stat;
 mod status;
+mod temporary;
 mod token;
 mod traffic;
 pub mod units;
@@ -144,8 +145,8 @@ pub use masters::{
     MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
 };
 pub use meta::{
-    Batch, BatchReply, EntryKind, FileInfo, MountInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation, Outcome,
-    Persistence, WRITERS_LISTED_MAX,
+    Batch, BatchReply, DeferrableChange, EntryKind, FileInfo, MountInfo, OPERATIONS_MAX, OpenVersion, Opened,
+    Operation, Outcome, Persistence, WRITERS_LISTED_MAX,
 };
 pub use objects::{
     AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX,
@@ -162,6 +163,7 @@ pub use secret::Secret;
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::SingleStat;
 pub use status::{ExitCode, Failure, Status};
+pub use temporary::{is_in_staging_directory, is_temporary_path};
 pub use token::{Role, Token, TokenId};
 pub use traffic::{BreakerState, FAILURE_NAMES, LATENCY_BUCKETS, Latency, MountTraffic, OPERATION_NAMES};
 pub use users::{ADMIN_USER, AccessOperation, AccessOutcome, CLIENT_USER, TokenInfo, User, UserRole};

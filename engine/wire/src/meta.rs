@@ -382,6 +382,49 @@ pub enum Operation {
     /// Gives a file of a folder a second name. Returns [`Outcome::Done`], or fails with `Unsupported` if only a copy
     /// can be made.
     Link(String, String),
+    /// A change that may be acknowledged once it is logged. Its bucket then gets it in the background, as it gets an
+    /// `async-through` file. Returns [`Outcome::Done`].
+    Deferrable(Box<DeferrableChange>),
+    /// Returns [`Outcome::Done`] when somebody waits for a file that this worker is to persist, or after some seconds.
+    AwaitBacklog(WorkerId),
+}
+
+/// The change of [`Operation::Deferrable`], with the fields of the operation of the same name.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum DeferrableChange {
+    /// A directory in one that exists, with its attributes.
+    Mkdir(String, Option<Box<Attributes>>),
+    /// A file or an empty directory.
+    Delete(String),
+    /// The old path, the new one, and whether a file there is replaced.
+    Rename(String, String, bool),
+}
+
+impl DeferrableChange {
+    /// The deferrable form of an operation, if it has one.
+    pub fn of(operation: &Operation) -> Option<Self> {
+        match operation.clone() {
+            Operation::Mkdir { path, parents: false, attributes } => Some(Self::Mkdir(path, attributes)),
+            Operation::Delete { path, recursive: false } => Some(Self::Delete(path)),
+            Operation::Rename { from, to, overwrite } => Some(Self::Rename(from, to, overwrite)),
+            _ => None,
+        }
+    }
+
+    /// The reverse of [`Self::of`].
+    pub fn into_operation(self) -> Operation {
+        match self {
+            Self::Mkdir(path, attributes) => Operation::Mkdir { path, parents: false, attributes },
+            Self::Delete(path) => Operation::Delete { path, recursive: false },
+            Self::Rename(from, to, overwrite) => Operation::Rename { from, to, overwrite },
+        }
+    }
+
+    /// Its first path.
+    pub fn path(&self) -> &str {
+        let (Self::Mkdir(path, _) | Self::Delete(path) | Self::Rename(path, ..)) = self;
+        path
+    }
 }
 
 /// A file as its reader has opened it.
@@ -416,6 +459,7 @@ impl Operation {
                 | Self::Open { .. }
                 | Self::Lease { .. }
                 | Self::PollRecalls(_)
+                | Self::AwaitBacklog(_)
                 | Self::ExtendedAttributes { .. }
                 | Self::Locks(_)
                 | Self::Locate(_)
@@ -454,6 +498,8 @@ impl fmt::Debug for Operation {
             Self::Stat { path } => ("Stat", path),
             Self::Open { path, .. } => ("Open", path),
             Self::Lease { path, .. } => ("Lease", path),
+            Self::Deferrable(change) => ("Deferrable", change),
+            Self::AwaitBacklog(worker) => ("AwaitBacklog", worker),
             Self::PollRecalls(poll) => ("PollRecalls", poll),
             Self::ExtendedAttributes { path } => ("ExtendedAttributes", path),
             Self::SetExtendedAttribute(change) => ("SetExtendedAttribute", &change.path),
@@ -719,6 +765,9 @@ pub struct MountInfo {
     /// The number of paths whose attributes only the masters keep, so that they end with the mount.
     #[rkyv(with = Added<20>)]
     pub attributed_paths: u64,
+    /// Whether it is a bucket with room in its backlog, so that files with temporary names can wait for their rename.
+    #[rkyv(with = Added<42>)]
+    pub holds_back: bool,
 }
 
 impl MountInfo {

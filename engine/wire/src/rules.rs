@@ -6,7 +6,7 @@ use crate::acl::{READ, WRITE};
 use crate::jobs::JobOperation;
 use crate::lineage::LineageOperation;
 use crate::masters::MastersOperation;
-use crate::meta::Operation;
+use crate::meta::{DeferrableChange, Operation};
 use crate::objects::{ObjectChange, ObjectOperation};
 use crate::users::AccessOperation;
 use crate::users::UserRole::{self, Administrator, Monitor, Reader, Superuser, Writer};
@@ -116,6 +116,11 @@ impl Operation {
             Self::Mkdir { path, .. } => change("mkdir", Writer).on(path),
             Self::Delete { path, .. } => change("delete", Writer).on(path),
             Self::Rename { from, to, .. } => change("rename", Writer).on(from).and(to),
+            Self::Deferrable(deferrable) => match &**deferrable {
+                DeferrableChange::Mkdir(path, _) => change("mkdir", Writer).on(path),
+                DeferrableChange::Delete(path) => change("delete", Writer).on(path),
+                DeferrableChange::Rename(from, to, _) => change("rename", Writer).on(from).and(to),
+            },
             Self::Exchange(one, other) => change("exchange", Writer).on(one).and(other),
             Self::Link(from, to) => change("link", Writer).on(from).and(to),
             Self::SetAttributes { path, .. } => change("setattr", Writer).on(path),
@@ -143,6 +148,7 @@ impl Operation {
             | Self::PublishDone { .. }
             | Self::PublishFailed { .. }
             | Self::PersistCondition { .. }
+            | Self::AwaitBacklog(_)
             | Self::PersistReport(_) => internal("publish"),
             Self::WallClock { .. } | Self::CompareFolder(_) | Self::ReportAccess(_) => internal("report-worker"),
 

@@ -134,14 +134,17 @@ impl Supervisor {
         self.signal_server(Signal::HUP);
     }
 
-    /// Unmounts, and waits until the files that are being written are closed.
+    /// Unmounts, and waits until the files that are being written are closed, and in their under-store.
     ///
     /// # Errors
     /// As [`unmount`].
     pub async fn stop(mut self) -> io::Result<()> {
         self.unmount()?;
         self.signal_server(Signal::TERM);
-        self.end_of_server().await?;
+        let status = self.end_of_server().await?;
+        if self.drafts.is_empty() && status.code().is_some_and(|code| code != 0) {
+            return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
+        }
         // It may have crashed, or have just been replaced. The next one serves until the last file is closed.
         if self.drafts.is_empty() { Ok(()) } else { self.run().await }
     }
@@ -233,10 +236,11 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
         server.close_when(|| !server.has_drafts()).await;
     };
     tokio::select! {
-        unmounted = server.run() => unmounted,
-        () = retired => Ok(()),
-        () = stopped => Ok(()),
+        unmounted = server.run() => unmounted?,
+        () = retired => return Ok(()),
+        () = stopped => {}
     }
+    server.wait_for_backlog().await
 }
 
 /// Whether a server has died, but cannot end: a thread of it waits in a notification for a call that only the next server can answer.

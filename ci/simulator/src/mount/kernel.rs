@@ -175,6 +175,7 @@ impl Kernel {
         Config {
             root: NamespacePath::parse(&format!("/{PREFIX}")).expect("the path is valid"),
             write_type: self.write_type,
+            holds_back_temporary: true,
             spool: spool.saving_in(&drafts).expect("the folder of the history can be written"),
             users: Box::new(OnlyRoot),
             groups: Box::new(OnlyRoot),

@@ -45,6 +45,10 @@ pub(crate) struct FuseServerArgs {
     /// Where a file is when close or fsync returns.
     #[arg(long, value_enum, default_value = "cache-through")]
     pub(crate) write_type: WriteTypeFlag,
+    /// Upload a file with a temporary name, such as NAME.tmp, only by its rename or after a minute. Until then it is
+    /// async-through.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    pub(crate) hold_back_temporary: bool,
     #[command(flatten)]
     pub(crate) spool: SpoolFlags,
     /// Time for which stat may miss a change by another host. An open never does.

@@ -6,12 +6,26 @@ use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, PersistArgs};
 use crate::error::CliError;
 use crate::output::{counted, eprint_line, escape_unprintable, human_bytes, json_line};
+use citius_client::raw::wire::PATH_BYTES_MAX;
 use citius_client::{Client, JobKind, JobSpec};
 use serde_json::json;
 
+/// A mount answers with the id of its cluster, a space, and the path.
+const LOCATION_ATTRIBUTE: &str = "user.citius.location";
+
 /// Persists the files at and below the paths, and waits for them.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> Result<(), CliError> {
-    let paths = expand(client, global, &args.paths, Matches::Outermost)?;
+    let mut paths = Vec::new();
+    let mut patterns = Vec::new();
+    for argument in &args.paths {
+        let in_mount = path_in_mount(client, argument)?;
+        // Such a path may name something else in the namespace, so both are persisted.
+        if in_mount.as_ref().is_none_or(|path| path != argument && client.stat(argument).is_ok()) {
+            patterns.push(argument.clone());
+        }
+        paths.extend(in_mount);
+    }
+    paths.extend(expand(client, global, &patterns, Matches::Outermost)?);
     if args.job.detach {
         return job::detach(client, global, JobSpec::new(JobKind::Persist, paths));
     }
@@ -45,4 +59,19 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> R
         Ok(())
     });
     super::combine(started.len(), results)
+}
+
+/// The path in the namespace of a file or directory in a POSIX mount of this machine; `None` for any other argument.
+fn path_in_mount(client: &Client, argument: &str) -> Result<Option<String>, CliError> {
+    let mut location = vec![0; 2 * PATH_BYTES_MAX];
+    let local = argument.strip_prefix("file:").unwrap_or(argument);
+    let Ok(length) = rustix::fs::getxattr(local, LOCATION_ATTRIBUTE, &mut location[..]) else { return Ok(None) };
+    let location = String::from_utf8_lossy(&location[..length]);
+    let Some((cluster, path)) = location.split_once(' ') else { return Ok(None) };
+    if cluster != client.cluster()?.cluster.to_string() {
+        return Err(CliError::usage(format!(
+            "{local} is in a mount of the cluster {cluster}: name that one with --master"
+        )));
+    }
+    Ok(Some(path.to_owned()))
 }

@@ -50,6 +50,7 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
     let config = ServerConfig {
         root: NamespacePath::parse(&args.path).map_err(citius_client::Error::from)?,
         write_type: args.write_type.into(),
+        holds_back_temporary: args.hold_back_temporary,
         spool: args.spool.space(),
         attribute_timeout: args.attribute_timeout,
         wants_passthrough: args.passthrough,
@@ -105,7 +106,9 @@ pub(super) async fn keep_until<T>(mount: &mut Option<Supervisor>, end: impl Futu
 pub(super) async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> Result<(), CliError> {
     let impatience = async {
         tokio::time::sleep(QUIET_STOP_TIMEOUT).await;
-        eprint_line!("waiting for programs to close the files that they write; Ctrl-C discards these changes");
+        eprint_line!(
+            "waiting for programs to close the files that they write, and for uploads; Ctrl-C discards the changes of open files"
+        );
         stop.next_interrupt().await;
     };
     tokio::select! {
@@ -192,6 +195,8 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--timeout", global.has_timeout.then(|| time(global.timeout))),
         ("--path", Some(args.path.clone().into())),
         ("--write-type", Some(WriteType::from(args.write_type).name().into())),
+        // An earlier release may take the mount over.
+        ("--hold-back-temporary", (!args.hold_back_temporary).then(|| "false".into())),
         ("--spool-dir", Some(args.spool.dir().into())),
         ("--spool-size", args.spool.spool_size.map(|bytes| bytes.to_string().into())),
         ("--attribute-timeout", Some(time(args.attribute_timeout))),

@@ -98,6 +98,7 @@ pub(crate) fn run_local(
         if args.ephemeral && !drain_backlog(&master, &mut stop).await {
             shut_down(worker.stop()).await;
         } else {
+            wait_for_deferred(&master, args.worker.stop_timeout, &mut stop).await;
             stop_worker(global, &args.worker, worker, &mut stop).await;
         }
         if is_released {
@@ -437,12 +438,13 @@ fn mount_after_election(endpoint: &str, token: &Token, mounts: &[StartupMount], 
 /// Waits until the backlog is empty, or for another signal. An ephemeral cluster has no next start that could persist it.
 /// Returns whether it is empty.
 async fn drain_backlog(master: &Master, stop: &mut StopSignals) -> bool {
-    let files = master.backlog_files();
+    let left = || master.backlog_files() + master.deferred_changes();
+    let files = left();
     if files > 0 {
         eprint_line!("persisting {}; stop again to exit at once and lose what is left", counted(files, "file"));
     }
     let drained = async {
-        while master.backlog_files() > 0 {
+        while left() > 0 {
             master.hasten_backlog();
             tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
         }
@@ -450,6 +452,22 @@ async fn drain_backlog(master: &Master, stop: &mut StopSignals) -> bool {
     tokio::select! {
         () = drained => true,
         () = stop.next() => false,
+    }
+}
+
+/// Gives buckets some time for the mkdirs and deletes that they lack. The next start goes on with the rest.
+async fn wait_for_deferred(master: &Master, limit: Duration, stop: &mut StopSignals) {
+    let caught_up = async {
+        while master.deferred_changes() > 0 {
+            tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = caught_up => {}
+        _ = tokio::time::timeout(limit, stop.next_interrupt()) => {
+            eprint_line!("buckets get {} at the next start", counted(master.deferred_changes(), "change"));
+        }
     }
 }
 

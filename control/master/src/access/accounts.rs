@@ -7,6 +7,7 @@ use citius_wire::{
 
 use super::Access;
 use crate::callers::Principal;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, Change};
 
@@ -133,7 +134,7 @@ impl Access {
     }
 
     async fn prepare_acl(&self, path: &NamespacePath, change: &AclChange) -> Result<AccessChange, Failure> {
-        let resolved = self.resolver.resolve_existing_or_written(path).await?;
+        let resolved = self.resolver.resolve_existing_or_written(path, Reliance::Never).await?;
         let is_directory = matches!(resolved.entry, PathEntry::Directory { .. });
         if !is_directory && !change.default.set.is_empty() {
             return Err(Failure::new(

@@ -80,6 +80,9 @@ impl Access {
         self.leader.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
         // The cache may have said that it is missing. A file that another program has just put there must not become readable.
         let is_secret = self.leader.rights(|rights| rights.check_rights(user, path, READ)).is_err();
+        if is_secret && self.leader.state(|state| state.deferred_at(path.as_str()).is_some()) {
+            self.leader.state(|state| state.check_caught_up(path))?;
+        }
         let is_taken = is_secret && self.resolver.stat_uncached(mounted, path).await? != Found::Nothing;
         if is_taken || self.has_writer(path) {
             let message = format!("another client or program is writing {path}: try again when it is done");

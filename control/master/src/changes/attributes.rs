@@ -4,6 +4,7 @@ use citius_wire::{Attributes, ExtendedChange, Failure, MountId, NamespacePath, S
 
 use super::Settings;
 use crate::metadata_cache::FoundFile;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::PathEntry;
 use crate::state::{BucketChange, Change, RESERVED_ATTRIBUTE_PREFIX, Stamp, Stamped};
 
@@ -14,9 +15,12 @@ impl Settings {
         &self,
         path: &NamespacePath,
         attributes: &Attributes,
+        reliance: Reliance,
     ) -> Result<Change, Failure> {
         attributes.check()?;
-        let resolved = self.resolver.resolve_existing_or_written(path).await?;
+        // Only a time belongs to one version.
+        let reliance = if attributes.modified.is_some() { reliance } else { reliance.for_directory() };
+        let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
         if let PathEntry::StoredFile(file) = &resolved.entry {
             self.forget_replaced_content(resolved.mounted.id, resolved.store_path(path), file).await?;
         }
@@ -47,6 +51,7 @@ impl Settings {
         &self,
         path: &NamespacePath,
         change: &ExtendedChange,
+        reliance: Reliance,
     ) -> Result<Change, Failure> {
         if change.name.starts_with(RESERVED_ATTRIBUTE_PREFIX) {
             let message = format!(
@@ -54,7 +59,7 @@ impl Settings {
             );
             return Err(Failure::new(Status::PermissionDenied, message));
         }
-        let resolved = self.resolver.resolve_existing_or_written(path).await?;
+        let resolved = self.resolver.resolve_existing_or_written(path, reliance.for_directory()).await?;
         Ok(Change::SetExtendedAttribute { mount: resolved.mounted.id, change: Box::new(change.clone()) })
     }
 }

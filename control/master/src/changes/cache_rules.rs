@@ -5,6 +5,7 @@
 use citius_wire::{CacheRuleInfo, Failure, NamespacePath, Status};
 
 use super::Settings;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::Change;
 
@@ -22,7 +23,10 @@ impl Settings {
         quota_bytes: Option<u64>,
     ) -> Result<Change, Failure> {
         if quota_bytes.is_some()
-            && !matches!(self.resolver.resolve_existing_or_written(path).await?.entry, PathEntry::Directory { .. })
+            && !matches!(
+                self.resolver.resolve_existing_or_written(path, Reliance::Never).await?.entry,
+                PathEntry::Directory { .. }
+            )
         {
             let message = format!("{path} is a file: set the quota on a directory");
             return Err(Failure::new(Status::NotADirectory, message));

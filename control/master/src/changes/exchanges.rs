@@ -10,6 +10,7 @@ use citius_wire::{Failure, NamespacePath, Status};
 
 use super::Intents;
 use crate::callers::Links;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
@@ -105,7 +106,14 @@ impl Intents {
         let [from, to] = [from?, to?];
         self.resolver.stored.load(&[from.as_str(), to.as_str()], Use::Contents).await?;
         let rename = self
-            .prepare_rename(&from, &to, false, Links::Followed, &BatchCache::new(1, self.leader.key_prefix()))
+            .prepare_rename(
+                &from,
+                &to,
+                false,
+                Links::Followed,
+                Reliance::Never,
+                &BatchCache::new(1, self.leader.key_prefix()),
+            )
             .await?;
         let Reply::Intent(intent) = self.leader.propose(None, rename).await? else { unreachable!("it is an intent") };
         self.execute_intents(vec![(intent, current_user().as_deref())], Arc::clone(guard)).await.remove(0)

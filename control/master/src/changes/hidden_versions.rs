@@ -7,7 +7,9 @@ use citius_understore::{Capabilities, ConditionalWrite};
 use citius_wire::{Failure, NamespacePath, PATH_BYTES_MAX, Status};
 
 use super::Intents;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
+use crate::namespace::revalidation::is_listed_object_store;
 use crate::state::{Action, Change, ConditionChange, Intent, PersistCondition};
 use crate::stores::table::Mounted;
 
@@ -18,8 +20,18 @@ impl Intents {
         &self,
         resolved: &ResolvedPath,
         path: &NamespacePath,
+        reliance: Reliance,
     ) -> Result<Option<Vec<u8>>, Failure> {
         match &resolved.entry {
+            // If that version is gone, the backlog finds out.
+            PathEntry::MemoryFile(_)
+                if reliance == Reliance::Cached
+                    && is_listed_object_store(&resolved.mounted)
+                    && let Some(PersistCondition::Version(token)) =
+                        self.leader.state(|state| state.condition_at(path).cloned()) =>
+            {
+                Ok(Some(token))
+            }
             PathEntry::StoredFile(file) => Ok(Some(file.token.as_bytes().to_vec())),
             PathEntry::MemoryFile(_) => self.hidden_version(&resolved.mounted, path).await,
             PathEntry::Missing | PathEntry::Directory { .. } => Ok(None),

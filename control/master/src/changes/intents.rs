@@ -21,14 +21,17 @@ use citius_understore::{Error as StoreError, Fence, MovedFile, StorePath, UnderS
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 
 use super::Intents;
+use super::prepare::has_entries;
 use super::store_change::{ChangedScope, StoreChange, mkdir_all_missing};
+use crate::callers::ESCAPE;
 use crate::failure;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
-use crate::metadata_cache::FoundFile;
+use crate::metadata_cache::{Found, FoundFile, ListingStamp};
 use crate::namespace::pending_intents::unknown_result;
 use crate::namespace::renamed::RenameStart;
 use crate::namespace::resolve::parse_store_path;
+use crate::namespace::revalidation::is_listed_object_store;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId};
 use crate::stores::table::Mounted;
@@ -213,6 +216,8 @@ impl Intents {
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing };
         let mut copied = Vec::new();
+        let is_mkdir = matches!(intent.action, Action::Mkdir { parents: false, .. });
+        let stamp = is_mkdir.then(|| self.begin_new_directory(&mounted, &intent.store_path)).flatten();
         let began = RenameStart { at_ms: self.leader.now_ms(), events: mounted.events.lock().count };
         let attempt = async {
             match progress {
@@ -233,7 +238,14 @@ impl Intents {
         if matches!(intent.action, Action::Link { .. }) {
             self.resolver.record_change(intent.mount, at.as_str(), None);
         }
-        let known = self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)));
+        let is_certain = matches!((progress, &outcome), (Progress::New, Ok(ChangedScope::Name)));
+        let known = if is_certain && stamp.is_some() {
+            self.resolver.record_new_directory(intent.mount, &intent.store_path, stamp.as_ref());
+            Vec::new()
+        } else {
+            let left = (is_certain && self.leaves_nothing(&mounted, &intent)).then_some(Found::Nothing);
+            self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)), left)
+        };
         if let (Action::Rename { .. }, Ok(ChangedScope::Name | ChangedScope::Tree), false) =
             (&intent.action, &outcome, intent.moves_overlay_file)
         {
@@ -270,10 +282,27 @@ impl Intents {
         }
     }
 
+    /// Call this before making a directory; see [`Resolver::record_new_directory`].
+    ///
+    /// [`Resolver::record_new_directory`]: crate::namespace::Resolver::record_new_directory
+    pub(super) fn begin_new_directory(&self, mounted: &Mounted, store_path: &str) -> Option<ListingStamp> {
+        is_listed_object_store(mounted)
+            .then(|| self.resolver.cache.begin_new_directory(mounted.id, store_path, mounted.interval))?
+    }
+
+    /// Whether the first path of an intent is free once that has succeeded. An object may hide a directory.
+    fn leaves_nothing(&self, mounted: &Mounted, intent: &Intent) -> bool {
+        let hidden = format!("{}{ESCAPE}", intent.store_path);
+        let is_fresh = |at_ms| mounted.interval.is_fresh(at_ms, self.leader.now_ms());
+        is_listed_object_store(mounted)
+            && matches!(intent.action, Action::Delete { recursive: false, .. } | Action::Rename { .. })
+            && !intent.moves_overlay_file
+            && self.resolver.cache.missing_since(mounted.id, &hidden).is_some_and(is_fresh)
+    }
+
     /// Whether the state has names in a directory.
     fn has_children(&self, path: &str) -> bool {
-        NamespacePath::parse(path)
-            .is_ok_and(|path| self.leader.state(|state| state.children(&path, "").next().is_some()))
+        NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|state| has_entries(state, &path)))
     }
 
     /// Records that the result of an intent is unknown, with the reason for clients that wait for its paths. `failures` is
@@ -283,8 +312,9 @@ impl Intents {
         Attempt::Retry(unknown_result(failure))
     }
 
-    /// Removes the paths of an intent from the metadata cache, with their subtrees if `is_tree`. Returns the files that it had there.
-    fn invalidate_cache(&self, intent: &Intent, is_tree: bool) -> Vec<(String, FoundFile)> {
+    /// Removes the paths of an intent from the metadata cache, with their subtrees if `is_tree`. `left` is what
+    /// its first path has now, if that is known. Returns the files that the cache had there.
+    fn invalidate_cache(&self, intent: &Intent, is_tree: bool, mut left: Option<Found>) -> Vec<(String, FoundFile)> {
         let source = self.resolver.cache.last(intent.mount, &intent.store_path);
         let mut files =
             Vec::from_iter(source.and_then(|found| Some((intent.store_path.clone(), found.file()?.clone()))));
@@ -293,7 +323,7 @@ impl Intents {
             if is_tree {
                 files.extend(self.resolver.cache.changed_under(intent.mount, path));
             }
-            self.resolver.record_change(intent.mount, path, None);
+            self.resolver.record_change(intent.mount, path, left.take());
             if !self.leader.state(|state| state.is_bucket(intent.mount)) {
                 self.resolver.note_changed_entry(intent.mount, path);
             }

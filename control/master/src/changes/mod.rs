@@ -3,6 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `prepare`, `intents`, `store_change` | checks mkdir, link, delete and rename; logs them as intents; carries them out |
+//! | `catch_up` | gives buckets the changes that were acknowledged early |
 //! | `exchanges` | swaps two paths by three renames |
 //! | `hidden_versions` | the versions in an under-store that unpersisted files hide |
 //! | `objects` | conditional deletes, properties, uploads and keys |
@@ -15,6 +16,7 @@
 
 mod attributes;
 mod cache_rules;
+pub(crate) mod catch_up;
 mod exchanges;
 pub(crate) mod hidden_versions;
 mod implied;
@@ -31,6 +33,7 @@ use std::sync::Arc;
 use crate::access::Access;
 use crate::leader::Leader;
 use crate::namespace::{Reader, Resolver};
+use catch_up::CatchUpFailures;
 use implied::RecentMkdirs;
 
 /// Makes, deletes and renames files and directories.
@@ -40,6 +43,7 @@ pub(crate) struct Intents {
     reader: Arc<Reader>,
     access: Arc<Access>,
     recent_mkdirs: RecentMkdirs,
+    pub(crate) catch_up_failures: CatchUpFailures,
 }
 
 impl Intents {
@@ -55,6 +59,7 @@ impl Intents {
             reader: Arc::clone(reader),
             access: Arc::clone(access),
             recent_mkdirs: RecentMkdirs::default(),
+            catch_up_failures: CatchUpFailures::default(),
         })
     }
 }

@@ -9,6 +9,7 @@ use citius_wire::{
 use super::Intents;
 use crate::callers::Principal;
 use crate::failure;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_found, parse_store_path};
 use crate::state::{AccessChange, Change};
 
@@ -60,7 +61,7 @@ impl Intents {
         let directory =
             if matches!(operation, ObjectOperation::DeleteFile(..)) { path.parent() } else { Some(path.clone()) };
         self.check_no_link(directory, &resolved.mounted.path).await?;
-        let delete = self.prepare_delete_of(&resolved, &path, false).await?;
+        let delete = self.prepare_delete_of(&resolved, &path, false, Reliance::Never).await?;
         self.note_prefix(principal, &resolved.mounted, &path).await?;
         Ok(delete)
     }

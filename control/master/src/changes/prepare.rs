@@ -13,10 +13,12 @@ use super::on_files::makes_real_links;
 use crate::access::names::{NewName, Parents};
 use crate::callers::{Links, Principal};
 use crate::failure;
-use crate::metadata_cache::{Found, FoundFile};
+use crate::metadata_cache::FoundFile;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::{BatchCache, Directory};
-use crate::namespace::resolve::{Likely, PathEntry, ResolvedPath, not_found, parse_store_path};
-use crate::state::{Action, Change, LOG_FORMAT, PriorVersions};
+use crate::namespace::resolve::{Likely, PathEntry, ResolvedPath, is_valid_name, not_found, parse_store_path};
+use crate::namespace::revalidation::is_listed_object_store;
+use crate::state::{ATTRIBUTES_FORMAT, Action, Change, DeferredChange, Overlay, PriorVersions, State};
 use crate::stored_attributes::{SeenFile, Use};
 
 impl Intents {
@@ -27,6 +29,7 @@ impl Intents {
         path: &NamespacePath,
         parents: bool,
         attributes: Option<&Attributes>,
+        reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Result<Option<Change>, Failure> {
         let user = &*principal.user;
@@ -35,7 +38,16 @@ impl Intents {
         if !principal.is_s3_endpoint() {
             self.keep_directory(path, parents).await?;
         }
-        let (resolved, directory) = self.resolver.resolve_in_directory(path, batch_cache).await?;
+        // No condition keeps a marker from hiding another program's object. The catch-up asks for a deferred one.
+        let assumed = match reliance {
+            Reliance::Cached => self.resolver.assume_new(path, reliance, batch_cache).await,
+            Reliance::Never | Reliance::Recent => None,
+        };
+        self.resolver.assume_parent(path, reliance, batch_cache);
+        let (resolved, directory) = match assumed {
+            Some(resolved) if matches!(resolved.entry, PathEntry::Missing) => (resolved, None),
+            _ => self.resolver.resolve_in_directory(path, batch_cache).await?,
+        };
         match resolved.entry {
             PathEntry::Missing => {}
             // The intent would make it again if it has vanished meanwhile, which only a superuser may do unchecked.
@@ -63,7 +75,8 @@ impl Intents {
             self.access.claim_name(user, new, batch_cache).await?;
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
             if parents && principal.is_s3_endpoint() {
-                let mut made = Box::pin(self.ensure_parent(&resolved, path, directory, true, batch_cache)).await?;
+                let mut made =
+                    Box::pin(self.ensure_parent(&resolved, path, directory, Some(reliance), batch_cache)).await?;
                 made.push(path.clone());
                 self.note_new_directories(principal, made).await?;
             }
@@ -78,7 +91,7 @@ impl Intents {
         let source = self.resolver.resolve_uncached(&from).await?;
         let kept = source.mounted.kept_attributes();
         let is_possible = self.leader.state(|state| {
-            state.log_format() >= LOG_FORMAT
+            state.log_format() >= ATTRIBUTES_FORMAT
                 && makes_real_links(state, kept)
                 && state.mount_of(&to).is_some_and(|mount| mount.id == source.mounted.id)
                 && state.resolve(&from).is_ok_and(|found| found.writer.is_none())
@@ -107,9 +120,11 @@ impl Intents {
         path: &NamespacePath,
         recursive: bool,
         links: Links,
+        reliance: Reliance,
     ) -> Result<Change, Failure> {
-        let resolved = self.resolver.resolve_existing_or_written(path).await?;
-        self.prepare_delete_of(&resolved.seen_with(links), path, recursive).await
+        let reliance = if recursive { Reliance::Never } else { reliance };
+        let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
+        self.prepare_delete_of(&resolved.seen_with(links), path, recursive, reliance).await
     }
 
     pub(crate) async fn prepare_delete_of(
@@ -117,16 +132,17 @@ impl Intents {
         resolved: &ResolvedPath,
         path: &NamespacePath,
         recursive: bool,
+        reliance: Reliance,
     ) -> Result<Change, Failure> {
         if !recursive && matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
-            self.check_empty(resolved, path).await?;
+            self.check_empty(resolved, path, reliance).await?;
         }
         resolved.mounted.check_writable(path)?;
         if matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
             Box::pin(self.resolver.stored.load_tree(path)).await?;
         }
         let action = Action::Delete { path: path.as_str().to_owned(), recursive };
-        let versions = PriorVersions { source: self.version_to_replace(resolved, path).await?, target: None };
+        let versions = PriorVersions { source: self.version_to_replace(resolved, path, reliance).await?, target: None };
         Ok(begin_intent(resolved.mounted.id, action, versions))
     }
 
@@ -136,13 +152,19 @@ impl Intents {
         to: &NamespacePath,
         overwrite: bool,
         links: Links,
+        reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
-        let (source, target) = Box::pin(join(
-            self.resolver.resolve_uncached(from),
-            self.resolver.resolve_likely(to, Likely::DirectoryOrNothing),
-        ))
-        .await;
+        // A stored source is asked for anyway, and its target at the same time.
+        let is_in_log = |state: &State| state.condition_at(from).is_some() || state.is_deferred_directory(from);
+        let reliance = if self.leader.state(is_in_log) { reliance } else { Reliance::Never };
+        let target = async {
+            match self.resolver.assume_new(to, reliance, batch_cache).await {
+                Some(assumed) if assumed.entry.may_be_taken(overwrite && reliance == Reliance::Cached) => Ok(assumed),
+                _ => self.resolver.resolve_likely(to, Likely::DirectoryOrNothing).await,
+            }
+        };
+        let (source, target) = Box::pin(join(self.resolver.resolve_uncached(from), target)).await;
         let source = source?.seen_with(links);
         let is_directory = match source.entry {
             PathEntry::Missing => return Err(not_found(from)),
@@ -172,13 +194,15 @@ impl Intents {
         }
         source.mounted.check_writable(from)?;
         let versions = PriorVersions {
-            source: self.version_to_replace(&source, from).await?,
-            target: self.version_to_replace(&target, to).await?,
+            source: self.version_to_replace(&source, from, reliance).await?,
+            target: self.version_to_replace(&target, to, reliance).await?,
         };
         if target.mounted.id == source.mounted.id {
             if is_directory {
                 // A rename would drop for good what another cluster has stored since the last listing.
-                Box::pin(self.resolver.stored.list_afresh(from)).await?;
+                if !self.leader.state(is_in_log) {
+                    Box::pin(self.resolver.stored.list_afresh(from)).await?;
+                }
                 self.resolver.stored.load(&[from.as_str()], Use::Contents).await?;
                 Box::pin(self.resolver.stored.load_tree(from)).await?;
                 self.prepare_files_for_rename(&source.mounted, from, to).await?;
@@ -196,14 +220,47 @@ impl Intents {
         Ok(begin_intent(source.mounted.id, Action::Rename { from, to, overwrite }, versions))
     }
 
+    /// The command that only the log carries out, if an intent can do without its bucket: because it has nothing to do
+    /// there, or because it `may_leave_work`.
+    pub(crate) fn defer_if_possible(&self, change: Change, may_leave_work: bool) -> Change {
+        let Change::IntentBegin { mount, action, versions } = change else { return change };
+        let can_defer = self.leader.stores.get(mount).is_some_and(|mounted| {
+            // The store refuses a name only when it gets it.
+            let is_valid = |path: &str| {
+                let path = NamespacePath::parse(path).ok();
+                let store_path = path.as_ref().and_then(|path| path.relative_to(&mounted.path));
+                mounted.open().zip(store_path).is_some_and(|(store, store_path)| is_valid_name(&**store, store_path))
+            };
+            let may_leave_work = may_leave_work && is_listed_object_store(&mounted) && action.paths().all(is_valid);
+            self.leader.state(|state| state.can_defer(mount, &action, &versions, may_leave_work))
+        });
+        match can_defer {
+            true => Change::Deferred(Box::new(DeferredChange::Begin(mount, action, versions))),
+            false => begin_intent(mount, action, versions),
+        }
+    }
+
     /// Checks that a directory has no entries, before an intent is logged.
-    async fn check_empty(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<(), Failure> {
-        let is_empty_in_state = self.leader.state(|state| state.children(path, "").next().is_none());
+    async fn check_empty(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        reliance: Reliance,
+    ) -> Result<(), Failure> {
+        let mut is_empty = self.leader.state(|state| !has_entries(state, path));
+        if is_empty
+            && (self.leader.state(|state| state.is_deferred_directory(path))
+                || self.resolver.is_cached_as_empty(&resolved.mounted, path, reliance))
+        {
+            return Ok(());
+        }
         let mut pages = resolved.mounted.store()?.list(&parse_store_path(&resolved.mounted, path)?, "");
-        let mut is_empty = is_empty_in_state;
         while is_empty && let Some(page) = pages.next().await {
             match page {
-                Ok(page) => is_empty = page.entries.is_empty() && page.refused.is_empty(),
+                Ok(page) => {
+                    let names = page.entries.iter().map(|entry| entry.name.as_str());
+                    is_empty = page.refused.is_empty() && self.resolver.are_removed(path, names);
+                }
                 Err(StoreError::NotFound { .. }) => break,
                 Err(error) => return Err(failure::of_store("listing", &error, path)),
             }
@@ -222,11 +279,11 @@ impl Intents {
         resolved: &ResolvedPath,
         path: &NamespacePath,
         directory: Option<Arc<Directory>>,
-        parents: bool,
+        parents: Option<Reliance>,
         batch_cache: &BatchCache,
     ) -> Result<Vec<NamespacePath>, Failure> {
         let missing = match self.resolver.check_parent(path, directory, batch_cache).await {
-            Err(failure) if parents && failure.status == Status::NotFound => path.parent(),
+            Err(failure) if parents.is_some() && failure.status == Status::NotFound => path.parent(),
             other => return other.map(|()| Vec::new()),
         };
         let Some(parent) = missing else { return Ok(Vec::new()) };
@@ -235,13 +292,17 @@ impl Intents {
         self.leader.state(|state| state.check_ancestors(path))?;
         let store_path = parse_store_path(&resolved.mounted, &parent)?;
         let _recalled = Box::pin(self.leader.recall_for_path(&parent)).await;
-        let has_parent =
-            parent.parent().is_some_and(|above| self.resolver.is_staged_directory(&resolved.mounted, &above));
+        let has_parent = parents.is_some_and(|reliance| self.resolver.has_cached_parent(&parent, reliance))
+            || parent.parent().is_some_and(|above| self.resolver.is_staged_directory(&resolved.mounted, &above));
+        let stamp = self.begin_new_directory(&resolved.mounted, store_path.as_str());
         let existing = store_path.parent().filter(|_| has_parent);
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
         // The directories of an object store have no time, so a stat would tell nothing new.
         let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
-        self.resolver.record_change(resolved.mounted.id, store_path.as_str(), is_known.then_some(Found::directory(0)));
+        match is_known {
+            true => self.resolver.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),
+            false => self.resolver.record_change(resolved.mounted.id, store_path.as_str(), None),
+        }
         let made = created.map_err(|error| failure::of_store("making", &error, &parent))?;
         // The directory above it has just been seen or made.
         if let Some(above) = store_path.parent().filter(|above| is_known && !has_parent && !above.is_root()) {
@@ -251,6 +312,11 @@ impl Intents {
         made.iter().for_each(|directory| self.resolver.note_changed_entry(resolved.mounted.id, directory.as_str()));
         made.iter().map(|directory| resolved.mounted.namespace_path(directory.as_str())).collect()
     }
+}
+
+/// Whether the state has a file or a directory in a directory.
+pub(super) fn has_entries(state: &State, directory: &NamespacePath) -> bool {
+    state.children(directory, "").any(|(_, overlay)| overlay != Overlay::Hidden)
 }
 
 fn begin_intent(mount: MountId, action: Action, versions: PriorVersions) -> Change {

@@ -40,7 +40,10 @@ impl StoreChange<'_> {
         let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
         // Paths below a link to a directory may be cached too.
-        let scope = if seen.source.is_some() && !has_link(intent) { ChangedScope::Name } else { ChangedScope::Tree };
+        let is_empty_prefix =
+            matches!(intent.action, Action::Delete { recursive: false, .. }) && !store.capabilities().real_directories;
+        let is_one_name = seen.source.is_some() && !has_link(intent) || is_empty_prefix;
+        let scope = if is_one_name { ChangedScope::Name } else { ChangedScope::Tree };
         match &intent.action {
             Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
             Action::Mkdir { parents: false, .. } => store.mkdir_missing(at).await.map(|()| ChangedScope::Name),

@@ -217,6 +217,7 @@ impl Cluster {
             read_only: mounted.read_only,
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
+            holds_back: self.writes.can_hold_back(mounted),
             attributed_paths: self.leader.state(|state| {
                 match state.is_bucket(mounted.id) && mounted.stores_attributes() {
                     true => 0,

@@ -8,6 +8,7 @@ use crate::callers::{Links, Principal};
 use crate::changes::settings::ttl_paths;
 use crate::failure;
 use crate::metadata_cache::FoundFile;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found, parse_store_path};
 use crate::state::{Change, JobChange, WriteOutcome};
 use crate::stores::table::Mounted;
@@ -77,7 +78,7 @@ impl Jobs {
                 Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl))))
             }
             JobOperation::DeleteExpired(_) if self.leader.state(|state| state.is_expired(path)) => {
-                self.intents.prepare_delete(path, true, Links::Followed).await.map(Some)
+                self.intents.prepare_delete(path, true, Links::Followed, Reliance::Never).await.map(Some)
             }
             JobOperation::DeleteExpired(_) => {
                 Err(Failure::new(Status::NotFound, format!("{path} has no TTL that has ended")))
@@ -102,7 +103,9 @@ impl Jobs {
         match (&source.entry, &target.entry) {
             (PathEntry::Missing, _) => Err(not_found(from)),
             (_, PathEntry::Missing) => {
-                self.resolver.resolve_existing_or_written(&to.parent().unwrap_or_else(NamespacePath::root)).await?;
+                self.resolver
+                    .resolve_existing_or_written(&to.parent().unwrap_or_else(NamespacePath::root), Reliance::Never)
+                    .await?;
                 check_no_inner_link(&source.mounted, from).await
             }
             (old, new) if !overwrite || is_directory(old) || is_directory(new) => {
@@ -157,7 +160,7 @@ impl Jobs {
                 "it lies behind a symbolic link; it was copied, so remove the link yourself",
             );
         }
-        self.intents.prepare_delete_of(&source, from, false).await.map(Some)
+        self.intents.prepare_delete_of(&source, from, false, Reliance::Never).await.map(Some)
     }
 
     /// Whether this is the file that was written under `key`, which may have been persisted since.

@@ -280,6 +280,18 @@ impl MetadataCache {
     pub(crate) fn changed(&self, mount: MountId, path: &str, found: Option<Found>, now_ms: u64) {
         let mut directories = self.directories.lock();
         directories.remove(mount, path);
+        self.replace_entry(&mut directories, mount, path, found, now_ms);
+    }
+
+    /// The same, but keeps the listing of the path.
+    pub(super) fn replace_entry(
+        &self,
+        directories: &mut Directories,
+        mount: MountId,
+        path: &str,
+        found: Option<Found>,
+        now_ms: u64,
+    ) {
         directories.mark_changed(mount, path);
         let (key, mut shard) = self.locate(mount, path);
         shard.changes += 1;

@@ -17,10 +17,6 @@ const PAGES_MAX: usize = 128;
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).expect("it is not 0");
 /// A directory is idle when nobody has used it for this long.
 const IDLE_TIMEOUT_MS: u64 = 120_000;
-/// New files that make a burst. Each has cost two requests.
-const BURST_FILES: u32 = 8;
-/// A longer pause ends a burst.
-const BURST_TIMEOUT_MS: u64 = 2_000;
 /// Siblings that make a walk when they are listed in ascending order.
 const WALK_DIRECTORIES: u32 = 3;
 /// A page of a tree must save this many listings on average, and a walk can have saved at most this many for later.
@@ -87,54 +83,6 @@ impl Readers {
         if self.directories.peek(directory).is_some_and(|usage| usage.task == Some(task)) {
             self.directories.pop(directory);
         }
-    }
-}
-
-/// The directories that get one new file after another.
-pub(crate) struct Bursts(LruCache<String, Burst>);
-
-#[derive(Default)]
-struct Burst {
-    files: u32,
-    created_ms: u64,
-    /// `files` when the last page was due, and the time.
-    listed: Option<(u32, u64)>,
-}
-
-impl Default for Bursts {
-    fn default() -> Self {
-        Self(LruCache::new(DIRECTORIES_MAX))
-    }
-}
-
-impl Bursts {
-    /// How old a listing may be for a create to rely on it.
-    pub(crate) const LISTING_AGE_MS_MAX: u64 = 4_000;
-
-    pub(crate) fn is_running(&self, directory: &str, now_ms: u64) -> bool {
-        self.0.peek(directory).is_some_and(|it| it.files >= BURST_FILES && now_ms <= it.created_ms + BURST_TIMEOUT_MS)
-    }
-
-    /// Counts a new file, whose name a listing has shown to be free at `listed_ms`. Returns whether to list the page around it.
-    pub(crate) fn on_create(&mut self, directory: &str, listed_ms: Option<u64>, now_ms: u64) -> bool {
-        let burst = self.0.get_or_insert_mut_ref(directory, Burst::default);
-        if now_ms > burst.created_ms + BURST_TIMEOUT_MS {
-            *burst = Burst::default();
-        }
-        (burst.files, burst.created_ms) = (burst.files.saturating_add(1), now_ms);
-        let is_earned = burst.listed.map_or(burst.files >= BURST_FILES, |(files, at_ms)| {
-            burst.files - files >= BURST_FILES && now_ms >= at_ms + Self::LISTING_AGE_MS_MAX / 16
-        });
-        let is_due = is_earned && listed_ms.is_none_or(|at_ms| now_ms >= at_ms + Self::LISTING_AGE_MS_MAX / 2);
-        if is_due {
-            burst.listed = Some((burst.files, now_ms));
-        }
-        is_due
-    }
-
-    /// Another program may be writing to the directory too.
-    pub(crate) fn end(&mut self, directory: &str) {
-        self.0.pop(directory);
     }
 }
 
@@ -259,18 +207,6 @@ mod tests {
         let tasks: Vec<_> = (0..40).filter_map(|name| readers.on_use("/d", &name.to_string(), 0)).collect();
         let [task] = tasks[..] else { panic!("{tasks:?}") };
         assert_eq!([0, 1].map(|late_ms| readers.pages_earned("/d", task, IDLE_TIMEOUT_MS + late_ms)), [Some(2), None]);
-    }
-
-    #[test]
-    fn a_burst_renews_its_listing_in_time_and_a_trickle_has_none() {
-        for (pause_ms, pages) in [(20, 10), (BURST_TIMEOUT_MS + 1, 0)] {
-            let mut bursts = Bursts::default();
-            let mut listed = Vec::new();
-            for now_ms in (0..1000).map(|file| file * pause_ms) {
-                listed.extend(bursts.on_create("/d", listed.last().copied(), now_ms).then_some(now_ms));
-            }
-            assert_eq!((listed.len(), bursts.is_running("/d", 999 * pause_ms)), (pages, pages > 0));
-        }
     }
 
     #[test]

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use citius_wire::{MountId, is_at_or_below};
+use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, is_at_or_below};
 use lru::LruCache;
 
 use super::SyncInterval;
@@ -63,6 +63,10 @@ pub(super) struct Directory {
     begun_ms: Option<u64>,
     /// Whether the last stat of one of its names has found a directory or nothing.
     pub(super) has_missed_file: bool,
+    /// When it was last listed for readers.
+    pub(super) read_ms: Option<u64>,
+    /// Until then, no change lists it again.
+    pub(super) claimed_until_ms: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -97,6 +101,8 @@ impl Directories {
                 serial_min: self.serial,
                 begun_ms: None,
                 has_missed_file: false,
+                read_ms: None,
+                claimed_until_ms: 0,
             }
         })
     }
@@ -192,6 +198,11 @@ impl Directory {
     pub(super) fn gap_at(&self, name: &str) -> (&str, Option<u64>) {
         let last = self.names.range::<str, _>((Unbounded, Included(name))).next_back();
         last.map(|(name, it)| (&**name, it.gap_ms)).expect("the empty name is the first")
+    }
+
+    /// Whether it was listed to its end, and is small.
+    pub(super) fn fits_one_page(&self) -> bool {
+        self.names.len() < LIST_PAGE_ENTRIES_MAX && self.names.values().all(|name| name.gap_ms.is_some())
     }
 
     /// When the store had no such name.

@@ -18,7 +18,7 @@ mod interval;
 mod pages;
 
 pub(crate) use cache::{CACHE_ENTRIES_DEFAULT, CacheFigures, MetadataCache};
-pub(crate) use demand::{Bursts, Readers, RevalidationId, WalkStep, Walks};
+pub(crate) use demand::{Readers, RevalidationId, WalkStep, Walks};
 pub(crate) use directories::ListingStamp;
 pub(crate) use found::{Found, FoundFile};
 pub(crate) use interval::SyncInterval;

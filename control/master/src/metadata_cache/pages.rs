@@ -1,5 +1,7 @@
 //! Pages of listings on their way into and out of the cache. The directories are locked before a shard.
 
+use std::ops::Range;
+
 use citius_understore::Entry;
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId};
 
@@ -21,6 +23,8 @@ pub(crate) enum Trust {
     Replaces,
     /// No: a difference is left to the next stat.
     Confirms,
+    /// No, and it is only for changes. Readers have not asked, so they would not expect its age.
+    Assumes,
 }
 
 fn join(directory: &str, name: &str) -> String {
@@ -104,10 +108,14 @@ impl MetadataCache {
         let path_of = |name: &str| join(&stamp.directory.1, name);
         let apply = |directory: &mut Directory| {
             let mut has_replaced = false;
+            let is_for_readers = trust != Trust::Assumes;
+            directory.read_ms = directory.read_ms.max(is_for_readers.then_some(stamp.at_ms));
             for (name, found) in entries.iter().filter(|(name, _)| !directory.has_changed_since(stamp, name)) {
                 let path = path_of(name);
                 let differs = self.last(mount, &path).map(|cached| found.differs_from(&cached));
-                if trust == Trust::Replaces || differs.map_or(found.file().is_some(), |differs| !differs) {
+                if trust == Trust::Replaces
+                    || differs.map_or(is_for_readers && found.file().is_some(), |differs| !differs)
+                {
                     self.keep_listed(mount, &path, found.clone(), stamp.at_ms);
                     has_replaced |=
                         trust == Trust::Replaces && differs.unwrap_or(directory.missing_since(name).is_some());
@@ -190,9 +198,72 @@ impl MetadataCache {
         gap_ms.filter(|_| self.last(mount, path).is_none_or(|found| found == Found::Nothing))
     }
 
+    /// When a listing has last covered the place of a path in its directory.
+    pub(crate) fn listed_around_ms(&self, mount: MountId, path: &str) -> Option<u64> {
+        let (parent, name) = split(path);
+        self.directories.lock().get(mount, parent)?.gap_at(name).1
+    }
+
+    /// When the directory of a path was last known to exist.
+    pub(crate) fn directory_seen_ms(&self, mount: MountId, path: &str) -> Option<u64> {
+        let own =
+            self.last_with_time(mount, split(path).0).filter(|(found, _)| matches!(found, Found::Directory { .. }));
+        own.map(|(_, at_ms)| at_ms).max(self.listed_around_ms(mount, path))
+    }
+
+    /// Whether a directory was listed for readers within the sync interval.
+    pub(crate) fn is_listed_for_readers(
+        &self,
+        (mount, path): (MountId, &str),
+        interval: SyncInterval,
+        now_ms: u64,
+    ) -> bool {
+        let read_ms = self.directories.lock().get(mount, path).and_then(|directory| directory.read_ms);
+        read_ms.is_some_and(|read_ms| interval.is_fresh(read_ms, now_ms))
+    }
+
+    /// Whether the caller may list the directory of a path. Nobody else may then, for the rest of `period_ms`.
+    pub(crate) fn claim_listing(&self, mount: MountId, path: &str, period_ms: Range<u64>) -> bool {
+        let mut directories = self.directories.lock();
+        let directory = directories.follow(&(mount, split(path).0.to_owned()));
+        let is_free = period_ms.start >= directory.claimed_until_ms;
+        if is_free {
+            directory.claimed_until_ms = period_ms.end;
+        }
+        is_free
+    }
+
+    /// Forgets which names are missing in the directory of a path.
+    pub(crate) fn forget_gaps_around(&self, mount: MountId, path: &str) {
+        self.directories.lock().follow(&(mount, split(path).0.to_owned())).forget_gaps();
+    }
+
+    /// Call this before making a directory, and pass the result to [`MetadataCache::keep_new_directory`]. `None` unless
+    /// a stat has found nothing there, and nothing below it has changed since.
+    pub(crate) fn begin_new_directory(
+        &self,
+        mount: MountId,
+        path: &str,
+        interval: SyncInterval,
+    ) -> Option<ListingStamp> {
+        let missing_ms =
+            || self.last_with_time(mount, path).filter(|(found, _)| *found == Found::Nothing).map(|(_, ms)| ms);
+        let stamp = self.begin_listing(mount, path, interval, missing_ms()?);
+        missing_ms().map(|_| stamp)
+    }
+
+    /// Caches a directory that was just made, as if a listing had shown it to be empty.
+    pub(crate) fn keep_new_directory(&self, stamp: &ListingStamp, now_ms: u64) {
+        let (mount, path) = &stamp.directory;
+        let mut directories = self.directories.lock();
+        directories.update(stamp, |directory| directory.replace(stamp, "", &[], |_| false));
+        self.replace_entry(&mut directories, *mount, path, Some(Found::directory(0)), now_ms);
+    }
+
     /// Whether a listing or a change has put a name at a path.
     pub(crate) fn may_exist(&self, mount: MountId, path: &str) -> bool {
-        self.name_before(mount, path) == split(path).1
+        let (parent, name) = split(path);
+        self.directories.lock().get(mount, parent).is_some_and(|directory| directory.gap_at(name).0 == name)
     }
 
     /// False if the last stat in the directory of a path has found no file. A program that probes for names mostly goes on so.
@@ -203,7 +274,12 @@ impl MetadataCache {
     /// The name behind which a listing must begin to cover a path.
     pub(crate) fn name_before(&self, mount: MountId, path: &str) -> String {
         let (parent, name) = split(path);
-        self.directories.lock().get(mount, parent).map_or("", |directory| directory.gap_at(name).0).to_owned()
+        self.directories
+            .lock()
+            .get(mount, parent)
+            .filter(|directory| !directory.fits_one_page())
+            .map_or("", |directory| directory.gap_at(name).0)
+            .to_owned()
     }
 }
 

@@ -54,6 +54,12 @@ impl BatchCache {
         Arc::clone(cell.get_or_init(|| async { Arc::new(load.await) }).await)
     }
 
+    /// Takes a directory of a remote store to exist, unless its lookup has begun.
+    pub(crate) fn assume_directory(&self, path: &str) {
+        let existing = || Arc::new(Arc::new(Directory { existence: Ok(()), opened: None }).into());
+        self.directories.lock().entry_ref(path).or_insert_with(existing);
+    }
+
     /// Drops a directory that was just created, so that it is looked up again.
     pub(crate) fn invalidate(&self, directory: &NamespacePath) {
         self.directories.lock().remove(directory.as_str());

@@ -155,6 +155,9 @@ impl Reader {
         list: &List,
         may_be_missing: bool,
     ) -> Result<StoreCursor, Failure> {
+        if self.leader.state(|state| state.is_deferred_directory(path)) {
+            return Ok(StoreCursor { listing: None, entries: VecDeque::new(), unnameable: 0 });
+        }
         // During a change, the store may have shown another reader what the cache does not have yet.
         let may_be_cached = list.may_be_cached
             && mounted.interval != SyncInterval::Zero

@@ -9,6 +9,7 @@
 //! | `store_listing` | the pages of an under-store, through the metadata cache |
 //! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
 //! | `revalidation` | lists busy directories in the background, in place of many stats |
+//! | `assumptions` | lets changes in a bucket go by the cache |
 //! | `staging` | saves requests in the staging directories of jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
 //! | `batch_cache` | parent directories and file keys that the operations of a group share |
@@ -22,6 +23,7 @@
 //! | `closes` | holds back the opens of a file whose close a mount has announced |
 //! | `outputs` | notices the readers of files that lineage can recompute |
 
+pub(crate) mod assumptions;
 mod attributes;
 pub(crate) mod batch_cache;
 mod closes;
@@ -34,7 +36,7 @@ mod pipelined_stats;
 pub(crate) mod reading;
 pub(crate) mod renamed;
 pub(crate) mod resolve;
-mod revalidation;
+pub(crate) mod revalidation;
 mod staging;
 mod store_listing;
 mod waits;

@@ -12,15 +12,16 @@
 
 use std::sync::Arc;
 
-use citius_understore::{Kind, LocalDirectory, LocalStat, StorePath, UnderStore, VersionToken};
+use citius_understore::{ATTRIBUTES_TREE, Kind, LocalDirectory, LocalStat, StorePath, UnderStore, VersionToken};
 use citius_wire::{ClientId, Epoch, Failure, FileKey, MountId, NamespacePath, OwnAttributes, Place, Status, WriteType};
 
 use super::Resolver;
+use super::assumptions::Reliance;
 use super::batch_cache::{BatchCache, Directory};
 use crate::callers::Links;
 use crate::failure;
-use crate::metadata_cache::{Found, FoundFile, MetadataCache, SyncInterval};
-use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
+use crate::metadata_cache::{Found, FoundFile, ListingStamp, MetadataCache, SyncInterval};
+use crate::state::{Overlay, Presence, Resolution, State, WrittenFile, split};
 use crate::stores::table::Mounted;
 
 /// A resolved path: its mount, and what is there.
@@ -89,6 +90,11 @@ impl PathEntry {
             Self::Directory { own, .. } | Self::StoredFile(FoundFile { own, .. }) => Some(own),
             Self::Missing | Self::MemoryFile(_) => None,
         }
+    }
+
+    /// Whether a new file can get its path.
+    pub(crate) fn may_be_taken(&self, may_replace: bool) -> bool {
+        matches!(self, Self::Missing) || may_replace && matches!(self, Self::StoredFile(_))
     }
 
     /// Whether it is a symbolic link in a folder.
@@ -174,10 +180,11 @@ pub(super) fn listed_as_missing(
 }
 
 /// Whether a store can have a file or a directory at a path.
-pub(super) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
+pub(crate) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
     let capabilities = store.capabilities();
     StorePath::parse(store_path).is_ok_and(|path| capabilities.check_name(&path).is_ok())
         && store_path.len() < capabilities.path_bytes_max
+        && !store_path.contains(ATTRIBUTES_TREE)
 }
 
 /// The kind of entry that is probably at a path, unless the cache knows better. An object store answers with one request if that is right.
@@ -314,7 +321,8 @@ impl Resolver {
             return Ok(ResolvedPath { mounted, entry: found.into() });
         }
         if reader.is_some_and(|client| self.leader.leases.has_session(client))
-            && listed_as_missing(&self.cache, &mounted, path, interval, now_ms)
+            && !is_changing
+            && listed_as_missing(&self.cache, &mounted, path, self.age_of_missing_max(&mounted, path, now_ms), now_ms)
         {
             return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
         }
@@ -325,6 +333,26 @@ impl Resolver {
         Ok(ResolvedPath { mounted, entry: found.into() })
     }
 
+    /// A mount looks up each name that it creates, so for some seconds readers share what changes have assumed.
+    fn age_of_missing_max(&self, mounted: &Mounted, path: &NamespacePath, now_ms: u64) -> SyncInterval {
+        let directory = (mounted.id, split(relative_to_mount(mounted, path)).0);
+        let is_listed = self.cache.is_listed_for_readers(directory, mounted.interval, now_ms);
+        if is_listed { mounted.interval } else { Reliance::Recent.age_max(mounted) }
+    }
+
+    /// The state's answer for a path that is about to change. A name that the store would refuse must be refused now,
+    /// although only the log has its directory.
+    async fn answer_for_change(&self, path: &NamespacePath) -> Result<(Arc<Mounted>, StateAnswer), Failure> {
+        let (id, answer) = self.leader.state(|state| query_state(state, path))?;
+        let mounted = self.leader.stores.find(id)?;
+        if matches!(answer, StateAnswer::Entry(PathEntry::Missing))
+            && mounted.open().is_some_and(|store| !is_valid_name(&**store, relative_to_mount(&mounted, path)))
+        {
+            Box::pin(self.stat_uncached(&mounted, path)).await?;
+        }
+        Ok((mounted, answer))
+    }
+
     /// Resolves a path without the metadata cache. Changes need this; the caller holds the lock on the path.
     pub(crate) async fn resolve_uncached(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
         self.resolve_likely(path, Likely::File).await
@@ -332,8 +360,7 @@ impl Resolver {
 
     /// The same, with a guess.
     pub(crate) async fn resolve_likely(&self, path: &NamespacePath, likely: Likely) -> Result<ResolvedPath, Failure> {
-        let (id, answer) = self.leader.state(|state| query_state(state, path))?;
-        let mounted = self.leader.stores.find(id)?;
+        let (mounted, answer) = self.answer_for_change(path).await?;
         let entry = match answer {
             StateAnswer::Entry(entry) => entry,
             StateAnswer::AskStore => self.stat_for_change(&mounted, path, likely).await?.into(),
@@ -342,7 +369,14 @@ impl Resolver {
     }
 
     /// Like [`Self::resolve_uncached`], but a missing path is an error, unless a new file is being written there.
-    pub(crate) async fn resolve_existing_or_written(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
+    pub(crate) async fn resolve_existing_or_written(
+        &self,
+        path: &NamespacePath,
+        reliance: Reliance,
+    ) -> Result<ResolvedPath, Failure> {
+        if let Some(resolved) = self.assume_existing(path, reliance).await {
+            return Ok(resolved);
+        }
         let has_writer =
             self.leader.state(|state| state.resolve(path).map(|resolution| resolution.writer.is_some()))?;
         match self.resolve_uncached(path).await? {
@@ -358,8 +392,7 @@ impl Resolver {
         path: &NamespacePath,
         batch_cache: &BatchCache,
     ) -> Result<(ResolvedPath, Option<Arc<Directory>>), Failure> {
-        let (id, answer) = self.leader.state(|state| query_state(state, path))?;
-        let mounted = self.leader.stores.find(id)?;
+        let (mounted, answer) = self.answer_for_change(path).await?;
         if let StateAnswer::Entry(entry) = answer {
             return Ok((ResolvedPath { mounted, entry }, None));
         }
@@ -368,7 +401,7 @@ impl Resolver {
             None => None,
         };
         let found = match directory.as_deref().and_then(|directory| directory.opened.as_ref()) {
-            Some((mount, opened)) if *mount == id => self.stat_in_directory(&mounted, path, opened)?,
+            Some((mount, opened)) if *mount == mounted.id => self.stat_in_directory(&mounted, path, opened)?,
             // Mounts may have changed since the directory was opened.
             _ => None,
         };
@@ -473,7 +506,8 @@ impl Resolver {
         self.stat_likely(mounted, path, likely).await
     }
 
-    async fn stat_likely(
+    /// The same, with a guess.
+    pub(crate) async fn stat_likely(
         &self,
         mounted: &Arc<Mounted>,
         path: &NamespacePath,
@@ -501,9 +535,19 @@ impl Resolver {
 
     /// Updates the metadata cache after a change of a path, which may also have changed its ancestors.
     pub(crate) fn record_change(&self, mount: MountId, store_path: &str, found: Option<Found>) {
-        let now_ms = self.leader.now_ms();
-        self.cache.changed(mount, store_path, found, now_ms);
-        // In an object store, a new entry also makes the directories above it.
+        self.cache.changed(mount, store_path, found, self.leader.now_ms());
+        self.record_change_above(mount, store_path);
+    }
+
+    /// The same for a new directory; see [`MetadataCache::begin_new_directory`].
+    pub(crate) fn record_new_directory(&self, mount: MountId, store_path: &str, stamp: Option<&ListingStamp>) {
+        let Some(stamp) = stamp else { return self.record_change(mount, store_path, Some(Found::directory(0))) };
+        self.cache.keep_new_directory(stamp, self.leader.now_ms());
+        self.record_change_above(mount, store_path);
+    }
+
+    /// In an object store, a new entry also makes the directories above it.
+    fn record_change_above(&self, mount: MountId, store_path: &str) {
         let mut rest = store_path;
         while let Some((parent, _)) = rest.rsplit_once('/') {
             self.cache.changed_in(mount, parent);

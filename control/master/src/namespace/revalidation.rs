@@ -1,7 +1,6 @@
 //! Lists busy directories of remote stores in the background, in place of a request for each of their files.
 //!
 //! Budget: while many files of a directory are read, and for two minutes after, one request for 1,000 of them in each sync interval.
-//! While it gets many new files, one every two seconds.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,10 +10,9 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Resolver;
-use super::resolve::{PathEntry, ResolvedPath, listed_as_missing, relative_to_mount};
+use super::resolve::relative_to_mount;
 use super::store_listing::StoreListing;
-use crate::metadata_cache::{Bursts, Readers, RevalidationId, SyncInterval, Trust};
-use crate::state::Overlay;
+use crate::metadata_cache::{Readers, RevalidationId, SyncInterval, Trust};
 use crate::stores::table::Mounted;
 
 /// Pages in flight, which leaves the store to the requests that programs wait for.
@@ -28,8 +26,7 @@ const IDLE_INTERVAL_MS: u64 = 10_000;
 
 pub(super) struct Revalidations {
     readers: Mutex<Readers>,
-    bursts: Mutex<Bursts>,
-    pages: Semaphore,
+    pub(super) pages: Semaphore,
     /// The entries that may be listed again and again. More would only push each other out of the cache.
     entries: Arc<Semaphore>,
 }
@@ -38,7 +35,6 @@ impl Revalidations {
     pub(super) fn new(cache_entries_max: usize) -> Self {
         Self {
             readers: Mutex::default(),
-            bursts: Mutex::default(),
             pages: Semaphore::new(PAGES_IN_FLIGHT_MAX),
             entries: Arc::new(Semaphore::new((cache_entries_max / 2).min(Semaphore::MAX_PERMITS))),
         }
@@ -60,7 +56,7 @@ pub(super) fn is_worth_listing(mounted: &Mounted) -> bool {
     mounted.interval.as_ms() >= SYNC_INTERVAL_MS_MIN && mounted.is_remote()
 }
 
-pub(super) fn is_listed_object_store(mounted: &Mounted) -> bool {
+pub(crate) fn is_listed_object_store(mounted: &Mounted) -> bool {
     is_worth_listing(mounted) && mounted.open().is_some_and(|store| !store.capabilities().real_directories)
 }
 
@@ -69,10 +65,11 @@ pub(super) async fn page_around(
     resolver: &Resolver,
     mounted: &Arc<Mounted>,
     path: &NamespacePath,
+    trust: Trust,
 ) -> Result<(), Failure> {
     let Some(directory) = path.parent() else { return Ok(()) };
     let after = resolver.cache.name_before(mounted.id, relative_to_mount(mounted, path));
-    let mut listing = StoreListing::new(mounted, &directory, &after, SyncInterval::Zero, Trust::Confirms);
+    let mut listing = StoreListing::new(mounted, &directory, &after, SyncInterval::Zero, trust);
     // The end of a listing follows a short page without a request.
     if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(resolver).await?.entries.len()) {
         listing.next(resolver).await?;
@@ -131,46 +128,6 @@ impl Resolver {
         round.next_ms = round.next_ms.min(page.at_ms.saturating_add(round.period_ms));
         round.listing.take_if(|_| page.entries.is_empty());
         Some(0)
-    }
-
-    /// Resolves the path of a new file without a request, if it is one of a burst and a recent listing lacks it. That also proves its
-    /// directory. If another program has taken the name since, the condition of the publication keeps that program's file.
-    pub(crate) fn resolve_in_burst(&self, path: &NamespacePath) -> Option<ResolvedPath> {
-        let now_ms = self.leader.now_ms();
-        if !self.revalidations.bursts.lock().is_running(path.parent_str()?, now_ms) {
-            return None;
-        }
-        let mounted = self.leader.stores.get(self.leader.state(|state| Some(state.mount_of(path)?.id))?)?;
-        let age_max = SyncInterval::Millis(mounted.interval.as_ms().min(Bursts::LISTING_AGE_MS_MAX));
-        (self.is_only_in_store(path) && listed_as_missing(&self.cache, &mounted, path, age_max, now_ms))
-            .then_some(ResolvedPath { mounted, entry: PathEntry::Missing })
-    }
-
-    /// Whether the state has nothing at a path, and no change of it is under way.
-    pub(super) fn is_only_in_store(&self, path: &NamespacePath) -> bool {
-        self.leader.state(|state| state.resolve(path).is_ok_and(|it| it.overlay == Overlay::None && !it.is_changing))
-    }
-
-    /// Counts a new file, and lists the names around it if it is one of a burst.
-    pub(crate) fn note_new_file(&self, mounted: &Arc<Mounted>, path: &NamespacePath) {
-        let Some(directory) = path.parent_str().filter(|_| is_listed_object_store(mounted)) else { return };
-        let listed_ms = self.cache.missing_since(mounted.id, relative_to_mount(mounted, path));
-        if self.revalidations.bursts.lock().on_create(directory, listed_ms, self.leader.now_ms())
-            && let Some(resolver) = self.weak.upgrade()
-        {
-            let mounted = Arc::clone(mounted);
-            let path = path.clone();
-            self.leader.runtime.spawn(async move {
-                let Ok(_turn) = resolver.revalidations.pages.try_acquire() else { return };
-                drop(page_around(&resolver, &mounted, &path).await);
-            });
-        }
-    }
-
-    /// Makes the next attempt at a file ask its store, which has refused it.
-    pub(crate) fn note_refused_file(&self, mounted: &Mounted, path: &NamespacePath) {
-        self.revalidations.bursts.lock().end(path.parent_str().unwrap_or_default());
-        self.cache.changed(mounted.id, relative_to_mount(mounted, path), None, self.leader.now_ms());
     }
 }
 

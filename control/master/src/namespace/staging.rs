@@ -5,13 +5,12 @@
 
 use std::sync::Arc;
 
-use citius_wire::{NamespacePath, Status};
+use citius_wire::{NamespacePath, Status, is_in_staging_directory};
 
 use super::Resolver;
 use super::resolve::{is_valid_name, listed_as_missing, relative_to_mount};
 use super::revalidation::{is_listed_object_store, page_around};
-use crate::metadata_cache::Found;
-use crate::state::is_in_staging_directory;
+use crate::metadata_cache::{Found, Trust};
 use crate::stores::table::Mounted;
 
 impl Resolver {
@@ -40,13 +39,13 @@ impl Resolver {
         if is_valid && Box::pin(self.is_free_in_staging(mounted, &parent)).await {
             return true;
         }
-        match page_around(self, mounted, path).await {
+        match page_around(self, mounted, path, Trust::Confirms).await {
             Ok(()) => is_listed_missing(),
             Err(failure) => is_valid && failure.status == Status::NotFound,
         }
     }
 }
 
-fn is_staged(mounted: &Mounted, path: &NamespacePath) -> bool {
+pub(super) fn is_staged(mounted: &Mounted, path: &NamespacePath) -> bool {
     is_in_staging_directory(relative_to_mount(mounted, path)) && is_listed_object_store(mounted)
 }

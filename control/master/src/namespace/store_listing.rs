@@ -64,7 +64,11 @@ impl StoreListing {
             return None;
         }
         let directory = (self.mounted.id, relative_to_mount(&self.mounted, &self.path));
-        let look_up = || resolver.cache.page(directory, &self.after, self.age_max, resolver.leader.now_ms());
+        let look_up = || {
+            let now_ms = resolver.leader.now_ms();
+            let is_listed = resolver.cache.is_listed_for_readers(directory, self.age_max, now_ms);
+            is_listed.then(|| resolver.cache.page(directory, &self.after, self.age_max, now_ms))?
+        };
         let page = match self.trust {
             Trust::Replaces if self.after.is_empty() => {
                 resolver.first_cached_page(&self.mounted, &self.path, look_up).await?

@@ -22,6 +22,7 @@ use crate::callers::{Links, Principal};
 use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
@@ -43,11 +44,15 @@ struct Item<'a> {
     description: Description,
     /// The holder for which a create reserves its name. Apart from that, it is an ordinary create.
     holder: Option<ClientId>,
+    /// Whether it came as [`Operation::Deferrable`].
+    is_deferrable: bool,
 }
 
 impl<'a> Item<'a> {
     fn new(principal: &'a Principal, serial: Serial, operation: Operation, writes: &Writes) -> Self {
+        let is_deferrable = matches!(operation, Operation::Deferrable(_));
         let (operation, holder) = match operation {
+            Operation::Deferrable(change) => (change.into_operation(), None),
             Operation::CreateReserved(create) => {
                 let ReservedCreate { path, write_type, holder } = *create;
                 let create = Operation::Create {
@@ -64,7 +69,13 @@ impl<'a> Item<'a> {
         };
         let caller = Caller { client: principal.client, serial };
         let description = Description::of(&operation, |file| writes.is_attempt(file));
-        Self { principal, caller, operation, description, holder }
+        Self { principal, caller, operation, description, holder, is_deferrable }
+    }
+
+    fn reliance(&self) -> Reliance {
+        let is_unpersisted = |(_, options): (_, CreateOptions<'_>)| !options.write_type.is_persisted_at_close();
+        let waits_for_store = !self.is_deferrable && !CreateOptions::of(&self.operation).is_some_and(is_unpersisted);
+        Reliance::of(self.principal, self.caller.serial, waits_for_store)
     }
 }
 
@@ -355,24 +366,28 @@ impl Service {
         let lock_requests = item.description.locks.as_ref().map_err(Failure::clone)?;
         let Item { principal, .. } = *item;
         self.access.authorize(principal, &item.operation).await?;
+        let reliance = item.reliance();
         let prepared = match &item.operation {
             create if let Some((_, options)) = CreateOptions::of(create) => {
-                self.writes.prepare_create(principal, &lock_requests[0].path, options, batch_cache).await
+                self.writes.prepare_create(principal, &lock_requests[0].path, options, reliance, batch_cache).await
             }
             Operation::Mkdir { path: _, parents, attributes } => {
                 let path = &lock_requests[0].path;
-                let mkdir = self.intents.prepare_mkdir(principal, path, *parents, attributes.as_deref(), batch_cache);
+                let mkdir =
+                    self.intents.prepare_mkdir(principal, path, *parents, attributes.as_deref(), reliance, batch_cache);
                 let Some(mkdir) = mkdir.await? else { return Ok(None) };
                 Ok(mkdir)
             }
             Operation::Delete { path: _, recursive } => {
-                self.intents.prepare_delete(&lock_requests[0].path, *recursive, Links::of(principal)).await
+                self.intents.prepare_delete(&lock_requests[0].path, *recursive, Links::of(principal), reliance).await
             }
             Operation::Rename { from, to, overwrite } => {
                 let from = NamespacePath::parse(from)?;
                 let to = NamespacePath::parse(to)?;
-                let rename =
-                    self.intents.prepare_rename(&from, &to, *overwrite, Links::of(principal), batch_cache).await?;
+                let rename = self
+                    .intents
+                    .prepare_rename(&from, &to, *overwrite, Links::of(principal), reliance, batch_cache)
+                    .await?;
                 self.access.check_move_of_link(&principal.user, &rename)?;
                 // A caller who sees symbolic links can have two names of one file only by a hard link.
                 if Links::of(principal) == Links::Followed {
@@ -383,10 +398,10 @@ impl Service {
             Operation::Link(from, to) => Box::pin(self.intents.prepare_link(from, to, batch_cache)).await,
             Operation::Exchange(one, other) => Box::pin(self.intents.prepare_exchange([one, other])).await,
             Operation::SetAttributes { path: _, attributes } => {
-                self.settings.prepare_set_attributes(&lock_requests[0].path, attributes).await
+                self.settings.prepare_set_attributes(&lock_requests[0].path, attributes, reliance).await
             }
             Operation::SetExtendedAttribute(change) => {
-                self.settings.prepare_set_extended(&lock_requests[0].path, change).await
+                self.settings.prepare_set_extended(&lock_requests[0].path, change, reliance).await
             }
             Operation::Access(operation) => Box::pin(self.access.prepare_access(principal, operation)).await,
             Operation::Identify(path) => {
@@ -414,7 +429,7 @@ impl Service {
         self.writes.check_marker_order(item.caller, &prepared)?;
         Ok(Some(match (prepared, item.holder) {
             (Change::Create(create), Some(holder)) => Change::CreateReserved { create: Box::new(create), holder },
-            (prepared, _) => prepared,
+            (prepared, _) => self.intents.defer_if_possible(prepared, item.is_deferrable),
         }))
     }
 

@@ -85,6 +85,7 @@ impl Service {
             Operation::Locks(file) => {
                 Ok(Outcome::Locks(Box::new(self.leader.state(|state| state.locks(file, now_ms)))))
             }
+            Operation::AwaitBacklog(worker) => Ok(self.writes.await_urgent_files(*worker).await),
             Operation::PersistCondition { attempt } => self.writes.attempt_condition(*attempt),
             Operation::WaitReason { path } => self.resolver.wait_reason(caller, &NamespacePath::parse(path)?),
             Operation::WallClock { worker, time_ms } => {

@@ -29,6 +29,7 @@ fn describe(operation: &Operation) -> Option<(&'static str, &str)> {
         Operation::Open { path, .. } => ("open", path),
         Operation::Create { path, .. } => ("create", path),
         Operation::CreateReserved(create) => ("create", &create.path),
+        Operation::Deferrable(change) => (operation.rule().action, change.path()),
         Operation::Mkdir { path, .. } => ("mkdir", path),
         Operation::Delete { path, .. } => ("delete", path),
         Operation::Link(_, to) => ("link", to),

@@ -13,6 +13,7 @@
 //! | forget ended metadata leases | twice a minute |
 //! | read the queues with the change events of stores | all the time |
 //! | store attributes in their buckets, and evict them from the log | several times a second |
+//! | give buckets the changes that were deferred | several times a second |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -49,6 +50,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
     service.intents.resume_exchanges();
     let tasks: [(&str, futures::future::BoxFuture<'static, ()>); _] = [
         ("intents", Box::pin(conclude_intents(Arc::clone(service)))),
+        ("deferred changes", Box::pin(Arc::clone(&service.intents).keep_catching_up())),
         ("expiry", Box::pin(run_expiry(Arc::clone(service)))),
         ("recovery", Box::pin(run_recovery(Arc::clone(service)))),
         ("lineage", Box::pin(Arc::clone(&service.jobs).run_lineage())),

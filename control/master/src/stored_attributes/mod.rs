@@ -34,7 +34,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::callers::{ESCAPE, hiding_name};
 use crate::failure;
 use crate::leader::Leader;
-use crate::state::{BucketChange, Change, Command, LOG_FORMAT, Overlay, State};
+use crate::state::{ATTRIBUTES_FORMAT, BucketChange, Change, Command, Overlay, State};
 use crate::stores::table::Mounted;
 use known::Known;
 
@@ -129,7 +129,7 @@ impl StoredAttributes {
     /// Whether a request for a path need not wait for [`Self::load`].
     #[inline]
     pub(crate) fn is_loaded(&self, state: &State, path: &str, now_ms: u64) -> bool {
-        if !self.leader.stores.has_remote() || state.log_format() < LOG_FORMAT {
+        if !self.leader.stores.has_remote() || state.log_format() < ATTRIBUTES_FORMAT {
             return true;
         }
         let Ok(path) = NamespacePath::parse(path) else { return true };
@@ -269,7 +269,7 @@ impl StoredAttributes {
         let mounted = self.leader.stores.find(mount)?;
         if !self.leader.state(|state| state.is_bucket(mount)) {
             let is_bucket = mounted.open().is_some_and(|store| store.bucket().is_some());
-            if !is_bucket || self.leader.state(State::log_format) < LOG_FORMAT {
+            if !is_bucket || self.leader.state(State::log_format) < ATTRIBUTES_FORMAT {
                 return Ok(None);
             }
             self.leader.propose(None, Change::Bucket(mount, Box::new(BucketChange::Recognize))).await?;

@@ -7,17 +7,19 @@
 //! reason the end of every other publication is logged under that lock.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use citius_understore::KeptAttributes;
 use citius_wire::{
     Access, BacklogInfo, ExitCode, Failure, FileKey, NamespacePath, Outcome, PersistJob, PersistOrders, PersistReport,
-    Right, Status,
+    Right, Status, WorkerId,
 };
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::Writes;
-use super::persist_plan::{Failures, PersistPlan, UNCOMMITTED_PAUSE_MS};
+use super::persist_plan::{Failures, PersistPlan, first_pause_ms};
 use super::writing::{Published, WRITE_MS_MAX};
 use crate::callers::Viewer;
 use crate::failure;
@@ -27,9 +29,14 @@ use crate::namespace::reading::{CAPABILITY_USER, unpersisted_origin};
 use crate::namespace::resolve::{PathEntry, not_found, parse_store_path};
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Change, Command, Overlay, Reply, State, WorkerIncarnation, WriteOutcome, WrittenFile};
+use crate::stores::table::Mounted;
 
 /// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
 pub(super) const BACKLOG_FILES_MAX: usize = 100_000;
+/// How long the question of a worker for urgent files is held.
+const AWAIT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The workers of further files hear of them with their next heartbeat.
+const WAKING_FILES_MAX: usize = 1024;
 
 /// Which files of the backlog count.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,12 +46,26 @@ pub(crate) enum BacklogScope {
     Committed,
 }
 
+impl BacklogScope {
+    fn has(self, state: &State, file: WrittenFile) -> bool {
+        self == Self::All || !(state.is_uncommitted(file) || state.is_upload_file(file))
+    }
+}
+
 /// The master's knowledge about the backlog that is not in the log. Its mutexes are taken before the state's lock.
 #[derive(Default)]
 pub(crate) struct Persisting {
     pub(crate) plan: Mutex<PersistPlan>,
     /// The path locks of attempts with an intent, by their ids.
     locks: Mutex<HashMap<FileKey, LockGuard>>,
+    /// By worker: notified when a program waits for one of its files.
+    urgencies: Mutex<HashMap<WorkerId, Arc<Notify>>>,
+}
+
+impl Persisting {
+    fn urgency_of(&self, worker: WorkerId) -> Arc<Notify> {
+        Arc::clone(self.urgencies.lock().entry(worker).or_default())
+    }
 }
 
 /// Whether a lock waits behind deletes and renames that wait for a directory above it.
@@ -80,10 +101,34 @@ impl Writes {
         Ok(Outcome::Done)
     }
 
-    /// See [`PersistPlan::hasten`].
-    pub(crate) fn hasten(&self, path: &NamespacePath, until_ms: u64) {
+    /// Lets the files at and below a path begin at once that were closed until then.
+    pub(crate) fn hasten(&self, path: &NamespacePath, until_ms: u64, scope: BacklogScope) {
         let mut plan = self.persisting.plan.lock();
-        self.leader.state(|state| plan.hasten(state, path, until_ms));
+        self.leader.state(|state| {
+            let is_awaited = |file: &WrittenFile| {
+                state.backlog().get(file.key).is_some_and(|entry| entry.since_ms <= until_ms) && scope.has(state, *file)
+            };
+            self.hasten_files(&mut plan, state, &state.files_below(path).filter(is_awaited).collect::<Vec<_>>());
+        });
+    }
+
+    /// The same for these files. Wakes the workers that are likely to get them.
+    pub(super) fn hasten_files(&self, plan: &mut PersistPlan, state: &State, files: &[WrittenFile]) {
+        plan.hasten_files(state, files.iter().copied());
+        let is_new = |file: &&WrittenFile| {
+            state.backlog().get(file.key).is_some_and(|entry| entry.attempt.is_none())
+                && !plan.failures.contains_key(&file.key)
+        };
+        let ring = state.persisting_ring();
+        for owner in files.iter().take(WAKING_FILES_MAX).filter(is_new).filter_map(|file| ring.owner(file.place, 0)) {
+            self.persisting.urgency_of(ring.members[owner.member].worker).notify_one();
+        }
+    }
+
+    /// Answers [`citius_wire::Operation::AwaitBacklog`].
+    pub(crate) async fn await_urgent_files(&self, worker: WorkerId) -> Outcome {
+        drop(tokio::time::timeout(AWAIT_TIMEOUT, self.persisting.urgency_of(worker).notified()).await);
+        Outcome::Done
     }
 
     /// Lets the next attempt at a file begin without a pause.
@@ -243,6 +288,14 @@ impl Writes {
         self.persisting.plan.lock().must_hold_writer(path, pending, now_ms)
     }
 
+    /// See [`citius_wire::MountInfo::holds_back`]. With a fuller backlog no file would wait.
+    pub(crate) fn can_hold_back(&self, mounted: &Mounted) -> bool {
+        let (files, bytes) = self.leader.state(|state| state.backlog().size_of(mounted.id));
+        mounted.open().is_some_and(|store| store.bucket().is_some())
+            && files < BACKLOG_FILES_MAX / 2
+            && bytes < self.leader.config.backlog_bytes_max / 2
+    }
+
     /// Describes the backlog of a mount if it is full.
     pub(crate) fn full_backlog(&self, state: &State, mount: &crate::state::Mount) -> Option<String> {
         let (files, bytes) = state.backlog().size_of(mount.id);
@@ -261,10 +314,8 @@ impl Writes {
         viewer: Viewer<'_>,
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        if scope == BacklogScope::All {
-            // Its `Persist` may have gone to an earlier leader.
-            self.hasten(&path, until_ms);
-        }
+        // Its `Persist`, if it has sent one, may have gone to an earlier leader.
+        self.hasten(&path, until_ms, scope);
         let info = self.backlog_info(&path, until_ms, scope, viewer);
         if info.files == 0 {
             self.check_no_conflict(&path, viewer)?;
@@ -288,14 +339,12 @@ impl Writes {
             let mut failing = Vec::new();
             for (key, entry) in state.backlog().iter().filter(|(_, entry)| entry.since_ms <= until_ms) {
                 let file = state.file(key).expect("the backlog holds files");
-                let is_in_scope =
-                    || scope == BacklogScope::All || !(state.is_uncommitted(file) || state.is_upload_file(file));
-                if (path.is_root() || state.path_of(file).is_under(path)) && is_in_scope() {
+                if (path.is_root() || state.path_of(file).is_under(path)) && scope.has(state, file) {
                     info.files += 1;
                     info.bytes = info.bytes.saturating_add(file.length);
                     let age_ms = now_ms.saturating_sub(entry.since_ms);
                     if age_ms > info.oldest_age_ms {
-                        let held_ms = if state.is_uncommitted(file) { UNCOMMITTED_PAUSE_MS } else { 0 };
+                        let held_ms = first_pause_ms(state, file);
                         info.oldest_age_ms = info.oldest_age_ms.max(age_ms.saturating_sub(held_ms));
                     }
                     let failed = |cause: WrittenFile| {
@@ -316,7 +365,28 @@ impl Writes {
                 (info.failing_files, info.failure) = (info.files, Some(Failure::new(Status::Unavailable, message)));
             }
         });
+        drop(plan);
+        self.add_deferred(&mut info, path, until_ms, viewer);
         info
+    }
+
+    /// Each deferred change counts as a file without bytes.
+    fn add_deferred(&self, info: &mut BacklogInfo, path: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
+        let awaited: Vec<_> = self.leader.state(|state| {
+            let around = state.deferred_around(path).map(|(path, deferred)| (path, deferred.since_ms));
+            around.filter(|(_, since_ms)| *since_ms <= until_ms).collect()
+        });
+        for (path, since_ms) in awaited {
+            info.files += 1;
+            info.oldest_age_ms = info.oldest_age_ms.max(info.now_ms.saturating_sub(since_ms));
+            let Some(last) = self.intents.catch_up_failures.of(&path) else { continue };
+            info.failing_files += 1;
+            info.failure.get_or_insert_with(|| {
+                let failure =
+                    Failure::new(last.status, format!("the bucket has not taken the change of {path}: {last}"));
+                if self.leader.state(|state| viewer.sees(state, &path)) { failure } else { Viewer::hidden(&failure) }
+            });
+        }
     }
 
     pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {

@@ -32,7 +32,12 @@ impl Writes {
         let asked_ms = *self.waiting_markers.0.lock().get_or_insert(caller, || self.leader.now_ms());
         let mut plan = self.persisting.plan.lock();
         self.leader.state(|state| {
-            plan.hasten_files(state, state.files_before(&marker, asked_ms));
+            self.hasten_files(&mut plan, state, &state.files_before(&marker, asked_ms).collect::<Vec<_>>());
+            if let Some(path) = state.removal_before(&marker, asked_ms) {
+                let message =
+                    format!("{marker} waits until {path} has left its bucket: `citius cluster` shows the backlog");
+                return Err(Failure::new(Status::Busy, message));
+            }
             let is_lost = |file| state.presence(file) == Presence::Lost && !state.is_recoverable(file);
             let Some(file) = state.files_before(&marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
                 return Ok(());

@@ -5,10 +5,11 @@
 //! the earlier files of its directory. A file that keeps growing is uploaded in proportion to time, and not at each close.
 //! Each new version cancels the upload of the last, so the writers of a file that never rests must give way now and then.
 
-use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId};
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId, is_temporary_path};
 use hashbrown::{HashMap, HashSet};
 
 use super::backlog::BACKLOG_FILES_MAX;
+use crate::changes::catch_up::REST_MS;
 use crate::mounts::access::Excluded;
 use crate::state::{State, WrittenFile};
 
@@ -30,7 +31,9 @@ const HOLD_MS_MAX: u64 = 15_000;
 /// The parts of most multipart uploads are deleted within this time, so the under-store gets their bytes only once.
 const PART_PAUSE_MS: u64 = 60_000;
 /// Most jobs rename their output within this time, which an object store would have to do by copying.
-pub(super) const UNCOMMITTED_PAUSE_MS: u64 = 3_600_000;
+const UNCOMMITTED_PAUSE_MS: u64 = 3_600_000;
+/// The same for other files with temporary names.
+const TEMPORARY_PAUSE_MS: u64 = 60_000;
 
 /// The failed attempts for one file.
 pub(crate) struct Failures {
@@ -84,16 +87,10 @@ impl PersistPlan {
         self.pauses.retain(|path, _| !path.is_under(top));
     }
 
-    /// Lets the files at and below a path begin that were closed until then.
-    pub(crate) fn hasten(&mut self, state: &State, top: &NamespacePath, until_ms: u64) {
-        let is_awaited =
-            |file: &WrittenFile| state.backlog().get(file.key).is_some_and(|entry| entry.since_ms <= until_ms);
-        self.hasten_files(state, state.files_below(top).filter(is_awaited));
-    }
-
+    /// Lets these files begin without their first pause.
     pub(crate) fn hasten_files(&mut self, state: &State, files: impl Iterator<Item = WrittenFile>) {
         let files = files.flat_map(|file| state.files_awaited_by(file).chain([file]));
-        self.hastened.extend(files.filter(|file| first_pause_ms(state, *file).is_some()).map(|file| file.key));
+        self.hastened.extend(files.filter(|file| first_pause_ms(state, *file) > 0).map(|file| file.key));
     }
 
     /// Notes a new writer of a path, and returns whether it must wait for the upload of the `pending` version.
@@ -149,10 +146,7 @@ impl PersistPlan {
             !is_draining
                 && bytes < backlog_bytes_max / 2
                 && files < BACKLOG_FILES_MAX / 2
-                && backlog
-                    .get(file.key)
-                    .zip(first_pause_ms(state, *file))
-                    .is_some_and(|(entry, ms)| now_ms < entry.since_ms + ms)
+                && backlog.get(file.key).is_some_and(|entry| now_ms < entry.since_ms + first_pause_ms(state, *file))
                 && !self.hastened.contains(&file.key)
         };
         let is_ready = |file: &WrittenFile| {
@@ -195,12 +189,21 @@ impl PersistPlan {
     }
 }
 
-/// How long a file waits that is likely to be gone from its path soon.
-fn first_pause_ms(state: &State, file: WrittenFile) -> Option<u64> {
+/// How long a file waits for a rename or a delete that would save its upload.
+pub(super) fn first_pause_ms(state: &State, file: WrittenFile) -> u64 {
+    let path = state.path_of(file);
+    let store_path = state.mount(file.mount).and_then(|mount| path.relative_to(&mount.path)).unwrap_or_default();
     if state.is_upload_file(file) {
-        return Some(PART_PAUSE_MS);
+        PART_PAUSE_MS
+    } else if state.is_uncommitted(file) {
+        UNCOMMITTED_PAUSE_MS
+    } else if !state.is_bucket(file.mount) {
+        0
+    } else if is_temporary_path(store_path) {
+        TEMPORARY_PAUSE_MS
+    } else {
+        REST_MS
     }
-    state.is_uncommitted(file).then_some(UNCOMMITTED_PAUSE_MS)
 }
 
 fn slots(file: WrittenFile) -> u64 {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::Writes;
 use crate::changes::on_files::{keep_settable, makes_real_links};
-use crate::state::{Change, LOG_FORMAT, SetOccasion, SetOnFile, WrittenFile, split};
+use crate::state::{ATTRIBUTES_FORMAT, Change, SetOccasion, SetOnFile, WrittenFile, split};
 
 /// Far more than are published at the same time.
 const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
@@ -37,8 +37,12 @@ impl Writes {
         };
         let wanted = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(*id).map_or(*id, |(file, _)| file))?;
-            let kept =
-                self.leader.stores.get(file.mount).filter(|_| state.log_format() >= LOG_FORMAT)?.kept_attributes();
+            let kept = self
+                .leader
+                .stores
+                .get(file.mount)
+                .filter(|_| state.log_format() >= ATTRIBUTES_FORMAT)?
+                .kept_attributes();
             let mut wanted = state.attributes_to_publish(file, attributes.as_ref().map(|given| &given.attributes));
             wanted.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE && !makes_real_links(state, kept));
             Some(keep_settable(wanted, kept))

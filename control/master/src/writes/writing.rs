@@ -14,6 +14,7 @@ use crate::changes::hidden_versions::check_replaceable;
 use crate::failure;
 use crate::leader::Leader;
 use crate::metadata_cache::FoundFile;
+use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
 use crate::state::{AbortReason, Change, Create, Mount, WorkerIncarnation, WrittenFile};
@@ -56,6 +57,7 @@ impl Writes {
         principal: &Principal,
         path: &NamespacePath,
         options: CreateOptions<'_>,
+        reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
         let block_bytes = if options.block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { options.block_bytes };
@@ -69,15 +71,14 @@ impl Writes {
         // First, because the rights and the writer of another file at this path do not matter.
         options.terms.iter().try_for_each(|terms| self.leader.state(|state| state.check_id(path, terms.id)))?;
         self.check_write_type(&principal.user, path, options.write_type)?;
-        let (resolved, replaces) = self.resolve_target(principal, path, options, batch_cache).await?;
+        let (resolved, replaces) = self.resolve_target(principal, path, options, reliance, batch_cache).await?;
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }
-        if matches!(resolved.entry, PathEntry::Missing) {
-            self.resolver.note_new_file(&resolved.mounted, path);
-            if !self.leader.state(|state| state.is_bucket(resolved.mounted.id)) {
-                self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
-            }
+        if matches!(resolved.entry, PathEntry::Missing)
+            && !self.leader.state(|state| state.is_bucket(resolved.mounted.id))
+        {
+            self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
         }
         let create = Create {
             path: path.as_str().to_owned(),
@@ -115,22 +116,22 @@ impl Writes {
         principal: &Principal,
         path: &NamespacePath,
         CreateOptions { overwrite, parents, terms, .. }: CreateOptions<'_>,
+        reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
         let user = &*principal.user;
         let attributes = terms.map(|terms| &terms.attributes);
-        if let Some(resolved) = self.resolver.resolve_in_burst(path) {
-            resolved.mounted.check_writable(path)?;
-            let new = NewName {
-                mounted: &resolved.mounted,
-                path,
-                kind: EntryKind::File,
-                parents: Parents::Exist,
-                attributes,
-            };
-            return self.claim_name(user, new, terms, batch_cache).await.map(|()| (resolved, None));
-        }
-        let (resolved, directory) = self.resolver.resolve_in_directory(path, batch_cache).await?;
+        // Terms that the cache does not meet may be those of another program's version.
+        let meets_terms = |assumed: &ResolvedPath| {
+            let version = if let PathEntry::StoredFile(file) = &assumed.entry { Some(file.version) } else { None };
+            let check = |terms| self.leader.state(|state| state.check_terms(assumed.mounted.id, path, terms, version));
+            terms.is_none_or(|terms| check(terms).is_ok())
+        };
+        let may_replace = overwrite && reliance == Reliance::Cached;
+        let (resolved, directory) = match self.resolver.assume_new(path, reliance, batch_cache).await {
+            Some(assumed) if assumed.entry.may_be_taken(may_replace) && meets_terms(&assumed) => (assumed, None),
+            _ => self.resolver.resolve_in_directory(path, batch_cache).await?,
+        };
         resolved.mounted.check_writable(path)?;
         let exists = || {
             Failure::new(
@@ -146,7 +147,7 @@ impl Writes {
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if !overwrite => return Err(exists()),
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
                 self.access.check_replacement(user, path, terms)?;
-                self.intents.version_to_replace(&resolved, path).await?
+                self.intents.version_to_replace(&resolved, path, reliance).await?
             }
             PathEntry::Missing => {
                 let new = NewName {
@@ -157,7 +158,10 @@ impl Writes {
                     attributes,
                 };
                 self.claim_name(user, new, terms, batch_cache).await?;
-                let made = self.intents.ensure_parent(&resolved, path, directory, parents, batch_cache).await?;
+                let made = self
+                    .intents
+                    .ensure_parent(&resolved, path, directory, parents.then_some(reliance), batch_cache)
+                    .await?;
                 if !made.is_empty() {
                     self.intents.note_new_directories(principal, made).await?;
                 }

@@ -210,6 +210,11 @@ impl State {
         }
     }
 
+    /// Whether a path in a bucket has rights of its own that keep some user out.
+    pub(crate) fn is_private(&self, mount: MountId, store_path: &str) -> bool {
+        self.entries.stored_at(mount, store_path).is_some_and(|entry| entry.is_private())
+    }
+
     /// The entry of a path, if it has one.
     pub(crate) fn entry_at(&self, path: &NamespacePath) -> Option<&Entry> {
         let (mount, store_path) = self.locate_in_mount(path).ok()?;

@@ -169,7 +169,7 @@ impl Entries {
     }
 
     /// `None` also if the mount is of no bucket.
-    fn stored_at(&self, mount: MountId, path: &str) -> Option<StoredEntry> {
+    pub(super) fn stored_at(&self, mount: MountId, path: &str) -> Option<StoredEntry> {
         StoredEntry::of(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
     }
 

@@ -8,6 +8,7 @@ mod cache_rules;
 mod cluster;
 mod conditions;
 mod copies;
+mod deferred;
 mod edge;
 mod jobs;
 mod lineage;

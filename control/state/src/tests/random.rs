@@ -486,6 +486,7 @@ impl Cluster {
 fn name_of(change: &Change) -> &'static str {
     match change {
         Change::Init { .. } => "Init",
+        Change::Deferred(_) => "Deferred",
         Change::MountAdd { .. } => "MountAdd",
         Change::MountRemove { .. } => "MountRemove",
         Change::MountSet { .. } => "MountSet",

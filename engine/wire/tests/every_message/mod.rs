@@ -466,6 +466,7 @@ fn mount_info() -> MountInfo {
         sync_interval_ms: -1,
         traffic: Box::new(traffic()),
         attributed_paths: 0,
+        holds_back: false,
     }
 }
 

@@ -46,7 +46,7 @@ pub use spool::SpoolSpace;
 pub use state::FILE_BYTES_MAX;
 pub use tracked::TrackedFile;
 
-use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status};
+use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteType};
 use base::Base;
 use citius_wire::{ClientId, Properties};
 use spool::{Need, Spool};
@@ -54,6 +54,8 @@ use state::{Phase, Progress, Refusal, Resize, Route, State, Step};
 
 /// Bytes that are copied at once.
 const CHUNK_BYTES: u64 = 4 << 20;
+/// A longer file goes to its bucket while it is written, whatever its name.
+const HELD_BACK_BYTES_MAX: u64 = 1 << 30;
 
 /// The first content of a draft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +96,8 @@ pub struct Draft {
     /// The state says whether a write may overwrite.
     options: CreateOptions,
     owner: Owner,
+    /// See [`Draft::hold_back_temporary`].
+    may_hold_back: bool,
     /// See [`Draft::take_rebased`].
     is_rebased: bool,
 }
@@ -196,6 +200,12 @@ impl Draft {
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }
 
+    /// From now on, a `cache-through` draft is published as `async-through` while it has a [temporary
+    /// name](AsyncClient::can_hold_back). Whoever renames it must [wait](AsyncClient::wait_for_uploads) for its upload.
+    pub fn hold_back_temporary(&mut self) {
+        self.may_hold_back = self.options.write_type == WriteType::CacheThrough;
+    }
+
     /// Whether there is something to publish.
     pub fn is_dirty(&self) -> bool {
         self.state.is_dirty()
@@ -239,6 +249,7 @@ impl Draft {
             metadata: Properties::new(),
             options,
             owner,
+            may_hold_back: false,
             is_rebased: false,
         }
     }
@@ -310,8 +321,15 @@ impl Draft {
             Route::Spool | Route::RewindAndSpool => self.spool.write(start, bytes, Need::OnlyCopy)?,
             Route::SpoolOrStream if self.spool.write(start, bytes, Need::OnlyCopy).is_ok() => {}
             Route::SpoolOrStream | Route::Stream => {
+                if start + count > HELD_BACK_BYTES_MAX {
+                    self.restart_if_held_back().await;
+                }
                 start = self.stream_until_done(bytes, offset).await?;
                 if self.state.is_spooled() && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
+                    // Without a spare copy, a full journal would end it.
+                    if self.restart_if_held_back().await {
+                        start = self.stream_until_done(bytes, offset).await?;
+                    }
                     self.state.lose_spare_copy();
                     self.spool.clear();
                 }

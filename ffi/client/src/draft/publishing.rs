@@ -89,7 +89,9 @@ impl Draft {
 
     pub(super) async fn create_writer(&self, overwrite: bool, terms: &WriteTerms) -> Result<Box<AsyncWriter>, Error> {
         let client = &self.file.client;
-        let options = CreateOptions { overwrite, write_type: self.write_type(), ..self.options };
+        let is_held_back = self.may_hold_back && Box::pin(client.can_hold_back(&self.file.path)).await?;
+        let write_type = if is_held_back { WriteType::AsyncThrough } else { self.write_type() };
+        let options = CreateOptions { overwrite, write_type, ..self.options };
         let created = match self.holder() {
             Some(holder) => Box::pin(client.create_reserved(&self.file.path, options.write_type, holder)).await,
             None => Box::pin(client.create_with(&self.file.path, options, terms)).await,
@@ -149,6 +151,31 @@ impl Draft {
         }
     }
 
+    /// Ends a writer that is `async-through` only because of its name, and returns whether there was one. The next one
+    /// has the draft's own write type.
+    pub(super) async fn restart_if_held_back(&mut self) -> bool {
+        let is_held_back = self.end_holding_back();
+        if is_held_back {
+            self.abort_writer_for_restart().await;
+        }
+        is_held_back
+    }
+
+    fn end_holding_back(&mut self) -> bool {
+        let is_held_back = self.writer.as_ref().is_some_and(|writer| writer.write_type() != self.write_type());
+        is_held_back && core::mem::take(&mut self.may_hold_back)
+    }
+
+    /// A file that the journals have no room for can still go straight to its bucket, so it has only lost its writer.
+    fn soften(&mut self, error: Error) -> Error {
+        match error.status() {
+            Status::NoSpace | Status::Aborted if self.end_holding_back() => {
+                Error::new(Status::Aborted, error.message())
+            }
+            _ => error,
+        }
+    }
+
     /// Whether the spool has all that another writer needs.
     fn can_start_over(&self) -> bool {
         let is_spooled = self.state.is_spooled() && (self.spool.bytes() > 0 || self.spool.has_room(1));
@@ -183,6 +210,7 @@ impl Draft {
         if !self.can_start_over() {
             return Err(error);
         }
+        let error = self.soften(error);
         let now = retries.elapsed();
         let pause = retries.attempts.pause_after(error.status(), now).ok_or(error)?;
         self.abort_writer_for_restart().await;
@@ -380,7 +408,7 @@ impl Draft {
                 self.writer = None;
                 return Ok(written.version);
             }
-            Err(error) => error,
+            Err(error) => self.soften(error),
         };
         if !retries.attempts.may_pass(error.status(), retries.elapsed()) && !self.state.is_interim() {
             self.abort_writer().await;

@@ -5,8 +5,8 @@ use crate::client::{AsyncClient, connect_patiently};
 use crate::config::Config;
 use crate::error::Error;
 use citius_wire::{
-    Attributes, CLOSE_NOTICE, ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX, LockChange,
-    LockedFile, NamespacePath, Operation, Outcome, Serial, StableId, Status,
+    Attributes, CLOSE_NOTICE, ClientId, DeferrableChange, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks,
+    LOCKS_MAX, LockChange, LockedFile, NamespacePath, Operation, Outcome, Serial, StableId, Status, WriteType,
 };
 
 /// A change for [`AsyncClient::change_once`]. Its fields are the arguments of the call with the same name.
@@ -144,12 +144,29 @@ impl AsyncClient {
     /// Makes a change under an id that the caller has stored. If that is of a dead client of the same user, this repeats its change: the master
     /// executes it only once, and returns the first result.
     ///
+    /// With `async-through`, a bucket may get the change only later, as it gets such a file.
+    ///
     /// # Errors
     /// Any status that the master returns.
-    pub async fn change_once(&self, (client, serial): (ClientId, Serial), change: PathChange<'_>) -> Result<(), Error> {
+    pub async fn change_once(
+        &self,
+        (client, serial): (ClientId, Serial),
+        change: PathChange<'_>,
+        write_type: WriteType,
+    ) -> Result<(), Error> {
         let change = self.operation_of(change).await?;
         let sender = if client == self.id() { self.clone() } else { Box::pin(self.stand_in_for(client)).await? };
-        match Box::pin(sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable)).await? {
+        let send =
+            |change| Box::pin(sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable));
+        let outcome = match DeferrableChange::of(&change).filter(|_| write_type == WriteType::AsyncThrough) {
+            Some(deferrable) => match send(Operation::Deferrable(Box::new(deferrable))).await {
+                // The master is of an earlier release.
+                Err(error) if error.status() == Status::Unsupported => send(change).await,
+                outcome => outcome,
+            },
+            None => send(change).await,
+        };
+        match outcome? {
             Outcome::Done => Ok(()),
             _ => Err(self.unexpected_outcome()),
         }

@@ -3,11 +3,12 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::namespace::parse_path;
-use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome};
+use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, is_at_or_below, is_temporary_path};
 use std::time::Duration;
 
-/// How often the master is asked for the files that are left.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The master is asked for the files that are left after an eighth of the time so far, within these bounds.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(4);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 impl AsyncClient {
     /// Has the `must-cache` files at and below a path written to their under-store in the background, and failed files
@@ -58,6 +59,33 @@ impl AsyncClient {
         self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, |_| Ok(())).await
     }
 
+    /// As [`AsyncClient::persist_with_progress`], but leaves `must-cache` files alone. The path need not exist.
+    ///
+    /// # Errors
+    /// As that call.
+    pub async fn wait_for_uploads(
+        &self,
+        path: &str,
+        on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let query = |until_ms| Operation::Backlog { path: path.to_owned(), until_ms };
+        self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, on_progress).await
+    }
+
+    /// Whether a file at a path is best uploaded after its rename: its name is temporary, and it is in a bucket.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn can_hold_back(&self, path: &str) -> Result<bool, Error> {
+        if !is_temporary_path(path) {
+            return Ok(false);
+        }
+        let mounts = Box::pin(self.mounts()).await?;
+        let above = mounts.iter().filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')));
+        let mount = above.max_by_key(|mount| mount.path.len());
+        Ok(mount.is_some_and(|mount| mount.holds_back && is_temporary_path(&path[mount.path.len()..])))
+    }
+
     async fn wait_for_backlog(
         &self,
         mut left: BacklogInfo,
@@ -67,8 +95,10 @@ impl AsyncClient {
         on_progress(&left)?;
         let until_ms = left.now_ms;
         let mut deadline = self.0.deadline();
+        let runtime = self.0.config.runtime;
+        let began = runtime.now();
         while left.files > 0 {
-            self.0.config.runtime.sleep(POLL_INTERVAL).await;
+            runtime.sleep((runtime.elapsed(began) / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
             let latest = self.backlog(query(until_ms)).await?;
             let before = core::mem::replace(&mut left, latest);
             on_progress(&left)?;

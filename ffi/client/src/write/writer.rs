@@ -401,6 +401,10 @@ impl AsyncWriter {
         written
     }
 
+    pub(crate) fn write_type(&self) -> WriteType {
+        self.created.write_type
+    }
+
     /// For a write with terms: whether its path has no file.
     pub(crate) fn is_new_file(&self) -> bool {
         self.created.is_new_file

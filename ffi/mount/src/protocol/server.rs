@@ -13,7 +13,7 @@ use crate::mount::{Callers, Session};
 use crate::tree::{Accounts, NodeId, Vfs};
 use citius_client::{AsyncClient, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
 use citius_rpc::Spin;
-use citius_wire::Interface;
+use citius_wire::{BacklogInfo, Interface};
 use core::panic::AssertUnwindSafe;
 use core::time::Duration;
 use futures::FutureExt;
@@ -24,6 +24,7 @@ use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// Longer reads and writes are copied by other threads.
@@ -32,6 +33,7 @@ const INLINE_BYTES_MAX: u32 = 128 << 10;
 const THREAD_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 /// The pause while the process has no thread or memory left for a mount.
 const SHORTAGE_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a server that is to end looks whether it can.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -41,6 +43,8 @@ pub struct ServerConfig {
     pub root: NamespacePath,
     /// Where a file is when it has been closed.
     pub write_type: WriteType,
+    /// Whether a `cache-through` file with a temporary name is uploaded only by its rename.
+    pub holds_back_temporary: bool,
     /// Room for the changes of open files.
     pub spool: SpoolSpace,
     /// How long the kernel answers `stat` by itself without a lease.
@@ -130,8 +134,16 @@ impl Server {
         session: Session,
         drafts_dir: &Path,
     ) -> io::Result<Arc<Self>> {
-        let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, wants_leases, callers } =
-            config;
+        let ServerConfig {
+            root,
+            write_type,
+            holds_back_temporary,
+            spool,
+            attribute_timeout,
+            wants_passthrough,
+            wants_leases,
+            callers,
+        } = config;
         let Session { device, nodes, number } = session;
         let acts_for_callers = callers == Callers::ClusterUsers;
         let [users, groups]: [Box<dyn Accounts>; 2] = match callers.common_ids() {
@@ -150,6 +162,7 @@ impl Server {
             crate::tree::Config {
                 root,
                 write_type,
+                holds_back_temporary,
                 spool,
                 users,
                 groups,
@@ -206,6 +219,22 @@ impl Server {
         }
         self.close_when(|| true).await;
         self.vfs.finish().await.map_err(io::Error::other)
+    }
+
+    /// Waits until the under-stores have the changes of this mount, and logs what is left now and then.
+    ///
+    /// # Errors
+    /// If a store refuses them, or takes none for the client's time limit. The cluster keeps them, and goes on trying.
+    pub async fn wait_for_backlog(&self) -> io::Result<()> {
+        let mut reported = Instant::now();
+        let report = |left: &BacklogInfo| {
+            if left.files > 0 && reported.elapsed() >= PROGRESS_INTERVAL {
+                reported = Instant::now();
+                tracing::info!(changes = left.files, bytes = left.bytes, "the mount waits for its under-store");
+            }
+        };
+        let unsafe_changes = |error| io::Error::other(format!("not all changes are in their under-store: {error}"));
+        self.vfs.wait_for_backlog(report).await.map_err(unsafe_changes)
     }
 
     /// Whether the end of the mount would lose content.

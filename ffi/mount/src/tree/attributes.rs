@@ -205,6 +205,9 @@ impl Vfs {
             return Ok(found.ok_or(Errno::NODATA)?.1);
         };
         let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
+        if own == "location" {
+            return Ok(format!("{} {path}", Box::pin(self.client().cluster()).await?.cluster).into_bytes());
+        }
         let record = self.nodes.lock().get(id)?.record.clone();
         let number = match own {
             "pinned" => {

@@ -240,6 +240,7 @@ impl Editor<'_> {
         let id = self.id;
         let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
         if is_dirty {
+            self.tracked()?.path().into_iter().for_each(|path| vfs.note_change(path));
             Box::pin(self.confirm_locks()).await?;
             Box::pin(self.keep_rights()).await?;
         }

@@ -8,6 +8,7 @@
 //! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
 //! | `handle`, `open_file`, `editor` | how a file was opened; what its handles share; exclusive access to that |
 //! | `files`, `closes`, `logs` | opens, creates and writes; when a draft is published; when time does that |
+//! | `backlog` | the changes that their under-store gets later, and who waits for them |
 //! | `versions` | what an open file does when another host has changed it |
 //! | `moved_appends` | readers of appends that another host has overtaken |
 //! | `takeover` | how the next process goes on with drafts, and with the calls that were interrupted |
@@ -22,6 +23,7 @@
 
 mod acls;
 mod attributes;
+mod backlog;
 mod callers;
 mod closes;
 mod directories;
@@ -79,6 +81,8 @@ pub struct Config {
     pub root: NamespacePath,
     /// Where a file is when it has been published.
     pub write_type: WriteType,
+    /// Whether a `cache-through` file with a temporary name is uploaded only by its rename.
+    pub holds_back_temporary: bool,
     /// The room of all drafts. They outlive this process if it [saves them](SpoolSpace::saving_in).
     pub spool: SpoolSpace,
     /// The users of this host.
@@ -167,6 +171,8 @@ pub struct Shared {
     paths: PathLocks,
     listings: directories::Listings,
     leases: leases::Leases,
+    /// The path that contains all that this process may have left in the backlog; empty for the root.
+    backlog_top: Mutex<Option<String>>,
     /// In milliseconds, with the time of the answer.
     sync_intervals: Mutex<HashMap<MountId, (i64, Instant)>>,
 }
@@ -190,6 +196,7 @@ impl Vfs {
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
+            backlog_top: Mutex::default(),
             sync_intervals: Mutex::default(),
             callers: Mutex::default(),
             root: Caller::new(ROOT_UID, client),
@@ -247,7 +254,11 @@ impl Vfs {
     }
 
     fn new_draft(&self, file: TrackedFile) -> Draft {
-        Draft::of_mount(file, self.config.write_type, self.config.spool.clone(), self.holder)
+        let mut draft = Draft::of_mount(file, self.config.write_type, self.config.spool.clone(), self.holder);
+        if self.holds_back() {
+            draft.hold_back_temporary();
+        }
+        draft
     }
 
     fn now(&self) -> Instant {

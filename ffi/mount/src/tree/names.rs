@@ -162,6 +162,7 @@ impl Vfs {
     pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
         let change = self.name_change(parent, call);
+        self.note_change(&path);
         let victim = self.prepare_removal((parent, name), &path, &change).await?;
         let is_new = victim.as_ref().is_some_and(Editor::is_new);
         match change.execute(0, PathChange::Delete { path: &path, recursive: false }, &path).await {
@@ -173,8 +174,21 @@ impl Vfs {
 
     /// Renames a file or directory. Its open files are published first, and stay open.
     pub async fn rename(&self, from: Name<'_>, to: Name<'_>, overwrite: bool, call: Call) -> Result<()> {
-        let ([old, new], _guard) =
-            self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
+        let ([old, new], guard) = self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
+        self.note_change(&old);
+        self.note_change(&new);
+        self.rename_locked([from, to], [&old, &new], overwrite, call).await?;
+        drop(guard);
+        self.upload_renamed([&old, &new]).await
+    }
+
+    async fn rename_locked(
+        &self,
+        [from, to]: [Name<'_>; 2],
+        [old, new]: [&str; 2],
+        overwrite: bool,
+        call: Call,
+    ) -> Result<()> {
         let source = self.nodes.lock().child(from.0, from.1).map(|node| node.entry());
         let Some(source) = source else {
             let is_done = self.nodes.lock().child(to.0, to.1).is_some_and(|node| node.record.renamed_by == call.id);
@@ -182,9 +196,9 @@ impl Vfs {
         };
         self.edit(source.node).await?.publish_for_new_name().await?;
         let change = self.name_change(from.0, call);
-        let moved = self.prepare_move([&old, &new], &change).await?;
-        let victim = self.prepare_removal(to, &new, &change).await?;
-        Box::pin(self.rename_in_cluster(&change, [&old, &new], source.metadata.kind(), overwrite)).await?;
+        let moved = self.prepare_move([old, new], &change).await?;
+        let victim = self.prepare_removal(to, new, &change).await?;
+        Box::pin(self.rename_in_cluster(&change, [old, new], source.metadata.kind(), overwrite)).await?;
         self.finish_removal(to, victim).await?;
         self.follow_move(moved).await;
         let mut nodes = self.nodes.lock();
@@ -196,8 +210,17 @@ impl Vfs {
 
     /// Swaps two files or directories. Their open files are published first, and stay open.
     pub async fn exchange(&self, names: [Name<'_>; 2], call: Call) -> Result<()> {
-        let ([one, other], _guard) =
+        let ([one, other], guard) =
             self.lock_names(names.map(|(parent, name)| (parent, Some(name))), Access::Change).await?;
+        self.note_change(&one);
+        self.note_change(&other);
+        self.exchange_locked(names, [&one, &other], call).await?;
+        drop(guard);
+        self.upload_renamed([&one, &other]).await?;
+        self.upload_renamed([&other, &one]).await
+    }
+
+    async fn exchange_locked(&self, names: [Name<'_>; 2], [one, other]: [&str; 2], call: Call) -> Result<()> {
         let found =
             |(parent, name)| self.nodes.lock().child(parent, name).map(|node| (node.record.id, node.record.renamed_by));
         let [Some((first, renamed_by)), Some((second, _))] = names.map(found) else { return Err(Errno::NOENT.into()) };
@@ -208,9 +231,9 @@ impl Vfs {
             self.edit(id).await?.publish_for_new_name().await?;
         }
         let change = self.name_change(names[0].0, call);
-        let mut moved = self.prepare_move([&one, &other], &change).await?;
-        moved.extend(self.prepare_move([&other, &one], &change).await?);
-        change.execute(0, PathChange::Exchange(&one, &other), &one).await?;
+        let mut moved = self.prepare_move([one, other], &change).await?;
+        moved.extend(self.prepare_move([other, one], &change).await?);
+        change.execute(0, PathChange::Exchange(one, other), one).await?;
         self.follow_move(moved).await;
         let mut nodes = self.nodes.lock();
         let [older_first, older_second] = names.map(|name| nodes.older_versions(name));
@@ -273,6 +296,7 @@ impl Vfs {
     }
 
     async fn finish_new(&self, (parent, name): Name<'_>, path: &str) -> Result<Entry> {
+        self.note_change(path);
         self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())?;
         Box::pin(self.look_up_locked(parent, name, path)).await
     }

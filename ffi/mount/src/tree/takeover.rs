@@ -98,7 +98,11 @@ impl NameChange<'_> {
             _ => self.vfs.client().new_change_id(),
         };
         self.note(Request::Change { step, id });
-        self.vfs.client().change_once(id, change).await.map_err(|error| error.with_path(path))
+        self.vfs
+            .client()
+            .change_once(id, change, self.vfs.config.write_type)
+            .await
+            .map_err(|error| error.with_path(path))
     }
 
     /// Whether the previous process has written its file.

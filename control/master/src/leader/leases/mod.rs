@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::Leader;
 use crate::metadata_cache::{MetadataCache, SyncInterval};
-use crate::state::{AccessChange, Action, Change, ConditionChange, Mount, State};
+use crate::state::{AccessChange, Action, Change, ConditionChange, DeferredChange, Mount, State};
 use table::{LeaseTable, PendingRecall};
 
 /// The longest lease, for mounts with a longer sync interval.
@@ -223,6 +223,10 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::SetOnFile(set) => state.path_in(set.mount, &set.store_path).into_iter().collect(),
         Change::IntentBegin { action: Action::Link { from, to }, .. } => [named(from), named(to)].concat(),
         Change::IntentBegin { action, .. } => action.paths().flat_map(NamespacePath::parse).collect(),
+        Change::Deferred(change) => match &**change {
+            DeferredChange::Begin(_, action, _) => action.paths().flat_map(NamespacePath::parse).collect(),
+            DeferredChange::Forget(path) => named(path),
+        },
         Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
             of_file(*file)
         }

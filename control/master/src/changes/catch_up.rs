@@ -1,0 +1,154 @@
+//! Gives buckets the changes that were deferred. `deferred` in the state has the rules.
+//!
+//! Each change begins with a stat, without a lock. So a store that is away keeps no program waiting, and an object
+//! that another program has written since the change stays, also where no condition is checked.
+//!
+//! Budget: that stat, and what the intent of the change costs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_wire::{Failure, MountId, NamespacePath, Status};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::Intents;
+use crate::join::join_bounded;
+use crate::metadata_cache::Found;
+use crate::namespace::resolve::Likely;
+use crate::path_locks::{LockRequest, LockScope};
+use crate::state::{Change, Deferred, DeferredChange, Lack, Reply, State};
+
+/// How long a file or a change waits before it goes to its store. Many are renamed or undone by then.
+pub(crate) const REST_MS: u64 = 250;
+/// A file that is being written at the path of a removal is likely to take that over.
+const REST_WITH_WRITER_MS: u64 = 10_000;
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Changes of one mount in one round, and at the same time.
+const ROUND_CHANGES_MAX: usize = 1024;
+const CONCURRENT_MAX: usize = 32;
+/// A change that fails pauses for a quarter of its age, up to this long.
+const PAUSE_MS_MAX: u64 = 10_000;
+
+/// The last failures of deferred changes, each with the time of its next attempt. A new leader tries all at once.
+#[derive(Default)]
+pub(crate) struct CatchUpFailures(Mutex<HashMap<NamespacePath, (Failure, u64)>>);
+
+impl CatchUpFailures {
+    /// Call this without the lock on the state.
+    pub(crate) fn of(&self, path: &NamespacePath) -> Option<Failure> {
+        self.0.lock().get(path).map(|(failure, _)| failure.clone())
+    }
+}
+
+impl Intents {
+    /// The background task. Each mount has rounds of its own, so that a slow one does not delay the others.
+    pub(crate) async fn keep_catching_up(self: Arc<Self>) {
+        let intents = &self;
+        let mut busy = BTreeSet::new();
+        let mut rounds = FuturesUnordered::new();
+        loop {
+            for mount in self.leader.state(mounts_with_deferred) {
+                if self.leader.check_read_lease().is_ok() && busy.insert(mount) {
+                    rounds.push(async move {
+                        if !intents.catch_up_round(mount).await {
+                            tokio::time::sleep(IDLE_INTERVAL).await;
+                        }
+                        mount
+                    });
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(mount) = rounds.next() => drop(busy.remove(&mount)),
+                () = tokio::time::sleep(IDLE_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Returns whether the bucket has got any change.
+    async fn catch_up_round(self: &Arc<Self>, mount: MountId) -> bool {
+        let due = self.due_changes(mount);
+        let results = join_bounded(due.len(), CONCURRENT_MAX, |i| self.catch_up(&due[i].0, &due[i].1)).await;
+        let has_progressed = results.iter().any(|result| matches!(result, Ok(true)));
+        let now_ms = self.leader.now_ms();
+        let mut failures = self.catch_up_failures.0.lock();
+        for ((path, deferred), result) in due.into_iter().zip(results) {
+            let Err(failure) = result else {
+                failures.remove(&path);
+                continue;
+            };
+            if !failures.contains_key(&path) {
+                tracing::warn!(%path, %failure, "the bucket has not taken a change yet; retrying");
+            }
+            let pause_ms = (now_ms.saturating_sub(deferred.since_ms) / 4).clamp(REST_MS, PAUSE_MS_MAX);
+            failures.insert(path, (failure, now_ms + pause_ms));
+        }
+        has_progressed
+    }
+
+    fn due_changes(&self, mount: MountId) -> Vec<(NamespacePath, Deferred)> {
+        let now_ms = self.leader.now_ms();
+        let mut failures = self.catch_up_failures.0.lock();
+        self.leader.state(|state| {
+            failures.retain(|path, _| state.deferred_at(path.as_str()).is_some());
+            let rest_ms = |path| match state.resolve(path).is_ok_and(|found| found.writer.is_some()) {
+                true => REST_WITH_WRITER_MS,
+                false => REST_MS,
+            };
+            let all: Vec<_> = state.mount(mount).into_iter().flat_map(|top| state.deferred_around(&top.path)).collect();
+            let due = all.iter().filter(|(path, deferred)| {
+                deferred.mount == mount
+                    && failures.get(path).is_none_or(|(_, retry_ms)| now_ms >= *retry_ms)
+                    && now_ms >= deferred.since_ms + rest_ms(path)
+                    && state.can_catch_up(path)
+            });
+            due.take(ROUND_CHANGES_MAX).map(|(path, deferred)| (path.clone(), Deferred::clone(deferred))).collect()
+        })
+    }
+
+    /// Returns false if it must give way to a program that uses the path.
+    async fn catch_up(self: &Arc<Self>, path: &NamespacePath, deferred: &Deferred) -> Result<bool, Failure> {
+        let (likely, scope) = match deferred.lack {
+            Lack::Directory => (Likely::DirectoryOrNothing, LockScope::Name),
+            Lack::RemovalOfFile(_) => (Likely::File, LockScope::Tree),
+            Lack::RemovalOfDirectory => (Likely::DirectoryOrNothing, LockScope::Tree),
+        };
+        let found = self.resolver.stat_likely(&self.leader.stores.find(deferred.mount)?, path, likely).await?;
+        let is_due = |state: &State| state.deferred_at(path.as_str()) == Some(deferred) && state.can_catch_up(path);
+        let guard = self.resolver.locks.lock_if_free(&[&LockRequest { path: path.clone(), scope }]);
+        let Some(guard) = guard.filter(|_| self.leader.state(is_due)).map(Arc::new) else { return Ok(false) };
+        let is_needed = match (&deferred.lack, &found) {
+            (Lack::Directory, Found::File(_)) => {
+                let text =
+                    format!("another program's file is in its way: `citius mv {path} NEW` moves only the directory");
+                return Err(Failure::new(Status::NotADirectory, text));
+            }
+            (Lack::Directory, _) | (Lack::RemovalOfDirectory, Found::Directory { .. }) => true,
+            (Lack::RemovalOfFile(token), Found::File(file)) => file.token.as_bytes() == token,
+            _ => false,
+        };
+        if is_needed {
+            let (action, versions) = deferred.intent(path);
+            let begin = Change::IntentBegin { mount: deferred.mount, action, versions };
+            let Reply::Intent(id) = self.leader.propose(None, begin).await? else { unreachable!("it is an intent") };
+            match self.execute_intents(vec![(id, None)], Arc::clone(&guard)).await.remove(0) {
+                Err(failure) if failure.status == Status::NotEmpty => {}
+                executed => return executed.map(|()| true),
+            }
+        }
+        if found != Found::Nothing {
+            tracing::warn!(%path, "a deleted path comes back, because another program has written there");
+        }
+        let forget = Change::Deferred(Box::new(DeferredChange::Forget(path.to_string())));
+        self.leader.propose(None, forget).await.map(|_| true)
+    }
+}
+
+fn mounts_with_deferred(state: &State) -> Vec<MountId> {
+    let mounts = state.mounts().filter(|mount| state.deferred_count() > 0 && state.takes_deferred(mount.id));
+    mounts.filter(|mount| state.deferred_around(&mount.path).next().is_some()).map(|mount| mount.id).collect()
+}

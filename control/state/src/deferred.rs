@@ -1,0 +1,487 @@
+//! Deferred changes: a mkdir or a delete that was acknowledged, and that its bucket gets later.
+//!
+//! ```text
+//!  Begin ──▶ deferred ──IntentBegin──▶ catching up ──IntentDone──▶ gone from the log
+//!             │   ▲                        │ fails
+//!             │   └────────────────────────┘
+//!             └──▶ undone by a later change, or forgotten: the bucket never hears of it
+//! ```
+//!
+//! For the rest of the state, a deferred change is an intent that has succeeded at once. The bucket catches up by an
+//! ordinary intent, so a request that arrives late does no more harm than any other. A change that needs the bucket
+//! itself is refused until that has caught up around its paths, and its client retries.
+//!
+//! Invariants:
+//! - Nothing below a deferred directory is sent to the bucket. So the log knows all of its entries, and can rename it.
+//! - Nothing is below a removal but other removals. At that of a file, an `async-through` file may be written, which
+//!   then replaces the removed version.
+//! - No removal is of a private path: its rights leave the log at once, and must not leave the bucket before it does.
+
+use crate::State;
+use crate::command::{Action, Effect, PriorVersions, Reply};
+use crate::conditions::PersistCondition;
+use crate::intents::Intent;
+use crate::name_changes::Begun;
+use crate::read::Overlay;
+use crate::write::claimed_failure;
+use citius_wire::{Failure, MountId, NamespacePath, SUCCESS_MARKER, Status, WriteType};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::iter::successors;
+
+/// The [format](crate::LOG_FORMAT) of the log that has these commands.
+const DEFERRED_FORMAT: u32 = 3;
+/// Further changes wait for their bucket.
+const DEFERRED_MAX: usize = if cfg!(test) { 8 } else { 1 << 14 };
+/// A change that its bucket has not taken for this long no longer keeps its mount from being removed.
+const KEEPS_MOUNT_MS: u64 = 60_000;
+
+/// A change that the bucket lacks at a path.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum Lack {
+    /// A new directory.
+    Directory,
+    /// The removal of the object with this version token.
+    RemovalOfFile(Vec<u8>),
+    /// The removal of a directory.
+    RemovalOfDirectory,
+}
+
+/// A deferred change.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Deferred {
+    /// The mount of its path.
+    pub mount: MountId,
+    /// The work that is left.
+    pub lack: Lack,
+    /// When it was acknowledged.
+    pub since_ms: u64,
+}
+
+/// A command for deferred changes. The proposer holds the locks on its paths. Both return [`Reply::Done`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum DeferredChange {
+    /// Changes names in the log only, with the fields of [`Change::IntentBegin`](crate::Change::IntentBegin).
+    Begin(MountId, Action, PriorVersions),
+    /// Ends a removal whose object is gone, or that would take another program's data.
+    Forget(String),
+}
+
+/// The effect of a change on the table.
+enum Plan {
+    /// It concerns only unpersisted files.
+    Keep,
+    Add(Lack),
+    /// It undoes the deferred change at its path.
+    Undo,
+}
+
+/// The deferred changes, by directory and name. The root is the empty directory.
+#[derive(Clone, Default)]
+pub(crate) struct DeferredTable {
+    by_directory: BTreeMap<String, BTreeMap<String, Deferred>>,
+    count: usize,
+}
+
+fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+fn parse(path: &str) -> NamespacePath {
+    NamespacePath::parse(path).expect("the table holds only valid paths")
+}
+
+impl Deferred {
+    fn is_removal(&self) -> bool {
+        self.lack != Lack::Directory
+    }
+
+    pub(crate) fn overlay(&self) -> Overlay<'static> {
+        if self.is_removal() { Overlay::Hidden } else { Overlay::Implied }
+    }
+
+    /// The intent by which the bucket catches up.
+    pub fn intent(&self, path: &NamespacePath) -> (Action, PriorVersions) {
+        let path = path.to_string();
+        let (action, source) = match &self.lack {
+            Lack::Directory => (Action::Mkdir { path, parents: false, attributes: None }, None),
+            Lack::RemovalOfFile(token) => (Action::Delete { path, recursive: false }, Some(token.clone())),
+            Lack::RemovalOfDirectory => (Action::Delete { path, recursive: false }, None),
+        };
+        (action, PriorVersions { source, target: None })
+    }
+}
+
+impl DeferredTable {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    pub(crate) fn get(&self, path: &str) -> Option<&Deferred> {
+        let (directory, name) = split(path);
+        self.by_directory.get(directory)?.get(name)
+    }
+
+    /// The nearest one above a path.
+    pub(crate) fn above(&self, path: &str) -> Option<&Deferred> {
+        let directories = successors(Some(path), |path| Some(split(path).0)).skip(1);
+        directories.take_while(|directory| !directory.is_empty()).find_map(|directory| self.get(directory))
+    }
+
+    pub(crate) fn in_directory(&self, directory: &str) -> Option<&BTreeMap<String, Deferred>> {
+        self.by_directory.get(directory.trim_end_matches('/'))
+    }
+
+    /// All below a directory, with their paths.
+    pub(crate) fn below(&self, top: &str) -> impl Iterator<Item = (String, &Deferred)> + use<'_> {
+        let top = top.trim_end_matches('/');
+        let deeper = self.by_directory.range(format!("{top}/")..format!("{top}0"));
+        let directories = self.by_directory.get_key_value(top).into_iter().chain(deeper);
+        directories.flat_map(|(directory, names)| {
+            names.iter().map(move |(name, deferred)| (format!("{directory}/{name}"), deferred))
+        })
+    }
+
+    fn has_any_below(&self, top: &str) -> bool {
+        !self.is_empty() && self.below(top).next().is_some()
+    }
+
+    fn is_at_or_above(&self, path: &str) -> bool {
+        !self.is_empty() && (self.get(path).is_some() || self.above(path).is_some())
+    }
+
+    pub(crate) fn insert(&mut self, path: &str, deferred: Deferred) {
+        let (directory, name) = split(path);
+        let names = self.by_directory.entry(directory.to_owned()).or_default();
+        self.count += usize::from(names.insert(name.to_owned(), deferred).is_none());
+    }
+
+    pub(crate) fn remove(&mut self, path: &str) -> Option<Deferred> {
+        let (directory, name) = split(path);
+        let names = self.by_directory.get_mut(directory)?;
+        let removed = names.remove(name)?;
+        if names.is_empty() {
+            self.by_directory.remove(directory);
+        }
+        self.count -= 1;
+        Some(removed)
+    }
+
+    /// Removes those below a directory that `is_chosen` selects, and returns them.
+    fn take_below(&mut self, top: &str, is_chosen: fn(&Deferred) -> bool) -> Vec<(String, Deferred)> {
+        let chosen: Vec<_> =
+            self.below(top).filter(|(_, deferred)| is_chosen(deferred)).map(|(path, _)| path).collect();
+        chosen.into_iter().filter_map(|path| self.remove(&path).map(|deferred| (path, deferred))).collect()
+    }
+
+    /// Follows a change that has succeeded.
+    pub(crate) fn names_changed(&mut self, action: &Action) {
+        match action {
+            _ if self.is_empty() => {}
+            Action::Delete { path, recursive: true } => drop(self.take_below(path, |_| true)),
+            Action::Rename { from, to, .. } => {
+                let own = self.remove(from).map(|deferred| (from.clone(), deferred));
+                for (path, deferred) in self.take_below(from, |_| true).into_iter().chain(own) {
+                    self.insert(&format!("{to}{}", &path[from.len()..]), deferred);
+                }
+            }
+            Action::Delete { .. } | Action::Mkdir { .. } | Action::Link { .. } => {}
+        }
+    }
+
+    /// For a recovered state, which must not continue its deletes.
+    pub(crate) fn forget_removals(&mut self) -> impl Iterator<Item = String> {
+        self.take_below("/", Deferred::is_removal).into_iter().map(|(path, _)| path)
+    }
+}
+
+impl State {
+    /// The number of deferred changes.
+    pub fn deferred_count(&self) -> usize {
+        self.deferred.count
+    }
+
+    /// The deferred change at a path.
+    pub fn deferred_at(&self, path: &str) -> Option<&Deferred> {
+        self.deferred.get(path)
+    }
+
+    /// The deferred changes above, at and below a path. Allocates.
+    pub fn deferred_around(&self, path: &NamespacePath) -> impl Iterator<Item = (NamespacePath, &Deferred)> + use<'_> {
+        let on_the_way = successors((!self.deferred.is_empty()).then(|| path.clone()), NamespacePath::parent);
+        let on_the_way =
+            on_the_way.filter_map(|path| self.deferred.get(path.as_str()).map(|deferred| (path, deferred)));
+        on_the_way.chain(self.deferred.below(path.as_str()).map(|(path, deferred)| (parse(&path), deferred)))
+    }
+
+    /// Whether a path is a deferred directory, of which the bucket has nothing.
+    pub fn is_deferred_directory(&self, path: &NamespacePath) -> bool {
+        self.deferred.get(path.as_str()).is_some_and(|deferred| !deferred.is_removal())
+    }
+
+    /// Whether the bucket can catch up at a path now: directories are made from the top down, and removed from the
+    /// bottom up.
+    pub fn can_catch_up(&self, path: &NamespacePath) -> bool {
+        let is_next = match self.deferred.get(path.as_str()) {
+            None => false,
+            Some(Deferred { lack: Lack::Directory, .. }) => self.deferred.above(path.as_str()).is_none(),
+            Some(_) => !self.deferred.has_any_below(path.as_str()),
+        };
+        is_next && self.resolve(path).is_ok_and(|found| !found.is_changing)
+    }
+
+    /// As [`State::longest_path_below`], of the deferred changes.
+    pub(crate) fn longest_deferred_below(&self, top: &NamespacePath) -> usize {
+        self.deferred.below(top.as_str()).map(|(path, _)| path.len() - top.as_str().len()).max().unwrap_or(0)
+    }
+
+    /// Whether a mount takes deferred changes.
+    pub fn takes_deferred(&self, mount: MountId) -> bool {
+        self.log_format >= DEFERRED_FORMAT && self.is_bucket(mount)
+    }
+
+    /// Whether [`DeferredChange::Begin`] can make a change. Unless `may_leave_work`, the bucket must not need it at all.
+    pub fn can_defer(&self, mount: MountId, action: &Action, versions: &PriorVersions, may_leave_work: bool) -> bool {
+        self.plan(mount, action, versions).is_some_and(|plan| may_leave_work || !matches!(plan, Plan::Add(_)))
+    }
+
+    /// Refuses a path that the bucket must not change before it has caught up.
+    ///
+    /// # Errors
+    /// `Unavailable`, which clients retry.
+    pub fn check_caught_up(&self, path: &NamespacePath) -> Result<(), Failure> {
+        if self.deferred.is_at_or_above(path.as_str()) { Err(lagging_failure(path)) } else { Ok(()) }
+    }
+
+    /// The same for the subtree too. Deferred directories in it would be moved or deleted with it.
+    pub(crate) fn check_tree_caught_up(&self, top: &NamespacePath) -> Result<(), Failure> {
+        self.check_caught_up(top)?;
+        let has_removal = self.deferred.below(top.as_str()).any(|(_, deferred)| deferred.is_removal());
+        if has_removal { Err(lagging_failure(top)) } else { Ok(()) }
+    }
+
+    /// Refuses an intent that must wait for deferred changes.
+    pub(crate) fn check_intent_caught_up(&self, action: &Action) -> Result<(), Failure> {
+        if self.deferred.is_empty() {
+            return Ok(());
+        }
+        action.paths().enumerate().try_for_each(|(index, path)| {
+            let path = NamespacePath::parse(path)?;
+            match action {
+                Action::Delete { recursive: true, .. } => self.check_caught_up(&path),
+                Action::Rename { .. } if index == 0 => self.check_tree_caught_up(&path),
+                _ if self.deferred.has_any_below(path.as_str()) => Err(lagging_failure(&path)),
+                _ => self.check_caught_up(&path),
+            }
+        })
+    }
+
+    /// Refuses a new file that must wait for deferred changes.
+    pub(crate) fn check_file_caught_up(&self, path: &NamespacePath, write_type: WriteType) -> Result<(), Failure> {
+        let is_allowed = self.deferred.is_empty() || self.fits_unpersisted_file(path.as_str(), write_type);
+        match write_type.is_persisted_at_close() {
+            _ if !is_allowed => Err(lagging_failure(path)),
+            true => self.check_caught_up(path),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether a file of the backlog must wait: for its directory, or as a marker for the removals before it.
+    pub(crate) fn waits_for_deferred(&self, path: &NamespacePath, named_ms: u64) -> bool {
+        self.deferred.is_at_or_above(path.as_str())
+            || path.name() == Some(SUCCESS_MARKER) && self.removal_before(path, named_ms).is_some()
+    }
+
+    /// A removal that the bucket must get before a marker that got its path at `named_ms`.
+    pub fn removal_before(&self, marker: &NamespacePath, named_ms: u64) -> Option<String> {
+        let mut below = self.deferred.below(marker.parent_str()?);
+        below.find(|(_, deferred)| deferred.is_removal() && deferred.since_ms <= named_ms).map(|(path, _)| path)
+    }
+
+    /// Ends the removal at the path of a new unpersisted file. Returns the version that the file replaces instead.
+    pub(crate) fn take_removed_version(&mut self, path: &str) -> Option<Vec<u8>> {
+        let Lack::RemovalOfFile(token) = self.deferred.get(path)?.lack.clone() else { return None };
+        self.deferred.remove(path).map(|_| token)
+    }
+
+    /// Whether an intent is that of [`Deferred::intent`].
+    pub(crate) fn is_catch_up(&self, action: &Action, versions: &PriorVersions) -> bool {
+        let Some((path, deferred)) = action.paths().next().and_then(|path| Some((path, self.deferred.get(path)?)))
+        else {
+            return false;
+        };
+        let (own_action, own_versions) = deferred.intent(&parse(path));
+        (&own_action, &own_versions) == (action, versions)
+    }
+
+    /// Ends a catch-up. All else has changed when it was deferred.
+    pub(crate) fn end_catch_up(&mut self, intent: &Intent, has_succeeded: bool) {
+        let path = intent.action.paths().next().expect("an action has a path");
+        self.namespace.link(&parse(path), |links| links.claim = None);
+        if has_succeeded {
+            self.deferred.remove(path);
+        }
+    }
+
+    /// Refuses to remove a mount that is about to get deferred changes.
+    pub(crate) fn check_mount_caught_up(&self, top: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
+        let is_recent = |(_, deferred): &(String, &Deferred)| now_ms < deferred.since_ms + KEEPS_MOUNT_MS;
+        let Some((path, _)) = self.deferred.below(top.as_str()).find(is_recent) else { return Ok(()) };
+        let text =
+            format!("cannot unmount {top}: its bucket lacks a change of {path}; run `citius persist {top}` first");
+        Err(Failure::new(Status::FileBusy, text))
+    }
+
+    /// Gives up the deferred changes of a mount that is removed.
+    pub(crate) fn forget_deferred_below(&mut self, top: &NamespacePath) {
+        self.deferred.take_below(top.as_str(), |_| true);
+    }
+
+    pub(crate) fn change_deferred(
+        &mut self,
+        change: &DeferredChange,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Failure> {
+        match change {
+            DeferredChange::Begin(mount, action, versions) => {
+                self.defer(&Begun { mount: *mount, caller: None, versions, now_ms }, action, effects)?;
+            }
+            DeferredChange::Forget(path) => {
+                let path = NamespacePath::parse(path)?;
+                if !self.can_catch_up(&path) || self.is_deferred_directory(&path) {
+                    return Err(claimed_failure(&path));
+                }
+                self.deferred.remove(path.as_str());
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn defer(&mut self, begun: &Begun<'_>, action: &Action, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+        let paths: Vec<_> = action.paths().map(NamespacePath::parse).collect::<Result<_, _>>()?;
+        let plan = self.plan(begun.mount, action, begun.versions).ok_or_else(|| lagging_failure(&paths[0]))?;
+        let id = self.begin_change(begun, action, effects)?;
+        let mut intent = self.intents.by_id.remove(&id).expect("it has just begun");
+        if let [_, to] = &paths[..]
+            && let Some(token) = self.take_removed_version(to.as_str())
+        {
+            intent.versions.target = Some(token);
+        }
+        self.end_change(&intent, &Ok(()), begun.now_ms, effects);
+        let path = paths[0].as_str();
+        match plan {
+            Plan::Keep => {}
+            Plan::Add(lack) => {
+                self.deferred.insert(path, Deferred { mount: begun.mount, lack, since_ms: begun.now_ms })
+            }
+            Plan::Undo => drop(self.deferred.remove(path)),
+        }
+        Ok(())
+    }
+
+    /// `None` if the change needs its bucket now.
+    fn plan(&self, mount: MountId, action: &Action, versions: &PriorVersions) -> Option<Plan> {
+        let is_in_bucket = |path: &NamespacePath| self.takes_deferred(mount) && self.find_writable(path, mount).is_ok();
+        let path = NamespacePath::parse(action.paths().next()?).ok().filter(is_in_bucket)?;
+        let plan = match action {
+            _ if self.deferred.above(path.as_str()).is_some_and(Deferred::is_removal) => return None,
+            Action::Mkdir { parents: false, .. } => self.plan_mkdir(&path)?,
+            Action::Delete { recursive, .. } => self.plan_delete(&path, *recursive, versions)?,
+            Action::Rename { to, .. } => self.plan_rename(&path, &NamespacePath::parse(to).ok()?, versions)?,
+            Action::Mkdir { parents: true, .. } | Action::Link { .. } => return None,
+        };
+        let is_allowed = match &plan {
+            Plan::Keep | Plan::Undo => true,
+            Plan::Add(_) if self.deferred.count >= DEFERRED_MAX => false,
+            Plan::Add(Lack::Directory) => true,
+            // An old marker must not be beside the files of the next job.
+            Plan::Add(_) => {
+                !self.is_private(mount, self.store_path(mount, &path)) && path.name() != Some(SUCCESS_MARKER)
+            }
+        };
+        is_allowed.then_some(plan)
+    }
+
+    fn plan_mkdir(&self, path: &NamespacePath) -> Option<Plan> {
+        match self.deferred.get(path.as_str()) {
+            _ if self.namespace.find(path).is_some() => None,
+            Some(Deferred { lack: Lack::RemovalOfDirectory, .. }) => Some(Plan::Undo),
+            None if !self.deferred.has_any_below(path.as_str()) => Some(Plan::Add(Lack::Directory)),
+            _ => None,
+        }
+    }
+
+    fn plan_delete(&self, path: &NamespacePath, is_recursive: bool, versions: &PriorVersions) -> Option<Plan> {
+        let has_writer = self.namespace.find(path).is_some_and(|inode| self.namespace.links(inode).writer.is_some());
+        let below = || self.deferred.below(path.as_str());
+        match (self.deferred.get(path.as_str()), &versions.source) {
+            _ if self.file_at(path).is_some() => self.plan_departure(path),
+            (Some(Deferred { lack: Lack::Directory, .. }), _) => {
+                (is_recursive || below().next().is_none()).then_some(Plan::Undo)
+            }
+            (_, None) if has_writer => Some(Plan::Keep),
+            (None, _) if is_recursive || self.deferred.above(path.as_str()).is_some() => None,
+            (None, Some(token)) => below().next().is_none().then(|| Plan::Add(Lack::RemovalOfFile(token.clone()))),
+            (None, None) => {
+                below().all(|(_, deferred)| deferred.is_removal()).then_some(Plan::Add(Lack::RemovalOfDirectory))
+            }
+            (Some(_), _) => None,
+        }
+    }
+
+    fn plan_rename(&self, from: &NamespacePath, to: &NamespacePath, versions: &PriorVersions) -> Option<Plan> {
+        if let Some(file) = self.file_at(from) {
+            let is_only_in_log = versions.target.is_none() || !self.deferred.is_at_or_above(to.as_str());
+            let fits = is_only_in_log && self.fits_unpersisted_file(to.as_str(), file.write_type);
+            return self.plan_departure(from).filter(|_| fits);
+        }
+        let is_free = self.deferred.get(to.as_str()).is_none()
+            && !self.deferred.has_any_below(to.as_str())
+            && !self.deferred.above(to.as_str()).is_some_and(Deferred::is_removal);
+        (self.is_deferred_directory(from) && is_free && self.file_at(to).is_none()).then_some(Plan::Keep)
+    }
+
+    /// An unpersisted file leaves its path. The version that it hides must not come back.
+    fn plan_departure(&self, path: &NamespacePath) -> Option<Plan> {
+        match self.condition_at(path)? {
+            PersistCondition::Absent => Some(Plan::Keep),
+            PersistCondition::Version(_) if self.deferred.above(path.as_str()).is_some() => None,
+            PersistCondition::Version(token) => Some(Plan::Add(Lack::RemovalOfFile(token.clone()))),
+            PersistCondition::Any => None,
+        }
+    }
+
+    /// Only a file of the backlog can take over a removal, which would otherwise never reach the bucket.
+    fn fits_unpersisted_file(&self, path: &str, write_type: WriteType) -> bool {
+        let is_free = match self.deferred.get(path) {
+            None => true,
+            Some(deferred) => matches!(deferred.lack, Lack::RemovalOfFile(_)) && write_type == WriteType::AsyncThrough,
+        };
+        is_free && !self.deferred.has_any_below(path) && !self.deferred.above(path).is_some_and(Deferred::is_removal)
+    }
+
+    pub(crate) fn validate_deferred(&self) {
+        assert_eq!(self.deferred.below("/").count(), self.deferred.count);
+        for (path, deferred) in self.deferred.below("/") {
+            let at = parse(&path);
+            assert_eq!(self.mount_of(&at).map(|mount| mount.id), Some(deferred.mount));
+            assert!(self.file_at(&at).is_none(), "{path} is no file");
+            let is_like = |above: &Deferred| above.is_removal() == deferred.is_removal();
+            assert!(self.deferred.above(&path).is_none_or(is_like), "{path} is below a change of the other kind");
+        }
+        for file in self.files.iter() {
+            let path = self.path_of(file);
+            assert!(self.check_file_caught_up(&path, file.write_type).is_ok(), "{path} fits the deferred changes");
+            let has_attempt = self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_some());
+            assert!(!has_attempt || self.check_caught_up(&path).is_ok(), "{path} waits for its directory");
+        }
+    }
+}
+
+fn lagging_failure(path: &NamespacePath) -> Failure {
+    let text =
+        format!("{path} waits until its bucket has an earlier mkdir or delete: `citius cluster` shows the backlog");
+    Failure::new(Status::Unavailable, text)
+}

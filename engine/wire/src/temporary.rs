@@ -1,0 +1,51 @@
+//! The names under which programs write a file before they rename it into place. An object store renames by copying, so
+//! such a file is better uploaded after its rename.
+
+/// The ends of temporary names: of many programs; of huggingface_hub; of rclone and browsers.
+const SUFFIXES: [&str; 3] = [".tmp", ".incomplete", ".partial"];
+/// The end of the directories in which Orbax collects a checkpoint.
+const DIRECTORY_SUFFIX: &str = "-tmp";
+/// The random characters of `mkstemp`.
+const RANDOM_BYTES: usize = 6;
+
+/// Whether a path has a temporary name, or leads through a directory with one.
+pub fn is_temporary_path(path: &str) -> bool {
+    let mut names = path.rsplit('/');
+    names.next().is_some_and(|name| has_temporary_suffix(name) || is_of_rsync(name))
+        || names.any(|name| has_temporary_suffix(name) || name.ends_with(DIRECTORY_SUFFIX) || is_staging_name(name))
+}
+
+/// Whether a path leads through a directory in which Hadoop and Spark collect the output of a job until they commit it.
+pub fn is_in_staging_directory(path: &str) -> bool {
+    path.rsplit('/').skip(1).any(is_staging_name)
+}
+
+fn has_temporary_suffix(name: &str) -> bool {
+    SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+}
+
+fn is_staging_name(name: &str) -> bool {
+    name == "_temporary" || name.starts_with(".spark-staging-")
+}
+
+/// `.NAME.XXXXXX`. Without a capital it is more likely a word or a date, as in `.env.sample`.
+fn is_of_rsync(name: &str) -> bool {
+    let Some((_, random)) = name.strip_prefix('.').and_then(|rest| rest.rsplit_once('.')) else { return false };
+    random.len() == RANDOM_BYTES
+        && random.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        && random.bytes().any(|byte| byte.is_ascii_uppercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_names_that_programs_rename_are_temporary() {
+        let temporary = "a.tmp d/blob.incomplete x.partial d/.data.csv.aB3x9Q 7.orbax-checkpoint-tmp/item/d out.tmp/a \
+                         out/_temporary/0/part .spark-staging-1/part";
+        temporary.split(' ').for_each(|path| assert!(is_temporary_path(path), "{path}"));
+        let lasting = "tmp tmp/a a.tmpl notes-tmp .env.sample .log.202612 .aB3x9Q data.aB3x9Q _temporary .x.aB3x9Q/a";
+        lasting.split(' ').for_each(|path| assert!(!is_temporary_path(path), "{path}"));
+    }
+}
