@@ -266,7 +266,7 @@ fn renames_and_deletes_keep_their_budgets_and_the_cache() {
         0
     );
     let delete = |number| bucket.count(|| client.delete(&format!("/data/e/{number:03}"), false).unwrap());
-    assert_eq!((0..4).map(delete).min(), Some(2));
+    assert_eq!((0..4).map(delete).min(), Some(1));
 }
 
 #[test]

@@ -166,6 +166,7 @@ fn is_quiet() -> Option<bool> {
         let mut backlog = files.filter(|file| !state.path_of(*file).as_str().contains(UPLOAD_FILE_PREFIX));
         state.ring().members.len() == workers.len()
             && backlog.all(|file| file.write_type == WriteType::MustCache && state.is_lost(file))
+            && state.deferred_count() == 0
             && state.intents().next().is_none()
             && state.unsettled().next().is_none()
     });

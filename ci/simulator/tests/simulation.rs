@@ -45,6 +45,7 @@ const EXPECTED_EVENTS_OF_MOUNTS: &[&str] = &[
     "call resent",
     "counted under a lock",
     "directory renamed",
+    "directory remade",
     "files exchanged",
     "log rotated",
     "mount crash",

@@ -5,6 +5,7 @@ use super::scene::{Scene, TTL, lineage};
 use super::{Answer, Case, Interface, SUCCESS, check, read_source, start};
 use crate::support::TIMEOUT;
 use crate::users::mode;
+use citius_client::raw::wire::DeferrableChange;
 use citius_client::raw::wire::{
     AccessOperation as A, JobOperation as J, LineageOperation as L, MastersOperation as M, ObjectChange as C,
     ObjectOperation as S, Operation as O, WorkersOperation as W, *,
@@ -61,6 +62,9 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(O::Delete { path: s.get("file"), recursive: false })),
     ("writer dir:rwx", |s| op(O::Delete { path: s.get("dir"), recursive: true })),
     ("writer dir:wx", |s| op(O::Rename { from: s.get("file"), to: s.fill("/{name}-moved"), overwrite: false })),
+    ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Mkdir(s.get("new"), None).into()))),
+    ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Delete(s.get("file")).into()))),
+    ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Rename(s.get("file"), s.fill("/{name}-moved"), false).into()))),
     ("writer dir:wx | NotFound", |s| op(O::Exchange(s.get("file"), s.get("new")))),
     ("writer dir:wx | Unsupported", |s| op(O::Link(s.get("dir"), s.get("new")))),
     ("writer owner", |s| set_attributes(s, mode(0o777))),
@@ -93,6 +97,7 @@ const CASES: &[(&str, Build)] = &[
     ("server", |_| op(O::PublishIntent { file: KEY, length: 0, record: vec![], worker: WORKER, incarnation: RUN, attributes: None, staged_attributes: None })),
     ("server", |_| op(O::PublishDone { file: KEY, token: vec![] })),
     ("server", |_| op(O::PublishFailed { file: KEY })),
+    ("server", |_| op(O::AwaitBacklog(WORKER))),
     ("server", |_| op(O::PersistCondition { attempt: KEY })),
     ("server", |_| op(O::PersistReport(PersistReport { worker: WORKER, incarnation: RUN, running: vec![], failed: vec![] }.into()))),
     ("server", |_| op(O::WallClock { worker: WORKER, time_ms: 0 })),

@@ -80,6 +80,11 @@ enum Change {
     Unlink {
         path: String,
     },
+    /// Removes these files and then the subdirectory, and makes that again.
+    RemakeDirectory {
+        path: String,
+        files: Vec<String>,
+    },
     RenameDirectory {
         from: String,
         to: String,
@@ -98,9 +103,13 @@ impl Tree {
         format!("{}/{}", self.root, SUBDIRECTORIES[index])
     }
 
+    fn files_in(&self, directory: &str) -> impl Iterator<Item = &String> {
+        self.files.keys().filter(move |file| file.rsplit_once('/').is_some_and(|(parent, _)| parent == directory))
+    }
+
     fn any_path(&self) -> String {
         let directory = if chance(50) { self.root.clone() } else { self.directory(self.subdirectory) };
-        format!("{directory}/{}", choose(&["a", "b"]))
+        format!("{directory}/{}", choose(&["a", "b", "c.tmp"]))
     }
 
     /// Mostly the path of a file that exists.
@@ -119,7 +128,7 @@ impl Tree {
             modified_ns: chance(50).then(|| random(0..1 << 60)),
             ..MetadataChange::default()
         };
-        match random(0..if self.files.is_empty() { 3 } else { 16 }) {
+        match random(0..if self.files.is_empty() { 3 } else { 19 }) {
             0 if is_calm => Change::Replace { path: other, text: String::new(), attributes },
             0..3 => Change::Replace { path: other, text, attributes },
             3 => Change::Append { path, text },
@@ -127,7 +136,12 @@ impl Tree {
             5 => Change::Truncate { path, length: random(0..20) },
             6..9 => Change::Rename { from: path, to: other, overwrite: chance(70) },
             9 => Change::Link { from: path, to: other },
-            10 => Change::Unlink { path },
+            10 | 16 => Change::Unlink { path },
+            17..19 => {
+                let path = self.directory(self.subdirectory);
+                let files = self.files_in(&path).filter(|_| chance(90)).cloned().collect();
+                Change::RemakeDirectory { path, files }
+            }
             11 => Change::SetAttributes { path, attributes },
             12..14 => Change::Exchange { one: path, other },
             _ => Change::RenameDirectory {
@@ -164,6 +178,12 @@ impl Tree {
             }
             Change::Link { from, to } => self.copy(from, to, false)?,
             Change::Unlink { path } => drop(self.files.remove(path).ok_or(Errno::NOENT)?),
+            Change::RemakeDirectory { path, files } => {
+                self.files.retain(|file, _| !files.contains(file));
+                if self.files_in(path).next().is_some() {
+                    return Err(Errno::NOTEMPTY);
+                }
+            }
             Change::RenameDirectory { from, to } => {
                 let files = std::mem::take(&mut self.files).into_iter();
                 self.files = files.map(|(path, content)| (path.replace(from, to), content)).collect();
@@ -229,6 +249,14 @@ impl Change {
             }
             Change::Link { from, to } => return kernel.link(from, to).await,
             Change::Unlink { path } => return kernel.unlink(path).await,
+            Change::RemakeDirectory { path, files } => {
+                for file in files {
+                    any_host().unlink(file).await?;
+                }
+                kernel.unlink(path).await?;
+                pause().await;
+                return any_host().mkdir(path).await.inspect(|()| event("directory remade", format_args!("{path}")));
+            }
             Change::RenameDirectory { from, to } => {
                 return kernel
                     .rename(from, to, true)
@@ -308,7 +336,7 @@ impl Workload for Trees {
 fn compare(call: &dyn std::fmt::Debug, answer: Result<()>, expected: Result<()>) -> Result<()> {
     match answer {
         _ if answer == expected => {}
-        Ok(()) | Err(Errno::NOENT | Errno::EXIST) => {
+        Ok(()) | Err(Errno::NOENT | Errno::EXIST | Errno::NOTEMPTY) => {
             fail(Violation::WrongAnswer(format!("{call:?} gave {answer:?} instead of {expected:?}")));
         }
         Err(errno) => return Err(errno),

@@ -93,6 +93,11 @@ impl Principal {
         self.peer.login.interface == Interface::S3.name()
     }
 
+    /// Whether it serves `citius fuse` or a volume.
+    pub(crate) fn is_posix_mount(&self) -> bool {
+        [citius_wire::MOUNT_INTERFACE, "csi"].contains(&self.peer.login.interface.as_str())
+    }
+
     /// Whether it may see and change work of this owner.
     pub(crate) fn can_manage(&self, owner: Option<&str>) -> bool {
         self.restricted_name().is_none_or(|name| owner == Some(name))

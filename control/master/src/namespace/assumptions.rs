@@ -18,7 +18,7 @@ use super::revalidation::{is_listed_object_store, page_around};
 use super::staging::is_staged;
 use crate::callers::Principal;
 use crate::metadata_cache::{Found, SyncInterval, Trust};
-use crate::state::Overlay;
+use crate::state::{Overlay, split};
 use crate::stores::table::Mounted;
 
 /// How old an answer may be for a change whose caller waits for the store anyway.
@@ -123,6 +123,22 @@ impl Resolver {
         };
         let seen_ms = path.relative_to(&mounted.path).and_then(|path| self.cache.directory_seen_ms(mounted.id, path));
         seen_ms.is_some_and(|seen_ms| mounted.interval.is_fresh(seen_ms, self.leader.now_ms()))
+    }
+
+    /// Whether the directory of a path was listed for readers within the sync interval.
+    pub(crate) fn is_in_read_directory(&self, path: &NamespacePath) -> bool {
+        self.bucket_deciding(path, Reliance::Cached).is_some_and(|mounted| self.is_read_beside(&mounted, path))
+    }
+
+    /// How old a listing may be that tells a reader that a path is missing. A POSIX mount looks up each name that it
+    /// creates, so for some seconds readers share what changes have assumed.
+    pub(super) fn age_of_missing_max(&self, mounted: &Mounted, path: &NamespacePath) -> SyncInterval {
+        if self.is_read_beside(mounted, path) { mounted.interval } else { Reliance::Recent.age_max(mounted) }
+    }
+
+    fn is_read_beside(&self, mounted: &Mounted, path: &NamespacePath) -> bool {
+        let directory = (mounted.id, split(relative_to_mount(mounted, path)).0);
+        self.cache.is_listed_for_readers(directory, mounted.interval, self.leader.now_ms())
     }
 
     /// Whether the cache has all entries of a directory, and the log has removed each of them.

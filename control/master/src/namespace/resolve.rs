@@ -21,7 +21,7 @@ use super::batch_cache::{BatchCache, Directory};
 use crate::callers::Links;
 use crate::failure;
 use crate::metadata_cache::{Found, FoundFile, ListingStamp, MetadataCache, SyncInterval};
-use crate::state::{Overlay, Presence, Resolution, State, WrittenFile, split};
+use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
 use crate::stores::table::Mounted;
 
 /// A resolved path: its mount, and what is there.
@@ -322,7 +322,7 @@ impl Resolver {
         }
         if reader.is_some_and(|client| self.leader.leases.has_session(client))
             && !is_changing
-            && listed_as_missing(&self.cache, &mounted, path, self.age_of_missing_max(&mounted, path, now_ms), now_ms)
+            && listed_as_missing(&self.cache, &mounted, path, self.age_of_missing_max(&mounted, path), now_ms)
         {
             return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
         }
@@ -331,13 +331,6 @@ impl Resolver {
         let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
         let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
         Ok(ResolvedPath { mounted, entry: found.into() })
-    }
-
-    /// A mount looks up each name that it creates, so for some seconds readers share what changes have assumed.
-    fn age_of_missing_max(&self, mounted: &Mounted, path: &NamespacePath, now_ms: u64) -> SyncInterval {
-        let directory = (mounted.id, split(relative_to_mount(mounted, path)).0);
-        let is_listed = self.cache.is_listed_for_readers(directory, mounted.interval, now_ms);
-        if is_listed { mounted.interval } else { Reliance::Recent.age_max(mounted) }
     }
 
     /// The state's answer for a path that is about to change. A name that the store would refuse must be refused now,

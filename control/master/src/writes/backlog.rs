@@ -34,7 +34,7 @@ use crate::stores::table::Mounted;
 /// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
 pub(super) const BACKLOG_FILES_MAX: usize = 100_000;
 /// How long the question of a worker for urgent files is held.
-const AWAIT_TIMEOUT: Duration = Duration::from_secs(15);
+const AWAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The workers of further files hear of them with their next heartbeat.
 const WAKING_FILES_MAX: usize = 1024;
 

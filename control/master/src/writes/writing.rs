@@ -127,6 +127,9 @@ impl Writes {
             let check = |terms| self.leader.state(|state| state.check_terms(assumed.mounted.id, path, terms, version));
             terms.is_none_or(|terms| check(terms).is_ok())
         };
+        // Tables commit so: they list their log, and create its next file. The loser must hear of the winner at once.
+        let is_commit = !overwrite && !principal.is_posix_mount() && self.resolver.is_in_read_directory(path);
+        let reliance = if is_commit { Reliance::Never } else { reliance };
         let may_replace = overwrite && reliance == Reliance::Cached;
         let (resolved, directory) = match self.resolver.assume_new(path, reliance, batch_cache).await {
             Some(assumed) if assumed.entry.may_be_taken(may_replace) && meets_terms(&assumed) => (assumed, None),

@@ -6,6 +6,8 @@
 use crate::tree::{Close, CloseQuestion, NodeId};
 use core::time::Duration;
 use rustix::fs::OFlags;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// A process that closes files in `execve` may hold a lock that `/proc` needs, until this close is answered.
@@ -51,7 +53,7 @@ impl Process {
             return Some(Close::InPassing);
         }
         // Other threads may close descriptors meanwhile.
-        for info in entries.filter_map(|entry| std::fs::read_to_string(entry).ok()) {
+        for info in entries.filter_map(|entry| read_head(&entry)) {
             if Descriptor::parse(&info)?.writes_to(node) {
                 return Some(Close::InPassing);
             }
@@ -73,7 +75,7 @@ impl Process {
 
 impl Descriptor {
     fn read(entry: &Path) -> Option<Self> {
-        Self::parse(&std::fs::read_to_string(entry).ok()?)
+        Self::parse(&read_head(entry)?)
     }
 
     /// `None` before Linux 5.14, which shows no inode there.
@@ -90,6 +92,13 @@ impl Descriptor {
     fn writes_to(&self, node: NodeId) -> bool {
         self.can_write && self.inode_number == node.inode_number()
     }
+}
+
+/// The first lines of an entry, with one system call. They have all fields of a [`Descriptor`].
+fn read_head(entry: &Path) -> Option<String> {
+    let mut head = [0; 128];
+    let count = File::open(entry).ok()?.read(&mut head).ok()?;
+    Some(String::from_utf8_lossy(&head[..count]).into_owned())
 }
 
 /// Looks a mount up in proc_pid_mountinfo(5).

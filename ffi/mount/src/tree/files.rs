@@ -9,7 +9,6 @@ use super::versions::{Occasion, Standing};
 use super::{Attempt, Call, Entry, Handle, Metadata, NewNode, NodeId, OpenFlags, Opened, Vfs};
 use crate::error::{Error, Result};
 use citius_client::{Attributes, Draft, FILE_BYTES_MAX, Status, Time, TrackedFile};
-use citius_wire::is_at_or_below;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
@@ -49,7 +48,7 @@ impl Vfs {
             return Err(error);
         }
         if let Some(path) = self.last_path(id).filter(|_| flags.may_change()) {
-            self.check_writable(&path).await?;
+            file.check_writable().await?;
             if !self.config.kernel_checks_modes {
                 if file.record()?.metadata.mode & WRITE_RIGHTS == 0 {
                     return Err(Errno::ACCESS.into());
@@ -151,14 +150,6 @@ impl Vfs {
         let id = nodes.insert(new.parent, new.name, metadata);
         nodes.change(id, |_| id)
     }
-
-    /// Programs expect this error from `open`. The cluster would give it only for the publication.
-    async fn check_writable(&self, path: &str) -> Result<()> {
-        let mounts = Box::pin(self.client().mounts()).await?;
-        let above = mounts.iter().filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')));
-        let is_read_only = above.max_by_key(|mount| mount.path.len()).is_some_and(|mount| mount.read_only);
-        if is_read_only { Err(Errno::ROFS.into()) } else { Ok(()) }
-    }
 }
 
 /// A name is also taken if another host is writing it, or has made a directory there since the lookup.
@@ -188,6 +179,13 @@ impl Editor<'_> {
         self.vfs.nodes.lock().update(self.id, |node| node.link = None)?;
         self.draft()?.set_length(length).await?;
         if handle.is_none() { self.publish().await } else { Ok(()) }
+    }
+
+    /// Programs expect this error from `open`. The cluster would give it only for the publication.
+    async fn check_writable(&mut self) -> Result<()> {
+        let Some(mount) = self.tracked()?.content().await?.map(|file| file.info().mount) else { return Ok(()) };
+        let is_read_only = self.vfs.store_mount(mount).await?.is_some_and(|mount| mount.is_read_only);
+        if is_read_only { Err(Errno::ROFS.into()) } else { Ok(()) }
     }
 
     /// Whether the node is open, but has lost its name.

@@ -173,8 +173,14 @@ pub struct Shared {
     leases: leases::Leases,
     /// The path that contains all that this process may have left in the backlog; empty for the root.
     backlog_top: Mutex<Option<String>>,
-    /// In milliseconds, with the time of the answer.
-    sync_intervals: Mutex<HashMap<MountId, (i64, Instant)>>,
+    store_mounts: Mutex<HashMap<MountId, StoreMount>>,
+}
+
+/// The settings of the mount of an under-store that never change.
+#[derive(Clone, Copy)]
+struct StoreMount {
+    sync_interval_ms: i64,
+    is_read_only: bool,
 }
 
 /// A node, or a name in it.
@@ -197,7 +203,7 @@ impl Vfs {
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
             backlog_top: Mutex::default(),
-            sync_intervals: Mutex::default(),
+            store_mounts: Mutex::default(),
             callers: Mutex::default(),
             root: Caller::new(ROOT_UID, client),
             config,
@@ -259,6 +265,17 @@ impl Vfs {
             draft.hold_back_temporary();
         }
         draft
+    }
+
+    /// `None` if it has been removed. Only the first use of a mount costs a request.
+    async fn store_mount(&self, mount: MountId) -> Result<Option<StoreMount>> {
+        if !self.store_mounts.lock().contains_key(&mount) {
+            let mounts = Box::pin(self.client().mounts()).await?.into_iter().map(|info| {
+                (info.mount, StoreMount { sync_interval_ms: info.sync_interval_ms, is_read_only: info.read_only })
+            });
+            *self.store_mounts.lock() = mounts.collect();
+        }
+        Ok(self.store_mounts.lock().get(&mount).copied())
     }
 
     fn now(&self) -> Instant {

@@ -14,17 +14,14 @@ use super::versions::Occasion;
 use super::{Handle, NodeId, Vfs};
 use crate::error::Result;
 use citius_client::{Persistence, ReadBytes, Status};
-use citius_wire::{FileKey, MountId};
+use citius_wire::FileKey;
 use rustix::io::Errno;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// An open reads a file up to this length as a whole, as the kernel would next, so its under-store gets no further request.
 const WHOLE_FILE_BYTES_MAX: u64 = 512 << 10;
 /// Up to this length it keeps the content for the first read, so the worker gets none either.
 const KEPT_BYTES_MAX: u64 = 128 << 10;
-/// How long the sync interval of a mount is remembered.
-const SYNC_INTERVAL_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The whole content of a small file, from its open until its first read.
 pub(super) struct Preread {
@@ -108,18 +105,6 @@ impl Vfs {
         }
         Ok(())
     }
-
-    /// Whether the master answers for a mount without asking its under-store.
-    async fn has_sync_interval(&self, mount: MountId) -> Result<bool> {
-        let known = self.sync_intervals.lock().get(&mount).copied();
-        if let Some((interval_ms, _)) = known.filter(|(_, asked)| self.age(*asked) < SYNC_INTERVAL_AGE_MAX) {
-            return Ok(interval_ms != 0);
-        }
-        let mounts = Box::pin(self.client().mounts()).await?;
-        *self.sync_intervals.lock() =
-            mounts.iter().map(|info| (info.mount, (info.sync_interval_ms, self.now()))).collect();
-        Ok(mounts.iter().any(|info| info.mount == mount && info.sync_interval_ms != 0))
-    }
 }
 
 impl Editor<'_> {
@@ -127,7 +112,10 @@ impl Editor<'_> {
     pub(super) async fn is_replaced_in_store(&mut self) -> Result<bool> {
         let Some(file) = self.opened()?.published().await?.cloned() else { return Ok(false) };
         let info = file.info();
-        if info.persistence != Persistence::Persisted || !self.vfs.has_sync_interval(info.mount).await? {
+        // Without a sync interval, the master has just asked the under-store.
+        if info.persistence != Persistence::Persisted
+            || self.vfs.store_mount(info.mount).await?.is_none_or(|mount| mount.sync_interval_ms == 0)
+        {
             return Ok(false);
         }
         let mut bytes = vec![0; if info.length <= WHOLE_FILE_BYTES_MAX { info.length as usize } else { 1 }];

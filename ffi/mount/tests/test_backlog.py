@@ -1,0 +1,217 @@
+"""What a change costs in its bucket, and when the bucket gets it: at once, by a rename, or in the background."""
+
+import contextlib
+import errno
+import multiprocessing
+import os
+import shutil
+import subprocess
+import time
+from dataclasses import dataclass, field
+
+import pytest
+import servers
+from conftest import NUMBERS, raises, wait_until
+
+DIRECTORIES, FILES = 4, 15
+
+
+def counter():
+    return multiprocessing.Value("q")
+
+
+@dataclass
+class Far:
+    """A directory of the bucket, behind a proxy of its own."""
+
+    bucket: object
+    name: str = field(default_factory=lambda: f"far-{next(NUMBERS)}")
+    requests: object = field(default_factory=counter)
+    copies: object = field(default_factory=counter)
+    refuses: object = field(default_factory=counter)
+    hangs: object = field(default_factory=counter)
+
+    def put(self, name, content):
+        self.bucket.put_object(Key=f"{self.name}/{name}", Body=content)
+
+    def objects(self):
+        found = self.bucket.objects.filter(Prefix=f"{self.name}/")
+        names = {it.key.removeprefix(f"{self.name}/"): it for it in found}
+        return {name: b"" if name.endswith("/") else it.get()["Body"].read() for name, it in names.items() if name}
+
+    def files(self):
+        return {name: content for name, content in self.objects().items() if not name.endswith("/")}
+
+
+@contextlib.contextmanager
+def while_set(flag):
+    flag.value = 1
+    try:
+        yield
+    finally:
+        flag.value = 0
+
+
+@pytest.fixture
+def far(cluster, bucket):
+    far = Far(bucket)
+    with servers.delayed(bucket.direct, 0.002, requests=far.requests, copies=far.copies, refuses=far.refuses, hangs=far.hangs) as proxy:
+        cluster.mount(f"/{far.name}", proxy, sync_interval=None)
+        yield far
+        cluster.run("persist", f"/{far.name}")
+        cluster.run("mount", "rm", f"/{far.name}")
+
+
+@pytest.fixture
+def directory(cluster, far):
+    cluster.run("mkdir", path := f"/{far.name}/{far.name}")
+    return path
+
+
+@pytest.fixture
+def later(fuse):
+    return fuse("--write-type", "async-through")
+
+
+def write_tree(top):
+    for directory in range(DIRECTORIES):
+        (top / str(directory)).mkdir()
+        for number in range(FILES):
+            (top / f"{directory}/{number}").write_bytes(b"content")
+
+
+def test_the_default_takes_one_request_for_each_new_or_deleted_file(far, here):
+    def requests_of(work):
+        """Leaves out the listings that are due every other second."""
+        before, began = far.requests.value, time.monotonic()
+        work()
+        return far.requests.value - before - int(time.monotonic() - began)
+
+    (here / "probe").write_bytes(b"x")
+    assert requests_of(lambda: write_tree(here)) <= DIRECTORIES * (FILES + 3)
+    assert len(far.files()) == DIRECTORIES * FILES + 1
+    files = [file for directory in range(DIRECTORIES) for file in (here / str(directory)).iterdir()]
+    assert requests_of(lambda: [file.unlink() for file in files]) <= DIRECTORIES * (FILES + 3)
+    assert far.files() == {"probe": b"x"}
+
+
+def test_a_name_that_another_program_has_just_taken_keeps_its_object(far, here):
+    (here / "new").mkdir()
+    far.put("new/name", b"theirs")
+    # Unless so much time has passed that the mount asks again.
+    with pytest.raises(OSError):
+        with open(here / "new/name", "xb") as file:
+            file.write(b"ours")
+    assert far.files() == {"new/name": b"theirs"}
+    assert (here / "new/name").read_bytes() == b"theirs"
+
+
+def test_async_through_does_not_wait_for_the_bucket(cluster, directory, far, later, there):
+    for name in ["old/gone", "old/too", "replaced", "again"]:
+        far.put(name, b"old")
+    assert [len(files) for _, _, files in os.walk(later.path)] == [2, 2]
+    with while_set(far.hangs):
+        os.makedirs(later / "new/sub/empty")
+        (later / "new/sub/file").write_bytes(b"new")
+        os.chmod(later / "new/sub/file", 0o755)
+        os.link(later / "new/sub/file", later / "new/link")
+        os.symlink("link", later / "new/symlink")
+        os.rename(later / "new", later / "tree")
+        (later / "draft").write_bytes(b"new")
+        os.rename(later / "draft", later / "replaced")
+        (later / "again").unlink()
+        (later / "again").write_bytes(b"new")
+        shutil.rmtree(later / "old")
+        (later / "never").mkdir()
+        (later / "never/sent").write_bytes(b"new")
+        shutil.rmtree(later / "never")
+        assert sorted(os.listdir(there / "tree")) == ["link", "sub", "symlink"]
+        assert (there / "tree/symlink").read_bytes() == b"new" and not (there / "old").exists()
+    cluster.run("persist", later.path)
+    new = {name: b"new" for name in ["again", "replaced", "tree/link", "tree/sub/file"]}
+    assert far.files() == new | {"tree/symlink": b"link"}
+    assert "tree/sub/empty/" in far.objects() and far.copies.value == 0
+    assert sorted(os.listdir(there.path)) == ["again", "replaced", "tree"]
+
+
+def test_a_deferred_delete_spares_what_another_program_writes_later(cluster, directory, far, later):
+    far.put("tree/file", b"old")
+    assert os.listdir(later / "tree") == ["file"]
+    with while_set(far.hangs):
+        shutil.rmtree(later / "tree")
+        far.put("tree/file", b"theirs")
+    cluster.run("persist", directory)
+    assert far.files() == {"tree/file": b"theirs"}
+    wait_until(lambda: (later / "tree/file").exists())
+
+
+def test_a_change_that_the_bucket_refuses_is_kept_shown_and_retried(cluster, directory, far, later):
+    far.put("old", b"old")
+    assert os.listdir(later.path) == ["old"]
+    with while_set(far.refuses):
+        (later / "old").unlink()
+        (later / "new").mkdir()
+        wait_until(lambda: f"change of {directory}/" in str(cluster.json("cluster")["backlog"]))
+        with pytest.raises(subprocess.CalledProcessError):
+            cluster.run("mount", "rm", f"/{far.name}")
+    wait_until(lambda: far.objects() == {"new/": b""})
+
+
+@pytest.mark.parametrize("end", ["umount", "signal"])
+def test_a_mount_ends_only_when_the_bucket_has_its_backlog(far, later, end):
+    far.put("old", b"old")
+    assert os.listdir(later.path) == ["old"]
+    with while_set(far.hangs):
+        write_tree(later)
+        (later / "old").unlink()
+        subprocess.run(["umount", later.path], check=True) if end == "umount" else later.supervisor.terminate()
+        wait_until(lambda: "waits for its under-store" in later.log.read_text())
+    assert later.supervisor.wait() == 0
+    assert list(far.files().values()) == DIRECTORIES * FILES * [b"content"]
+
+
+def test_a_temporary_name_is_uploaded_by_its_rename(far, here, there):
+    (here / "page.tmp").write_bytes(b"page")
+    os.makedirs(here / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp")
+    (here / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp/shard").write_bytes(large := os.urandom(9 << 20))
+    os.rename(here / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp", here / "7.orbax-checkpoint-tmp/state")
+    assert (there / "page.tmp").read_bytes() == b"page" and far.files() == {}
+    os.rename(here / "page.tmp", here / "page")
+    assert far.files() == {"page": b"page"}
+    os.rename(here / "7.orbax-checkpoint-tmp", here / "7")
+    assert far.files() == {"page": b"page", "7/state/shard": large} and far.copies.value == 0
+
+
+def test_a_file_that_is_renamed_while_open_keeps_the_promise_of_its_new_name(far, here):
+    with open(here / "log.tmp", "wb", buffering=0) as file:
+        file.write(b"one ")
+        os.rename(here / "log.tmp", here / "log")
+        assert far.files() == {"log": b"one "}
+        file.write(b"two")
+    assert far.files() == {"log": b"one two"}
+
+
+def test_the_rename_of_a_temporary_name_returns_the_refusal_of_the_bucket(far, here):
+    (here / "file.tmp").write_bytes(b"kept")
+    assert not (here / "file").exists()
+    with while_set(far.refuses), pytest.raises(OSError) as caught:
+        os.rename(here / "file.tmp", here / "file")
+    assert caught.value.errno in (errno.EIO, errno.EACCES)
+    assert b"kept" in wait_until(lambda: far.files() if caught.value.errno == errno.EIO else {"": (here / "file.tmp").read_bytes()}).values()
+
+
+def test_a_temporary_name_is_uploaded_by_the_unmount_or_at_once_if_asked_or_if_the_spool_is_too_small(far, fuse):
+    (fuse("--hold-back-temporary", "false") / "asked.tmp").write_bytes(b"x")
+    (fuse("--spool-size", "6MiB") / "large.tmp").write_bytes(large := os.urandom(12 << 20))
+    ((mount := fuse()) / "left.tmp").write_bytes(b"x")
+    assert far.files() == {"asked.tmp": b"x", "large.tmp": large}
+    mount.supervisor.terminate()
+    assert mount.supervisor.wait() == 0 and "left.tmp" in far.files()
+
+
+def test_a_name_that_the_bucket_would_refuse_is_refused_below_a_deferred_directory_too(far, later):
+    assert os.listdir(later.path) == []
+    (later / "new").mkdir()
+    for make in (later / "new/a\nb").mkdir, (later / "new/a\nb").touch:
+        with raises(errno.EINVAL):
+            make()
