@@ -19,7 +19,7 @@ CLONED_FILES, FEW_FILES, THREADS, THREAD_FILES = 100, 15, 8, 400
 # Longer than any change relies on the metadata cache.
 PAUSE = 5
 # The requests of a workload include those in the background, which have ended after this much silence.
-SILENCE = 1.5
+SILENCE = 2.5
 RCLONE_SILENCE = 7
 
 
@@ -59,13 +59,13 @@ def mounted(command: list[str], top: Path, bucket: Bucket) -> Iterator[Path]:
 
 
 @contextmanager
-def by_citius(program: str, write_type: str, folder: Path, bucket: Bucket) -> Iterator[Path]:
+def by_citius(program: str, flag: str, folder: Path, bucket: Bucket) -> Iterator[Path]:
     with ExitStack() as stack:
         stack.callback(os.environ.update, CITIUS_BIN=os.environ["CITIUS_BIN"])
         os.environ["CITIUS_BIN"] = program
         citius = stack.enter_context(citius_local(folder, 3072, "--hugepage-pool=false"))
         citius.mount("/far", bucket, sync_interval=None)
-        command = [program, "--quiet", "fuse", "--path=/far", f"--write-type={write_type}", str(folder / "mount")]
+        command = [program, "--quiet", "fuse", "--path=/far", flag, str(folder / "mount")]
         yield stack.enter_context(mounted(command, folder / "mount", bucket))
 
 
@@ -120,11 +120,14 @@ def on_boto3(step: Callable, bucket: Bucket, sources: Sources, large_mib: int) -
 
 def compare(bucket: Bucket, requests, options) -> None:
     builds = {"citius": os.path.abspath(os.environ["CITIUS_BIN"])} | ({"before": options.before} if options.before else {})
-    sides = {f"{name}, {kind}": partial(by_citius, builds[name], kind) for kind in ["cache-through", "async-through"] for name in builds}
+    sides = {f"{name}, {kind}": partial(by_citius, builds[name], f"--write-type={kind}") for kind in ["cache-through", "async-through"] for name in builds}
+    sides["citius, write-back"] = partial(by_citius, builds["citius"], "--write-back")
     sides |= {"rclone mount": partial(by_rclone, options.rclone)} if options.rclone else {}
     with tempfile.TemporaryDirectory() as folder:
         sources = Sources(Path(folder), options.source_files)
         on_boto3(partial(measure, requests, "boto3"), bucket, sources, options.large_mib)
+        with tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
+            on_mount(partial(measure, requests, "tmpfs"), Path(memory) / "top", sources, options.large_mib)
         for number, (side, mount) in enumerate(sides.items()):
             with tempfile.TemporaryDirectory() as scratch, mount(Path(scratch), bucket) as top:
                 on_mount(partial(measure, requests, side), top / f"side-{number}", sources, options.large_mib)

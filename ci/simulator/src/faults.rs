@@ -186,7 +186,7 @@ fn masters() -> Vec<Machine> {
 /// The machines that run a client in this scenario.
 fn clients() -> Vec<Machine> {
     match cluster().options.scenario {
-        Scenario::Mounts => (0..mount::HOSTS).map(Machine::Mount).collect(),
+        Scenario::Mounts | Scenario::WriteBack => (0..mount::HOSTS).map(Machine::Mount).collect(),
         Scenario::Endpoints => (0..endpoint::HOSTS).map(Machine::Endpoint).collect(),
         _ => (0..CLIENTS).map(Machine::Client).collect(),
     }

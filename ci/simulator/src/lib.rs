@@ -75,6 +75,8 @@ pub enum Scenario {
     /// Programs use two mounts, whose servers die or are upgraded; half of the histories also have the faults of
     /// `random`
     Mounts,
+    /// The same with `--write-back`; the histories with the faults of `random` also have a mount that falls silent
+    WriteBack,
     /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
     Endpoints,
     /// The leader of three masters crashes
@@ -105,7 +107,7 @@ pub enum Scenario {
 
 impl Scenario {
     fn has_random_faults(self) -> bool {
-        matches!(self, Scenario::Random | Scenario::Mounts | Scenario::Endpoints)
+        matches!(self, Scenario::Random | Scenario::Mounts | Scenario::WriteBack | Scenario::Endpoints)
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) async fn run(options: Options, surroundings: Surroundings) {
     Cluster::create(options, surroundings);
     match options.scenario {
         Scenario::Random => run_under_faults().await,
-        Scenario::Mounts => Box::pin(mount::run()).await,
+        Scenario::Mounts | Scenario::WriteBack => Box::pin(mount::run()).await,
         Scenario::Endpoints => Box::pin(endpoint::run()).await,
         Scenario::StarvedMasters => starve_masters().await,
         Scenario::Scale => return scale::run().await,

@@ -65,6 +65,7 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Mkdir(s.get("new"), None).into()))),
     ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Delete(s.get("file")).into()))),
     ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Rename(s.get("file"), s.fill("/{name}-moved"), false).into()))),
+    ("superuser", |_| op(O::WriteLease(WriteLeaseRequest { id: WriteLeaseId { holder: ClientId([7; 16]), number: 1 }, step: WriteLeaseStep::Poll }.into()))),
     ("writer dir:wx | NotFound", |s| op(O::Exchange(s.get("file"), s.get("new")))),
     ("writer dir:wx | Unsupported", |s| op(O::Link(s.get("dir"), s.get("new")))),
     ("writer owner", |s| set_attributes(s, mode(0o777))),

@@ -284,6 +284,7 @@ impl Mounts {
             root,
             write_type,
             holds_back_temporary: true,
+            writes_back: false,
             spool,
             attribute_timeout,
             wants_passthrough: true,

@@ -12,6 +12,7 @@ use crate::leader::{Addresses, Leader};
 use crate::mounts::Mounts;
 use crate::namespace::{Reader, Resolver};
 use crate::writes::Writes;
+use crate::writes::write_leases::WriteLeases;
 
 /// The parts of the service, shared by the RPC server, the HTTP server and the background tasks.
 pub(crate) struct Service {
@@ -23,6 +24,7 @@ pub(crate) struct Service {
     pub(crate) settings: Arc<Settings>,
     pub(crate) mounts: Arc<Mounts>,
     pub(crate) writes: Arc<Writes>,
+    pub(crate) write_leases: Arc<WriteLeases>,
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) masters: Arc<Masters>,
     pub(crate) cluster: Arc<Cluster>,
@@ -38,9 +40,23 @@ impl Service {
         let settings = Settings::new(&leader, &resolver);
         let mounts = Mounts::new(&leader, &resolver, &settings);
         let writes = Writes::new(&leader, &resolver, &reader, &access, &intents, &mounts);
+        let write_leases = WriteLeases::new(&leader);
         let jobs = Jobs::new(&leader, &resolver, &reader, &access, &intents, &settings, &mounts);
         let masters = Masters::new(&leader, &resolver);
         let cluster = Cluster::new(&leader, &resolver, &mounts, &writes, &masters, addresses);
-        Arc::new(Self { leader, resolver, reader, access, intents, settings, mounts, writes, jobs, masters, cluster })
+        Arc::new(Self {
+            leader,
+            resolver,
+            reader,
+            access,
+            intents,
+            settings,
+            mounts,
+            writes,
+            write_leases,
+            jobs,
+            masters,
+            cluster,
+        })
     }
 }

@@ -283,6 +283,8 @@ pub enum Change {
     SetOnFile(Box<super::SetOnFile>),
     /// Changes names before their bucket does. It needs the format 3.
     Deferred(Box<super::DeferredChange>),
+    /// Returns [`Reply::Done`]. It needs the format 3.
+    WriteLease(Box<(super::WriteLease, citius_wire::WriteLeaseStep)>),
 }
 
 impl Change {

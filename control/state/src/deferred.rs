@@ -1,7 +1,7 @@
 //! Deferred changes: a mkdir or a delete that was acknowledged, and that its bucket gets later.
 //!
 //! ```text
-//!  Begin ──▶ deferred ──IntentBegin──▶ catching up ──IntentDone──▶ gone from the log
+//!  Begin ──▶ deferred ────CatchUp────▶ catching up ──IntentDone──▶ gone from the log
 //!             │   ▲                        │ fails
 //!             │   └────────────────────────┘
 //!             └──▶ undone by a later change, or forgotten: the bucket never hears of it
@@ -58,11 +58,14 @@ pub struct Deferred {
     pub since_ms: u64,
 }
 
-/// A command for deferred changes. The proposer holds the locks on its paths. Both return [`Reply::Done`].
+/// A command for deferred changes. The proposer holds the locks on its paths.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum DeferredChange {
     /// Changes names in the log only, with the fields of [`Change::IntentBegin`](crate::Change::IntentBegin).
     Begin(MountId, Action, PriorVersions),
+    /// Begins the intent that gives the bucket the change at a path, and returns [`Reply::Intent`]. It is refused if a
+    /// new file has just taken the change over: a close takes no lock.
+    CatchUp(String),
     /// Ends a removal whose object is gone, or that would take another program's data.
     Forget(String),
 }
@@ -101,7 +104,7 @@ impl Deferred {
     }
 
     /// The intent by which the bucket catches up.
-    pub fn intent(&self, path: &NamespacePath) -> (Action, PriorVersions) {
+    fn intent(&self, path: &NamespacePath) -> (Action, PriorVersions) {
         let path = path.to_string();
         let (action, source) = match &self.lack {
             Lack::Directory => (Action::Mkdir { path, parents: false, attributes: None }, None),
@@ -305,14 +308,14 @@ impl State {
         self.deferred.remove(path).map(|_| token)
     }
 
-    /// Whether an intent is that of [`Deferred::intent`].
-    pub(crate) fn is_catch_up(&self, action: &Action, versions: &PriorVersions) -> bool {
-        let Some((path, deferred)) = action.paths().next().and_then(|path| Some((path, self.deferred.get(path)?)))
-        else {
-            return false;
-        };
-        let (own_action, own_versions) = deferred.intent(&parse(path));
-        (&own_action, &own_versions) == (action, versions)
+    fn begin_catch_up(&mut self, path: NamespacePath, now_ms: u64) -> Result<Reply, Failure> {
+        let deferred = self.deferred.get(path.as_str()).filter(|_| self.can_catch_up(&path));
+        let deferred = deferred.ok_or_else(|| claimed_failure(&path))?;
+        let (action, versions) = deferred.intent(&path);
+        let begun = Begun { mount: deferred.mount, caller: None, versions: &versions, now_ms };
+        self.find_writable(&path, begun.mount)?;
+        self.check_room_for_intent()?;
+        Ok(Reply::Intent(self.claim(&begun, action, &[path], false)))
     }
 
     /// Ends a catch-up. All else has changed when it was deferred.
@@ -348,6 +351,7 @@ impl State {
             DeferredChange::Begin(mount, action, versions) => {
                 self.defer(&Begun { mount: *mount, caller: None, versions, now_ms }, action, effects)?;
             }
+            DeferredChange::CatchUp(path) => return self.begin_catch_up(NamespacePath::parse(path)?, now_ms),
             DeferredChange::Forget(path) => {
                 let path = NamespacePath::parse(path)?;
                 if !self.can_catch_up(&path) || self.is_deferred_directory(&path) {
@@ -396,12 +400,15 @@ impl State {
             Plan::Keep | Plan::Undo => true,
             Plan::Add(_) if self.deferred.count >= DEFERRED_MAX => false,
             Plan::Add(Lack::Directory) => true,
-            // An old marker must not be beside the files of the next job.
-            Plan::Add(_) => {
-                !self.is_private(mount, self.store_path(mount, &path)) && path.name() != Some(SUCCESS_MARKER)
-            }
+            Plan::Add(_) => !self.must_see_removal(&path),
         };
         is_allowed.then_some(plan)
+    }
+
+    /// Whether the bucket must be asked for what a delete removes, and must have done so before that returns. Private
+    /// paths would otherwise come back without their rights, and an old marker be beside the files of the next job.
+    pub fn must_see_removal(&self, path: &NamespacePath) -> bool {
+        path.name() == Some(SUCCESS_MARKER) || self.has_private_at_or_below(path)
     }
 
     fn plan_mkdir(&self, path: &NamespacePath) -> Option<Plan> {

@@ -16,6 +16,7 @@
 //! | `exchanges` | the three renames that swap two paths |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
 //! | `locks` | advisory locks on files |
+//! | `write_leases` | the trees that mounts change by themselves |
 //! | `reservations` | the names of exclusive creates, which outlast a write that fails |
 //! | `objects/` | the terms of writes, multipart uploads and access keys |
 //! | `jobs` | jobs with their tasks |
@@ -76,6 +77,7 @@ mod tree_snapshot;
 mod users;
 mod workers;
 mod write;
+mod write_leases;
 
 #[cfg(test)]
 mod tests;
@@ -111,6 +113,7 @@ pub use snapshot::NamelessState;
 pub use tree_snapshot::{NameLoader, TreeSection};
 pub use users::AccessChange;
 pub use workers::Worker;
+pub use write_leases::WriteLease;
 
 use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
 use entries::Entries;
@@ -127,7 +130,7 @@ use workers::Workers;
 
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
 /// an unknown one. Format 2 keeps attributes in buckets, exchanges paths, and has commands with added fields.
-/// Format 3 defers changes of names.
+/// Format 3 defers changes of names, and has write leases.
 pub const LOG_FORMAT: u32 = 3;
 /// The format of the log from which on files keep their attributes in their under-stores.
 pub const ATTRIBUTES_FORMAT: u32 = 2;
@@ -151,6 +154,7 @@ pub struct State {
     write_outcomes: WriteOutcomes,
     intents: Intents,
     deferred: deferred::DeferredTable,
+    write_leases: write_leases::WriteLeases,
     entries: Entries,
     locks: locks::LockTable,
     reservations: reservations::Reservations,
@@ -186,6 +190,7 @@ impl State {
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
             deferred: deferred::DeferredTable::default(),
+            write_leases: write_leases::WriteLeases::default(),
             entries: Entries::default(),
             locks: locks::LockTable::default(),
             reservations: reservations::Reservations::default(),
@@ -236,6 +241,7 @@ impl State {
             return Err(not_initialized());
         }
         self.jobs.check_caller(command.caller)?;
+        self.check_not_leased(&command.change, command.caller)?;
         let mut effects = Vec::new();
         let out = &mut effects;
         let reply = match &command.change {
@@ -306,6 +312,7 @@ impl State {
             Change::Bucket(mount, change) => self.change_bucket(*mount, change, now_ms)?,
             Change::Exchange(change) => self.change_exchange(change, command.caller)?,
             Change::Deferred(change) => self.change_deferred(change, now_ms, out)?,
+            Change::WriteLease(change) => self.change_write_lease(change.0, &change.1)?,
             Change::SetOnFile(set) => self.note_set_on_file(set),
             Change::Workers(change) => self.change_workers(change, now_ms, out)?,
         };
@@ -335,6 +342,7 @@ impl State {
         self.validate_backlog();
         self.validate_conditions();
         self.validate_deferred();
+        self.validate_write_leases();
 
         for (ring, files) in self.workers.rings() {
             let found = self.files.iter().filter(|file| file.epoch == ring.epoch).count();

@@ -67,17 +67,8 @@ impl State {
         action: &Action,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
-        if begun.caller.is_some() || !self.is_catch_up(action, begun.versions) {
-            self.check_intent_caught_up(action)?;
-            return self.begin_change(begun, action, effects).map(Reply::Intent);
-        }
-        let path = NamespacePath::parse(action.paths().next().expect("an action has a path"))?;
-        self.find_writable(&path, begun.mount)?;
-        self.check_room_for_intent()?;
-        if !self.can_catch_up(&path) {
-            return Err(claimed_failure(&path));
-        }
-        Ok(Reply::Intent(self.claim(begun, action.clone(), &[path], false)))
+        self.check_intent_caught_up(action)?;
+        self.begin_change(begun, action, effects).map(Reply::Intent)
     }
 
     /// Checks an action, and claims its names.
@@ -136,7 +127,7 @@ impl State {
         }
     }
 
-    fn check_room_for_intent(&self) -> Result<(), Failure> {
+    pub(super) fn check_room_for_intent(&self) -> Result<(), Failure> {
         if self.intents.is_full() {
             let text = format!("{INTENTS_MAX} changes of names are in progress: try again when some are done");
             return Err(Failure::new(Status::Busy, text));
@@ -266,7 +257,7 @@ impl State {
     }
 
     /// Adds the intent and claims its paths.
-    fn claim(
+    pub(super) fn claim(
         &mut self,
         begun: &Begun<'_>,
         action: Action,
@@ -304,7 +295,8 @@ impl State {
     ) -> Reply {
         // The previous leader may have logged it too.
         let Some(intent) = self.intents.by_id.remove(&id) else { return Reply::Done };
-        if self.is_catch_up(&intent.action, &intent.versions) {
+        // No other intent begins at the path of a deferred change.
+        if intent.action.paths().any(|path| self.deferred_at(path).is_some()) {
             self.end_catch_up(&intent, result.is_ok());
         } else {
             self.end_change(&intent, result, now_ms, effects);

@@ -35,6 +35,7 @@ use super::sessions::{Answer, Session};
 use super::tree_snapshot::{self, FileLoader, NameLoader, TreeSection};
 use super::users::{UserRecord, Users};
 use super::workers::{Worker, Workers};
+use super::write_leases::{WriteLease, WriteLeases};
 use super::{Identity, State};
 use citius_wire::{
     ClientId, ClusterId, FileKey, Layout, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
@@ -112,6 +113,7 @@ enum Section {
     Buckets(Vec<BucketRecord>),
     Exchanges(Vec<Exchange>),
     Deferred(Vec<(String, Deferred)>),
+    WriteLeases(Vec<(String, WriteLease)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -215,6 +217,7 @@ impl State {
             Section::IntentsBegun,
         )?;
         write_all(to, self.exchanges().cloned(), |exchange| 2 * exchange.paths.concat().len(), Section::Exchanges)?;
+        write_all(to, self.write_leases.trees(), |(top, _)| top.len() + ITEM_BYTES, Section::WriteLeases)?;
         let deferred = self.deferred.clone();
         to.defer(move |to| {
             let changes = deferred.below("/").map(|(path, change)| (path, change.clone()));
@@ -334,6 +337,7 @@ struct Contents {
     intents: Vec<Intent>,
     exchanges: Vec<Exchange>,
     deferred: DeferredTable,
+    write_leases: WriteLeases,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     entries: EntryLoader,
     locks: LockTable,
@@ -372,6 +376,7 @@ impl Contents {
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
             Section::Exchanges(items) => self.exchanges.extend(items),
+            Section::WriteLeases(items) => items.into_iter().for_each(|(top, it)| self.write_leases.insert(top, it)),
             Section::Deferred(items) => {
                 for (path, change) in items {
                     let path = NamespacePath::parse(&path).map_err(|_| invalid("a deferred change has no path"))?;
@@ -427,6 +432,7 @@ impl Contents {
         state.reservations = self.reservations;
         state.locks = self.locks;
         state.deferred = self.deferred;
+        state.write_leases = self.write_leases;
         state.objects = self.objects;
         (state.recovery, state.users) = (self.recovery, self.users);
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);

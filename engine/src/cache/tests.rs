@@ -126,6 +126,16 @@ fn slow_writers_keep_only_what_they_have_written() {
     assert_eq!(rig.write(3, 62), Some(Ok(())));
 }
 
+/// Its earlier requests were once added up, until it seemed to be larger than the memory.
+#[test]
+fn a_complete_block_that_asks_again_has_given_its_pages_back() {
+    let mut rig = Rig::new(96, &[]);
+    for _ in 0..3 {
+        assert_eq!(rig.request(BLOCK, Purpose::Write { shard: 0, writer: WriterId(1), claim_bytes: 0 }), Some(Ok(())));
+        rig.send([Event::Freed { bytes: BLOCK }]);
+    }
+}
+
 #[test]
 fn a_writer_waits_if_nobody_could_finish_otherwise() {
     let mut rig = Rig::new(96, &[]);

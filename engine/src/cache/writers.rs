@@ -120,6 +120,10 @@ impl Writers {
 
     pub(super) fn enqueue(&mut self, request: WriteRequest, claim_bytes: u64, growth: Growth) {
         let writer = self.writers.entry(request.writer).or_default();
+        if writer.growth == Growth::Complete && growth == Growth::Complete {
+            // It asks again only if its allocation has fallen short, and it has given the unused pages back.
+            self.held_bytes -= std::mem::take(&mut writer.held_bytes);
+        }
         writer.claim_bytes = claim_bytes.max(writer.held_bytes + request.bytes);
         (writer.growth, writer.is_waiting) = (growth, true);
         self.queued.push_back(request);

@@ -2,6 +2,7 @@
 
 use crate::capability::Right;
 use crate::ids::{FileKey, Incarnation, WorkerId};
+use crate::path::NAME_BYTES_MAX;
 use crate::status::Failure;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -54,4 +55,27 @@ pub struct PersistJob {
     pub attempt: FileKey,
     /// The right to read the file. Its path is the target in the under-store.
     pub source: Right,
+}
+
+/// The name for a file in conflict, at most `room_bytes` longer than its `name` if that is possible. It begins with an
+/// underscore, so that Hadoop, Spark and Arrow do not read the file as a part of a table.
+pub fn conflict_name(name: &str, tag: u32, room_bytes: usize) -> String {
+    let suffix = format!(".conflict-{tag:08x}");
+    let kept_bytes = NAME_BYTES_MAX.min(name.len() + room_bytes).saturating_sub("_".len() + suffix.len());
+    let kept = (0..=kept_bytes.min(name.len())).rev().find_map(|end| name.get(..end)).unwrap_or_default();
+    format!("_{kept}{suffix}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conflict_names_fit_the_limits_of_names_and_paths() {
+        let name = |name: &str, room_bytes| conflict_name(name, 0xabab_abab, room_bytes);
+        assert_eq!(name("1.json", 100), "_1.json.conflict-abababab");
+        assert_eq!(name("1.json", 16), "_1.j.conflict-abababab");
+        assert_eq!(name(&"n".repeat(NAME_BYTES_MAX), 100).len(), NAME_BYTES_MAX);
+        assert_eq!(name(&format!("n{}", "ü".repeat(127)), 100).len(), NAME_BYTES_MAX - 1);
+    }
 }

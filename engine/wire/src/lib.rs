@@ -5,6 +5,7 @@
 //! | `units` | sizes of sector, grain, page and block |
 //! | `ids` | ids of files, blocks, workers, mounts and clients |
 //! | `path` | normalized paths of the namespace |
+//! | `temporary` | the names that programs give a file until they rename it |
 //! | `attributes` | owner, mode and times that users set |
 //! | `hex` | hexadecimal text form of ids and tokens |
 //! | `frame` | the frame around every message: 32-byte prelude, limits, checksum |
@@ -25,6 +26,8 @@
 //! | `data` | messages between a client and a shard |
 //! | `meta`, `listing` | messages between a client and a master |
 //! | `leases` | metadata leases, under which clients cache |
+//! | `write_leases` | write leases, under which a mount changes trees by itself |
+//! | `deferrable` | changes of names that a bucket may get later |
 //! | `locks` | advisory locks on files |
 //! | `open_files` | names that are reserved, and closes that are announced, for the files of a mount |
 //! | `writes` | a write, from the reply to its create until its close |
@@ -56,6 +59,7 @@ mod checkup;
 mod cluster;
 mod codec;
 mod data;
+mod deferrable;
 mod frame;
 mod handshake;
 mod hello;
@@ -86,6 +90,7 @@ mod traffic;
 pub mod units;
 mod users;
 mod workers;
+mod write_leases;
 mod writes;
 
 pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
@@ -97,7 +102,7 @@ pub use attributes::{
     AttributeChange, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Link, LinkEnd, OwnAttributes, SYMLINK_MODE, Time,
     USER_ATTRIBUTE_PREFIX,
 };
-pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport};
+pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport, conflict_name};
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
     is_at_or_below,
@@ -115,6 +120,7 @@ pub use data::{
     ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal, Stage,
     StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
 };
+pub use deferrable::DeferrableChange;
 pub use frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, MAGIC, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
     PROTOCOL_VERSION, Prelude,
@@ -145,8 +151,8 @@ pub use masters::{
     MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
 };
 pub use meta::{
-    Batch, BatchReply, DeferrableChange, EntryKind, FileInfo, MountInfo, OPERATIONS_MAX, OpenVersion, Opened,
-    Operation, Outcome, Persistence, WRITERS_LISTED_MAX,
+    Batch, BatchReply, EntryKind, FileInfo, MountInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation, Outcome,
+    Persistence, WRITERS_LISTED_MAX,
 };
 pub use objects::{
     AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX,
@@ -170,5 +176,9 @@ pub use users::{ADMIN_USER, AccessOperation, AccessOutcome, CLIENT_USER, TokenIn
 pub use workers::{
     CopyJob, CopyOrders, CopyReport, HOLDINGS_PATHS_MAX, Holders, Holdings, JournalUsage, WorkerState, WorkerStatus,
     WorkersOperation, WorkersOutcome,
+};
+pub use write_leases::{
+    LeaseStanding, WRITE_LEASE_POLL_INTERVAL, WRITE_LEASE_TERM, WRITE_LEASE_TIMEOUT, WRITE_LEASE_TREES_MAX,
+    WriteLeaseId, WriteLeaseRequest, WriteLeaseStep,
 };
 pub use writes::{Closing, Created, WriterAttributes, WriterInfo};

@@ -384,47 +384,11 @@ pub enum Operation {
     Link(String, String),
     /// A change that may be acknowledged once it is logged. Its bucket then gets it in the background, as it gets an
     /// `async-through` file. Returns [`Outcome::Done`].
-    Deferrable(Box<DeferrableChange>),
+    Deferrable(Box<crate::DeferrableChange>),
     /// Returns [`Outcome::Done`] when somebody waits for a file that this worker is to persist, or after some seconds.
     AwaitBacklog(WorkerId),
-}
-
-/// The change of [`Operation::Deferrable`], with the fields of the operation of the same name.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub enum DeferrableChange {
-    /// A directory in one that exists, with its attributes.
-    Mkdir(String, Option<Box<Attributes>>),
-    /// A file or an empty directory.
-    Delete(String),
-    /// The old path, the new one, and whether a file there is replaced.
-    Rename(String, String, bool),
-}
-
-impl DeferrableChange {
-    /// The deferrable form of an operation, if it has one.
-    pub fn of(operation: &Operation) -> Option<Self> {
-        match operation.clone() {
-            Operation::Mkdir { path, parents: false, attributes } => Some(Self::Mkdir(path, attributes)),
-            Operation::Delete { path, recursive: false } => Some(Self::Delete(path)),
-            Operation::Rename { from, to, overwrite } => Some(Self::Rename(from, to, overwrite)),
-            _ => None,
-        }
-    }
-
-    /// The reverse of [`Self::of`].
-    pub fn into_operation(self) -> Operation {
-        match self {
-            Self::Mkdir(path, attributes) => Operation::Mkdir { path, parents: false, attributes },
-            Self::Delete(path) => Operation::Delete { path, recursive: false },
-            Self::Rename(from, to, overwrite) => Operation::Rename { from, to, overwrite },
-        }
-    }
-
-    /// Its first path.
-    pub fn path(&self) -> &str {
-        let (Self::Mkdir(path, _) | Self::Delete(path) | Self::Rename(path, ..)) = self;
-        path
-    }
+    /// Takes, renews or returns a write lease. Returns [`Outcome::WriteLease`].
+    WriteLease(Box<crate::WriteLeaseRequest>),
 }
 
 /// A file as its reader has opened it.
@@ -460,6 +424,7 @@ impl Operation {
                 | Self::Lease { .. }
                 | Self::PollRecalls(_)
                 | Self::AwaitBacklog(_)
+                | Self::WriteLease(_)
                 | Self::ExtendedAttributes { .. }
                 | Self::Locks(_)
                 | Self::Locate(_)
@@ -499,6 +464,7 @@ impl fmt::Debug for Operation {
             Self::Open { path, .. } => ("Open", path),
             Self::Lease { path, .. } => ("Lease", path),
             Self::Deferrable(change) => ("Deferrable", change),
+            Self::WriteLease(request) => ("WriteLease", &request.step),
             Self::AwaitBacklog(worker) => ("AwaitBacklog", worker),
             Self::PollRecalls(poll) => ("PollRecalls", poll),
             Self::ExtendedAttributes { path } => ("ExtendedAttributes", path),
@@ -634,6 +600,8 @@ pub enum Outcome {
     Access(Box<AccessOutcome>),
     /// A staged file must get these attributes before its intent is logged.
     AttributesToSet(Box<crate::AttributeChange>),
+    /// The standing of a write lease after a request for it.
+    WriteLease(crate::LeaseStanding),
 }
 
 /// The type of a directory entry.

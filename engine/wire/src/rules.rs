@@ -3,10 +3,11 @@
 //! The matches here have no default, so an operation without a rule does not compile.
 
 use crate::acl::{READ, WRITE};
+use crate::deferrable::DeferrableChange;
 use crate::jobs::JobOperation;
 use crate::lineage::LineageOperation;
 use crate::masters::MastersOperation;
-use crate::meta::{DeferrableChange, Operation};
+use crate::meta::Operation;
 use crate::objects::{ObjectChange, ObjectOperation};
 use crate::users::AccessOperation;
 use crate::users::UserRole::{self, Administrator, Monitor, Reader, Superuser, Writer};
@@ -118,9 +119,13 @@ impl Operation {
             Self::Rename { from, to, .. } => change("rename", Writer).on(from).and(to),
             Self::Deferrable(deferrable) => match &**deferrable {
                 DeferrableChange::Mkdir(path, _) => change("mkdir", Writer).on(path),
-                DeferrableChange::Delete(path) => change("delete", Writer).on(path),
+                DeferrableChange::Delete(path) | DeferrableChange::QueuedDelete(path, _) => {
+                    change("delete", Writer).on(path)
+                }
                 DeferrableChange::Rename(from, to, _) => change("rename", Writer).on(from).and(to),
             },
+            // Its holder acknowledges changes that no master has checked.
+            Self::WriteLease(it) => Rule { paths: [it.step.path(), None], ..query("write-lease", Superuser) },
             Self::Exchange(one, other) => change("exchange", Writer).on(one).and(other),
             Self::Link(from, to) => change("link", Writer).on(from).and(to),
             Self::SetAttributes { path, .. } => change("setattr", Writer).on(path),

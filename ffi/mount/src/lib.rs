@@ -26,7 +26,7 @@ mod tree;
 pub use citius_client::SpoolSpace;
 pub use error::Error;
 pub use mount::{Callers, MountOptions, Session, check_access, device_number, is_mounted, mount, unmount};
-pub use protocol::{Server, ServerConfig, can_die_in_recall, can_pass_through, passthrough_of_mounts};
+pub use protocol::{Server, ServerConfig, can_die_in_recall, can_pass_through, flag_of_mounts};
 pub use supervisor::{Supervisor, serve_supervised};
 pub use tree::{
     Accounts, Attempt, BackingFiles, BackingId, Call, Close, CloseQuestion, Config, DirEntry, Entry, Handle,

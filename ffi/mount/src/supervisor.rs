@@ -5,10 +5,9 @@
 
 use crate::drafts_dir::DraftsDir;
 use crate::mount::{MountOptions, Session, device_number, mount, unmount};
-use crate::protocol::{Server, ServerConfig};
+use crate::protocol::{Device, Server, ServerConfig};
 use citius_client::AsyncClient;
 use core::time::Duration;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsStr;
 use std::fmt::Display;
@@ -27,6 +26,10 @@ const OWN_PROGRAM: &str = "/proc/self/exe";
 /// Keeps a server that crashes at its start from taking a whole core.
 const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 const CRASH_SIGNALS: [Signal; 6] = [Signal::ABORT, Signal::BUS, Signal::FPE, Signal::ILL, Signal::SEGV, Signal::SYS];
+/// The exit code of a Rust program whose main thread has panicked.
+const PANIC_CODE: i32 = 101;
+/// A file among the drafts for as long as a server may have queued changes, which need not have drafts.
+const QUEUE_MARKER: &str = "queue";
 /// A program that crashes this soon after its start cannot serve.
 const START_DURATION: Duration = Duration::from_secs(10);
 /// How often it looks whether the server is stuck, which no signal tells.
@@ -91,11 +94,14 @@ impl Supervisor {
     pub async fn run(&mut self) -> io::Result<()> {
         loop {
             let status = self.end_of_server().await?;
-            let has_refused = status.code().is_some_and(|code| code != 0);
-            if has_refused && self.program == Program::Original {
+            // With write-back, the drafts include closed files, and outlast the unmount.
+            let has_drafts = !self.drafts.is_empty();
+            let has_refused = status.code().is_some_and(|code| code != 0 && !(code == PANIC_CODE && has_drafts));
+            let is_over = Device::is_unmounted(&self.device)? && (status.success() || !has_drafts);
+            if has_refused && (is_over || self.program == Program::Original) {
                 return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
             }
-            if self.is_unmounted()? {
+            if is_over {
                 return Ok(());
             }
             if has_refused || self.program == Program::Installed && self.has_crashed_at_start(status) {
@@ -156,7 +162,8 @@ impl Supervisor {
     }
 
     fn unmount(&mut self) -> io::Result<()> {
-        let is_ours = !self.is_unmounted()? && self.number.is_some() && self.number == device_number(&self.dir);
+        let is_ours =
+            !Device::is_unmounted(&self.device)? && self.number.is_some() && self.number == device_number(&self.dir);
         if is_ours { unmount(&self.dir) } else { Ok(()) }
     }
 
@@ -172,12 +179,6 @@ impl Supervisor {
             }
         }
     }
-
-    fn is_unmounted(&self) -> io::Result<bool> {
-        let mut device = [PollFd::new(&self.device, PollFlags::OUT)];
-        poll(&mut device, Some(&Timespec::default()))?;
-        Ok(device[0].revents().contains(PollFlags::ERR))
-    }
 }
 
 impl Drop for Supervisor {
@@ -187,7 +188,7 @@ impl Drop for Supervisor {
         self.drafts.remove();
         // A stuck server would keep the device open, and its callers waiting.
         if let Some(minor) = self.number.as_ref().and_then(|number| number.strip_prefix("0:"))
-            && matches!(self.is_unmounted(), Ok(false))
+            && matches!(Device::is_unmounted(&self.device), Ok(false))
         {
             drop(std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1"));
         }
@@ -221,7 +222,11 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
     let drafts_dir = PathBuf::from(std::env::var_os(DRAFTS_VARIABLE).unwrap_or_default());
     let session = Session { device, nodes, number: std::env::var(NUMBER_VARIABLE).ok() };
     let server = Server::new(client, config, session, &drafts_dir).await?;
+    let marker = drafts_dir.join(QUEUE_MARKER);
     let _in_use = DraftsDir::open(drafts_dir);
+    if server.vfs.writes_back() {
+        std::fs::write(&marker, [])?;
+    }
     let retired = async {
         upgrade.recv().await;
         server.retire().await;
@@ -240,6 +245,8 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
         () = retired => return Ok(()),
         () = stopped => {}
     }
+    server.vfs.return_lease().await;
+    drop(std::fs::remove_file(marker));
     server.wait_for_backlog().await
 }
 

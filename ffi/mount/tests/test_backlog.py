@@ -34,13 +34,11 @@ class Far:
     def put(self, name, content):
         self.bucket.put_object(Key=f"{self.name}/{name}", Body=content)
 
-    def objects(self):
-        found = self.bucket.objects.filter(Prefix=f"{self.name}/")
-        names = {it.key.removeprefix(f"{self.name}/"): it for it in found}
-        return {name: b"" if name.endswith("/") else it.get()["Body"].read() for name, it in names.items() if name}
+    def names(self):
+        return {found.key.removeprefix(f"{self.name}/") for found in self.bucket.objects.filter(Prefix=f"{self.name}/")} - {""}
 
     def files(self):
-        return {name: content for name, content in self.objects().items() if not name.endswith("/")}
+        return {name: self.bucket.Object(f"{self.name}/{name}").get()["Body"].read() for name in self.names() if not name.endswith("/")}
 
 
 @contextlib.contextmanager
@@ -130,13 +128,13 @@ def test_async_through_does_not_wait_for_the_bucket(cluster, directory, far, lat
     cluster.run("persist", later.path)
     new = {name: b"new" for name in ["again", "replaced", "tree/link", "tree/sub/file"]}
     assert far.files() == new | {"tree/symlink": b"link"}
-    assert "tree/sub/empty/" in far.objects() and far.copies.value == 0
+    assert "tree/sub/empty/" in far.names() and far.copies.value == 0
     assert sorted(os.listdir(there.path)) == ["again", "replaced", "tree"]
 
 
 def test_a_deferred_delete_spares_what_another_program_writes_later(cluster, directory, far, later):
     far.put("tree/file", b"old")
-    assert os.listdir(later / "tree") == ["file"]
+    assert os.listdir(later.path) == ["tree"] and os.listdir(later / "tree") == ["file"]
     with while_set(far.hangs):
         shutil.rmtree(later / "tree")
         far.put("tree/file", b"theirs")
@@ -154,7 +152,7 @@ def test_a_change_that_the_bucket_refuses_is_kept_shown_and_retried(cluster, dir
         wait_until(lambda: f"change of {directory}/" in str(cluster.json("cluster")["backlog"]))
         with pytest.raises(subprocess.CalledProcessError):
             cluster.run("mount", "rm", f"/{far.name}")
-    wait_until(lambda: far.objects() == {"new/": b""})
+    wait_until(lambda: far.names() == {"new/"})
 
 
 @pytest.mark.parametrize("end", ["umount", "signal"])
@@ -194,10 +192,9 @@ def test_a_file_that_is_renamed_while_open_keeps_the_promise_of_its_new_name(far
 def test_the_rename_of_a_temporary_name_returns_the_refusal_of_the_bucket(far, here):
     (here / "file.tmp").write_bytes(b"kept")
     assert not (here / "file").exists()
-    with while_set(far.refuses), pytest.raises(OSError) as caught:
+    with while_set(far.refuses), raises(errno.EIO):
         os.rename(here / "file.tmp", here / "file")
-    assert caught.value.errno in (errno.EIO, errno.EACCES)
-    assert b"kept" in wait_until(lambda: far.files() if caught.value.errno == errno.EIO else {"": (here / "file.tmp").read_bytes()}).values()
+    wait_until(lambda: far.files() == {"file": b"kept"})
 
 
 def test_a_temporary_name_is_uploaded_by_the_unmount_or_at_once_if_asked_or_if_the_spool_is_too_small(far, fuse):

@@ -6,6 +6,7 @@ import subprocess
 import tomllib
 from pathlib import Path
 
+import pytest
 from conftest import on_a_folder
 
 HERE = Path(__file__).parent
@@ -15,6 +16,7 @@ PERMISSION_PATTERNS, PERMISSION_CASES = ["chmod::", "chown::", "perm", "uid_gid"
 DIFFERENCES = {line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")}
 # A million operations are 100 runs, because fsx 0.3.2 gets slower and slower, and aborts before the end of a single long one.
 FSX_OPERATIONS, FSX_RUNS = (10_000, 100) if os.environ.get("CITIUS_FULL_SIZE") else (3_000, 1)
+each_promise = pytest.mark.parametrize("promise", ["--write-type=cache-through", "--write-type=async-through", "--write-back"])
 
 
 def pjdfstest(folder, *patterns):
@@ -27,8 +29,9 @@ def pjdfstest(folder, *patterns):
 
 
 @on_a_folder
-def test_pjdfstest_passes_as_on_tmpfs_but_for_the_listed_cases(fuse, public):
-    assert pjdfstest(public) - pjdfstest(fuse("--allow-other").path) == DIFFERENCES
+@each_promise
+def test_pjdfstest_passes_as_on_tmpfs_but_for_the_listed_cases(fuse, public, promise):
+    assert pjdfstest(public) - pjdfstest(fuse("--allow-other", promise).path) == DIFFERENCES
 
 
 @on_a_folder
@@ -40,7 +43,9 @@ def test_the_permission_cases_of_pjdfstest_pass_when_the_mount_acts_for_each_use
     assert expected - pjdfstest(fuse("--multi-user").path, *PERMISSION_PATTERNS) == set()
 
 
-def test_fsx(here, tmp_path):
+@each_promise
+def test_fsx(fuse, tmp_path, promise):
+    here = fuse(promise)
     for seed in range(1, FSX_RUNS + 1):
         command = ["fsx", "-f", HERE / "fsx.toml", "-N", f"{FSX_OPERATIONS}", "-S", f"{seed}", "-P", tmp_path, here / "f"]
         assert "All operations completed A-OK" in subprocess.check_output(command, text=True)

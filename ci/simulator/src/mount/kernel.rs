@@ -20,7 +20,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::sync::Notify;
 
 use super::system_calls::Inodes;
-use super::{HOSTS, PREFIX, Result};
+use super::{HOSTS, PREFIX, Result, writes_back};
 use crate::Bug;
 use crate::client::Client;
 use crate::cluster::cluster;
@@ -174,8 +174,9 @@ impl Kernel {
         let spool = SpoolSpace::new(cluster().folder.clone(), Some(SPOOL_BYTES));
         Config {
             root: NamespacePath::parse(&format!("/{PREFIX}")).expect("the path is valid"),
-            write_type: self.write_type,
+            write_type: if writes_back() { WriteType::AsyncThrough } else { self.write_type },
             holds_back_temporary: true,
+            writes_back: writes_back(),
             spool: spool.saving_in(&drafts).expect("the folder of the history can be written"),
             users: Box::new(OnlyRoot),
             groups: Box::new(OnlyRoot),
@@ -200,7 +201,7 @@ pub(crate) async fn serve(host: usize) {
     kernel.resend();
     let background = vfs.clone();
     spawn(async move {
-        futures::future::join(background.resume_drafts(), background.renew_locks()).await;
+        futures::future::join3(background.resume_drafts(), background.renew_locks(), background.write_back()).await;
     });
     loop {
         while let Some(mut call) = kernel.receive(&vfs) {

@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `kernel` | the queue of calls, which outlives the servers; and the process of a server |
 //! | `system_calls` | paths, inodes and descriptors, with the calls and the locks that Linux uses for them |
-//! | `log`, `counter`, `claims`, `tree` | a workload each, with its part of docs/mount.md as a check |
+//! | `log`, `counter`, `claims`, `tree`, `unpacking` | a workload each, with its part of docs/mount.md as a check |
 //!
 //! In a *calm* history only the servers of the mounts have faults, so no call may fail. In the others a call may fail
-//! with one of the errors that docs/mount.md lists, and its change may take effect or not.
+//! with one of the errors that docs/mount.md lists, and its change may take effect or not. With write-back such a
+//! history has only `unpacking`, because a mount that falls silent does not keep the promises of the others.
 
 mod claims;
 mod counter;
@@ -15,22 +16,23 @@ mod kernel;
 mod log;
 mod system_calls;
 mod tree;
+mod unpacking;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use citius_client::CreateOptions;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join, join_all};
+use futures::future::{BoxFuture, join, join_all, join3};
 use rustix::io::Errno;
 
 pub(crate) use self::kernel::serve;
 use self::kernel::{Kernel, kernel};
 use crate::cluster::cluster;
-use crate::executor::{chance, choose, event, fail, random_index, sleep_ms};
+use crate::executor::{chance, choose, event, fail, random, random_index, sleep_ms};
 use crate::network::Machine;
 use crate::scenario::{Size, form, wait_for, wait_until_quiet};
-use crate::{Violation, faults};
+use crate::{Scenario, Violation, faults};
 
 pub(crate) const HOSTS: usize = 2;
 /// The directory that the mounts show, as the beginning of its keys.
@@ -54,7 +56,7 @@ trait Workload: Sync {
 pub(crate) async fn run() {
     let is_calm = chance(50);
     let client = form(if is_calm { Size { masters: 1, workers: choose(&[1, 2]) } } else { Size::random() }).await;
-    for directory in [log::DIRECTORY, claims::DIRECTORY] {
+    for directory in [log::DIRECTORY, claims::DIRECTORY].into_iter().chain(unpacking::DIRECTORIES) {
         client.0.mkdir(&format!("/{PREFIX}{directory}"), true).await.expect("no fault has begun");
     }
     for (path, content) in [(counter::PATH, "0"), (claims::SOURCE, claims::SOURCE)] {
@@ -62,14 +64,22 @@ pub(crate) async fn run() {
         let write = client.0.write_file(&path, content.as_bytes(), CreateOptions::default());
         Box::pin(write).await.expect("no fault has begun");
     }
-    let workloads: [Box<dyn Workload + Send>; 4] = [
-        Box::new(log::Log::default()),
-        Box::new(counter::Counter::new()),
-        Box::new(claims::Claims::new(is_calm)),
-        Box::new(tree::Trees::new(is_calm)),
-    ];
+    let mut workloads: Vec<Box<dyn Workload + Send>> = Vec::new();
+    if is_calm || !writes_back() {
+        workloads.push(Box::new(log::Log::default()));
+        workloads.push(Box::new(counter::Counter::new()));
+        workloads.push(Box::new(claims::Claims::new(is_calm)));
+        workloads.push(Box::new(tree::Trees::new(is_calm)));
+    }
+    if writes_back() {
+        workloads.push(Box::new(unpacking::Unpacking::new(is_calm)));
+    }
     run_under_faults(&workloads, is_calm).await;
     wait_for(|| (0..HOSTS).all(|host| kernel(host).is_idle()).then_some(())).await;
+    for host in 0..HOSTS {
+        // It reports a change that was undone once.
+        while kernel(host).sync_directory().await.is_err() {}
+    }
     wait_until_quiet().await;
     let stored = stored_files();
     workloads.iter().try_for_each(|workload| workload.check(&stored)).unwrap_or_else(fail);
@@ -88,7 +98,7 @@ async fn run_under_faults(workloads: &[Box<dyn Workload + Send>], is_calm: bool)
     let faults = async {
         let of_cluster =
             if is_calm { sleep_ms(faults::PERIOD_MS..faults::PERIOD_MS + 1).boxed() } else { faults::inject().boxed() };
-        join(of_cluster, join_all((0..HOSTS).map(upgrade))).await;
+        join3(of_cluster, join_all((0..HOSTS).map(upgrade)), fall_silent(!is_calm && writes_back())).await;
         (0..HOSTS).for_each(|host| kernel(host).set_crash_percent(0));
         event("faults ended", format_args!("the programs end"));
         has_faults.store(false, Ordering::Relaxed);
@@ -119,6 +129,18 @@ async fn upgrade(host: usize) {
         }
         sleep_ms(4..6).await;
     }
+}
+
+/// Pauses a mount for about as long as its write lease lasts, or for much longer.
+async fn fall_silent(is_wanted: bool) {
+    if is_wanted {
+        sleep_ms(0..faults::PERIOD_MS).await;
+        faults::pause_for(Machine::Mount(random_index(HOSTS)), random(4_000..12_000)).await;
+    }
+}
+
+fn writes_back() -> bool {
+    cluster().options.scenario == Scenario::WriteBack
 }
 
 fn stored_files() -> Files {

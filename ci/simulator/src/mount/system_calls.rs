@@ -180,6 +180,11 @@ impl Kernel {
         Ok(metadata)
     }
 
+    /// The `fsync` of a directory.
+    pub(super) async fn sync_directory(&'static self) -> Result<()> {
+        self.call(Kind::Fsync, &"a directory", |vfs, _| async move { vfs.sync_directory().await }).await
+    }
+
     /// `chmod` or `utimensat`.
     pub(super) async fn set_attributes(&'static self, path: &str, change: MetadataChange) -> Result<()> {
         self.find(path).await?.set_attributes(None, change).await

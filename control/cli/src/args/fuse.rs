@@ -16,7 +16,8 @@ const IGNORED_OPTIONS: [&str; 13] = [
 #[command(before_help = "Examples:
   citius fuse ~/citius                             the whole namespace, until Ctrl-C
   citius fuse /mnt/train --path /lake/train --read-only --background
-  citius fuse /mnt/out --write-type async-through  close does not wait for the under-store")]
+  citius fuse /mnt/out --write-type async-through  close does not wait for the under-store
+  citius fuse /mnt/build --write-back              tar, git and builds as on a local disk")]
 pub(crate) struct FuseArgs {
     /// Empty directory of this machine to mount at. It is created if it is missing.
     pub(crate) dir: PathBuf,
@@ -45,7 +46,11 @@ pub(crate) struct FuseServerArgs {
     /// Where a file is when close or fsync returns.
     #[arg(long, value_enum, default_value = "cache-through")]
     pub(crate) write_type: WriteTypeFlag,
-    /// Upload a file with a temporary name, such as NAME.tmp, only by its rename or after a minute. Until then it is
+    /// Promise what a local disk does: until fsync, new files, mkdirs and deletes are only in this machine's spool.
+    /// Other hosts still see them at once.
+    #[arg(long, conflicts_with_all = ["write_type", "multi_user"])]
+    pub(crate) write_back: bool,
+    /// Upload a file with a temporary name, such as NAME.tmp, only by its rename or after some rest. Until then it is
     /// async-through.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(crate) hold_back_temporary: bool,

@@ -49,7 +49,8 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
     raise_open_files_limit()?;
     let config = ServerConfig {
         root: NamespacePath::parse(&args.path).map_err(citius_client::Error::from)?,
-        write_type: args.write_type.into(),
+        write_type: if args.write_back { WriteType::AsyncThrough } else { args.write_type.into() },
+        writes_back: args.write_back,
         holds_back_temporary: args.hold_back_temporary,
         spool: args.spool.space(),
         attribute_timeout: args.attribute_timeout,
@@ -107,7 +108,7 @@ pub(super) async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> R
     let impatience = async {
         tokio::time::sleep(QUIET_STOP_TIMEOUT).await;
         eprint_line!(
-            "waiting for programs to close the files that they write, and for uploads; Ctrl-C discards the changes of open files"
+            "waiting for programs to close the files that they write, and for uploads; Ctrl-C discards what the cluster does not have yet"
         );
         stop.next_interrupt().await;
     };
@@ -194,7 +195,7 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--act-for", global.act_for.clone().map(Into::into)),
         ("--timeout", global.has_timeout.then(|| time(global.timeout))),
         ("--path", Some(args.path.clone().into())),
-        ("--write-type", Some(WriteType::from(args.write_type).name().into())),
+        ("--write-type", (!args.write_back).then(|| WriteType::from(args.write_type).name().into())),
         // An earlier release may take the mount over.
         ("--hold-back-temporary", (!args.hold_back_temporary).then(|| "false".into())),
         ("--spool-dir", Some(args.spool.dir().into())),
@@ -206,6 +207,7 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         .env(citius_client::TlsMode::VARIABLE, global.tls.name())
         .arg("fuse-server")
         .args(args.multi_user.then_some("--multi-user"))
+        .args(args.write_back.then_some("--write-back"))
         .args(flags.into_iter().filter_map(|(flag, value)| Some([flag.into(), value?])).flatten());
     Ok(command)
 }

@@ -1,7 +1,7 @@
 //! Gives buckets the changes that were deferred. `deferred` in the state has the rules.
 //!
 //! Each change begins with a stat, without a lock. So a store that is away keeps no program waiting, and an object
-//! that another program has written since the change stays, also where no condition is checked.
+//! that another program has written before that stat stays, also where no condition is checked.
 //!
 //! Budget: that stat, and what the intent of the change costs.
 
@@ -26,6 +26,8 @@ use crate::state::{Change, Deferred, DeferredChange, Lack, Reply, State};
 pub(crate) const REST_MS: u64 = 250;
 /// A file that is being written at the path of a removal is likely to take that over.
 const REST_WITH_WRITER_MS: u64 = 10_000;
+/// Stores tell their time in whole seconds, and so the times of objects.
+const STORE_CLOCK_ERROR_MS: u64 = 3_000;
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Changes of one mount in one round, and at the same time.
 const ROUND_CHANGES_MAX: usize = 1024;
@@ -117,7 +119,8 @@ impl Intents {
             Lack::RemovalOfFile(_) => (Likely::File, LockScope::Tree),
             Lack::RemovalOfDirectory => (Likely::DirectoryOrNothing, LockScope::Tree),
         };
-        let found = self.resolver.stat_likely(&self.leader.stores.find(deferred.mount)?, path, likely).await?;
+        let mounted = self.leader.stores.find(deferred.mount)?;
+        let found = self.resolver.stat_likely(&mounted, path, likely).await?;
         let is_due = |state: &State| state.deferred_at(path.as_str()) == Some(deferred) && state.can_catch_up(path);
         let guard = self.resolver.locks.lock_if_free(&[&LockRequest { path: path.clone(), scope }]);
         let Some(guard) = guard.filter(|_| self.leader.state(is_due)).map(Arc::new) else { return Ok(false) };
@@ -128,12 +131,16 @@ impl Intents {
                 return Err(Failure::new(Status::NotADirectory, text));
             }
             (Lack::Directory, _) | (Lack::RemovalOfDirectory, Found::Directory { .. }) => true,
-            (Lack::RemovalOfFile(token), Found::File(file)) => file.token.as_bytes() == token,
+            (Lack::RemovalOfFile(token), Found::File(file)) => {
+                // The same bytes may have the same token again.
+                let age_ms = self.leader.now_ms().saturating_sub(deferred.since_ms);
+                let is_newer = |now_ms: u64| file.modified_ms + age_ms > now_ms + STORE_CLOCK_ERROR_MS;
+                file.token.as_bytes() == token && !mounted.store()?.traffic().server_now_ms().is_some_and(is_newer)
+            }
             _ => false,
         };
         if is_needed {
-            let (action, versions) = deferred.intent(path);
-            let begin = Change::IntentBegin { mount: deferred.mount, action, versions };
+            let begin = Change::Deferred(Box::new(DeferredChange::CatchUp(path.to_string())));
             let Reply::Intent(id) = self.leader.propose(None, begin).await? else { unreachable!("it is an intent") };
             match self.execute_intents(vec![(id, None)], Arc::clone(&guard)).await.remove(0) {
                 Err(failure) if failure.status == Status::NotEmpty => {}

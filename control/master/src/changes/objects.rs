@@ -66,6 +66,31 @@ impl Intents {
         Ok(delete)
     }
 
+    /// Refuses a delete that has outlasted its write lease, unless the path still has the version or directory that
+    /// its client has `seen`.
+    pub(crate) async fn check_queued_delete(
+        &self,
+        principal: &Principal,
+        path: &NamespacePath,
+        seen: Option<FileKey>,
+    ) -> Result<(), Failure> {
+        let lease = self.leader.state(|state| state.write_lease_over(path.as_str()));
+        if lease.is_some_and(|lease| lease.client == principal.client) {
+            return Ok(());
+        }
+        let changed = || Failure::new(Status::VersionChanged, format!("another host has written {path} meanwhile"));
+        if self.leader.state(|state| state.resolve(path).map(|found| found.writer.is_some()))? {
+            return Err(changed());
+        }
+        match (seen, version_of(&self.resolver.resolve_uncached(path).await?.entry, path)?) {
+            (None, None) => Ok(()),
+            (Some(seen), found @ Some(_)) => {
+                self.leader.state(|state| state.check_expected(citius_wire::Expected::Version(seen), found))
+            }
+            _ => Err(changed()),
+        }
+    }
+
     /// Clients of objects see no links, and delete a prefix by deleting all that they list. That must not empty the target of a link.
     async fn check_no_link(&self, directory: Option<NamespacePath>, top: &NamespacePath) -> Result<(), Failure> {
         for path in std::iter::successors(directory, NamespacePath::parent).take_while(|path| path != top) {

@@ -122,7 +122,8 @@ impl Intents {
         links: Links,
         reliance: Reliance,
     ) -> Result<Change, Failure> {
-        let reliance = if recursive { Reliance::Never } else { reliance };
+        let must_ask = recursive || self.leader.state(|state| state.must_see_removal(path));
+        let reliance = if must_ask { Reliance::Never } else { reliance };
         let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
         self.prepare_delete_of(&resolved.seen_with(links), path, recursive, reliance).await
     }

@@ -63,6 +63,7 @@ impl Reader {
                     || !self.resolver.locks.is_readable(text)
                     || self.leader.needs_folders(state, text)
                     || may_be_guarded(text)
+                    || state.write_lease_over(path.as_str()).is_some()
                 {
                     return None;
                 }

@@ -65,8 +65,18 @@ impl Reader {
             }
             _ => true,
         };
+        let must_recall = |path: &str| {
+            self.leader.state(|state| {
+                let lease = |path: NamespacePath| state.write_lease_over(path.as_str());
+                state.write_leases().next().is_some()
+                    && NamespacePath::parse(path).ok().and_then(lease).is_some_and(|lease| lease.client != client)
+            })
+        };
         let is_allowed = |path: &str, wanted| {
-            !must_wait(path) && !may_be_guarded(path) && self.leader.check_rights(user, path, wanted).is_ok()
+            !must_wait(path)
+                && !must_recall(path)
+                && !may_be_guarded(path)
+                && self.leader.check_rights(user, path, wanted).is_ok()
         };
         // Before and after, because a rename may put another file there meanwhile.
         let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {

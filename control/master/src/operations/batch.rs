@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use citius_understore::act_for;
 use citius_wire::{
-    Batch, BatchReply, ClientId, Failure, NamespacePath, Operation, Outcome, ReservedCreate, Serial, Status,
+    Batch, BatchReply, ClientId, DeferrableChange, Failure, NamespacePath, Operation, Outcome, ReservedCreate, Serial,
+    Status,
 };
 use futures::future::BoxFuture;
 use hashbrown::{HashMap, HashSet};
@@ -27,7 +28,7 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
-use crate::state::{Caller, Change, Command, IntentId, Reply};
+use crate::state::{Action, Caller, Change, Command, IntentId, Reply};
 use crate::writes::Writes;
 use crate::writes::writing::CreateOptions;
 
@@ -44,13 +45,13 @@ struct Item<'a> {
     description: Description,
     /// The holder for which a create reserves its name. Apart from that, it is an ordinary create.
     holder: Option<ClientId>,
-    /// Whether it came as [`Operation::Deferrable`].
-    is_deferrable: bool,
+    /// The form in which it came, if that was [`Operation::Deferrable`].
+    deferrable: Option<Box<DeferrableChange>>,
 }
 
 impl<'a> Item<'a> {
     fn new(principal: &'a Principal, serial: Serial, operation: Operation, writes: &Writes) -> Self {
-        let is_deferrable = matches!(operation, Operation::Deferrable(_));
+        let deferrable = if let Operation::Deferrable(change) = &operation { Some(change.clone()) } else { None };
         let (operation, holder) = match operation {
             Operation::Deferrable(change) => (change.into_operation(), None),
             Operation::CreateReserved(create) => {
@@ -69,12 +70,13 @@ impl<'a> Item<'a> {
         };
         let caller = Caller { client: principal.client, serial };
         let description = Description::of(&operation, |file| writes.is_attempt(file));
-        Self { principal, caller, operation, description, holder, is_deferrable }
+        Self { principal, caller, operation, description, holder, deferrable }
     }
 
     fn reliance(&self) -> Reliance {
         let is_unpersisted = |(_, options): (_, CreateOptions<'_>)| !options.write_type.is_persisted_at_close();
-        let waits_for_store = !self.is_deferrable && !CreateOptions::of(&self.operation).is_some_and(is_unpersisted);
+        let waits_for_store =
+            self.deferrable.is_none() && !CreateOptions::of(&self.operation).is_some_and(is_unpersisted);
         Reliance::of(self.principal, self.caller.serial, waits_for_store)
     }
 }
@@ -97,6 +99,7 @@ impl Service {
         if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
             self.leader.check_read_lease()?;
         }
+        self.write_leases.recall_for(client, &batch.operations).await?;
         self.mounts.wait_for_first_comparisons(&batch.operations).await;
         let first = batch.first.0;
         let count = batch.operations.len();
@@ -363,10 +366,27 @@ impl Service {
 
     /// Prepares an operation for the log; `None` if there is nothing to do.
     async fn prepare(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
+        let reliance = item.reliance();
+        match self.prepare_relying(item, reliance, batch_cache).await? {
+            // It cannot be deferred, so no catch-up will ask the bucket for it.
+            Some(Change::IntentBegin { mount, action: Action::Mkdir { .. } | Action::Delete { .. }, .. })
+                if reliance == Reliance::Cached && self.leader.state(|state| state.is_bucket(mount)) =>
+            {
+                Box::pin(self.prepare_relying(item, Reliance::Recent, batch_cache)).await
+            }
+            prepared => Ok(prepared),
+        }
+    }
+
+    async fn prepare_relying(
+        &self,
+        item: &Item<'_>,
+        reliance: Reliance,
+        batch_cache: &BatchCache,
+    ) -> Result<Option<Change>, Failure> {
         let lock_requests = item.description.locks.as_ref().map_err(Failure::clone)?;
         let Item { principal, .. } = *item;
         self.access.authorize(principal, &item.operation).await?;
-        let reliance = item.reliance();
         let prepared = match &item.operation {
             create if let Some((_, options)) = CreateOptions::of(create) => {
                 self.writes.prepare_create(principal, &lock_requests[0].path, options, reliance, batch_cache).await
@@ -379,7 +399,11 @@ impl Service {
                 Ok(mkdir)
             }
             Operation::Delete { path: _, recursive } => {
-                self.intents.prepare_delete(&lock_requests[0].path, *recursive, Links::of(principal), reliance).await
+                let path = &lock_requests[0].path;
+                if let Some(DeferrableChange::QueuedDelete(_, seen)) = item.deferrable.as_deref() {
+                    Box::pin(self.intents.check_queued_delete(principal, path, *seen)).await?;
+                }
+                self.intents.prepare_delete(path, *recursive, Links::of(principal), reliance).await
             }
             Operation::Rename { from, to, overwrite } => {
                 let from = NamespacePath::parse(from)?;
@@ -429,7 +453,7 @@ impl Service {
         self.writes.check_marker_order(item.caller, &prepared)?;
         Ok(Some(match (prepared, item.holder) {
             (Change::Create(create), Some(holder)) => Change::CreateReserved { create: Box::new(create), holder },
-            (prepared, _) => self.intents.defer_if_possible(prepared, item.is_deferrable),
+            (prepared, _) => self.intents.defer_if_possible(prepared, item.deferrable.is_some()),
         }))
     }
 

@@ -51,6 +51,7 @@ impl Service {
             Operation::Lease { path, is_listing } => {
                 self.leader.grant_lease(&self.resolver.cache, caller.client, path, *is_listing)
             }
+            Operation::WriteLease(request) => Box::pin(self.write_leases.execute(caller.client, request)).await,
             Operation::PollRecalls(poll) => self.leader.leases.poll(caller.client, *poll).await,
             Operation::CompareFolder(comparison) => Box::pin(self.mounts.compare_folder(comparison)).await,
             Operation::ReportAccess(report) => Ok(self.mounts.record_access(report)),

@@ -13,6 +13,7 @@ use crate::AuditLog;
 use crate::callers::{Links, Parts, Principal};
 use crate::namespace::listing::PageSink;
 use crate::service::Service;
+use crate::writes::write_leases::Reach;
 
 /// A frame of a reply, for the connection to write.
 pub(super) struct ReplyFrame {
@@ -72,6 +73,7 @@ impl DeferredRequest {
                 let mut pages = Pages { request_id, replies, encoder: Encoder::default() };
                 let path = list.path.clone();
                 let listed = async {
+                    service.write_leases.recall(principal.client, &path, Reach::Path).await?;
                     service.access.authorize_listing(&principal.user, &path).await?;
                     let last =
                         service.reader.list(list, Parts::of(&principal), Links::of(&principal), &mut pages).await;

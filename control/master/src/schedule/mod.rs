@@ -56,6 +56,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("lineage", Box::pin(Arc::clone(&service.jobs).run_lineage())),
         ("time", Box::pin(keep_time(Arc::clone(service)))),
         ("metadata leases", Box::pin(Arc::clone(&service.leader).expire_metadata_leases())),
+        ("write leases", Box::pin(Arc::clone(&service.write_leases).keep_ending_silent())),
         ("ttls", Box::pin(Arc::clone(&service.settings).watch_ttls())),
         ("outdated files", Box::pin(forget_outdated_files(Arc::clone(service)))),
         ("copies", Box::pin(run_copies(Arc::clone(service)))),

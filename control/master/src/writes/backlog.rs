@@ -12,7 +12,7 @@ use std::time::Duration;
 use citius_understore::KeptAttributes;
 use citius_wire::{
     Access, BacklogInfo, ExitCode, Failure, FileKey, NamespacePath, Outcome, PersistJob, PersistOrders, PersistReport,
-    Right, Status, WorkerId,
+    Right, SUCCESS_MARKER, Status, WorkerId,
 };
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -91,7 +91,8 @@ impl Writes {
     }
 
     pub(crate) async fn request_persist(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
-        if matches!(self.resolver.resolve(path, self.leader.now_ms()).await?.entry, PathEntry::Missing) {
+        let is_missing = matches!(self.resolver.resolve(path, self.leader.now_ms()).await?.entry, PathEntry::Missing);
+        if is_missing && self.leader.state(|state| state.deferred_at(path.as_str()).is_none()) {
             return Err(not_found(path));
         }
         self.forget_resolved_conflicts(path).await?;
@@ -370,11 +371,12 @@ impl Writes {
         info
     }
 
-    /// Each deferred change counts as a file without bytes.
-    fn add_deferred(&self, info: &mut BacklogInfo, path: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
+    /// Each deferred change counts as a file without bytes. A marker waits for those of its directory.
+    fn add_deferred(&self, info: &mut BacklogInfo, top: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
+        let of_marker = top.parent().filter(|_| info.files > 0 && top.name() == Some(SUCCESS_MARKER));
         let awaited: Vec<_> = self.leader.state(|state| {
-            let around = state.deferred_around(path).map(|(path, deferred)| (path, deferred.since_ms));
-            around.filter(|(_, since_ms)| *since_ms <= until_ms).collect()
+            let around = state.deferred_around(of_marker.as_ref().unwrap_or(top));
+            around.map(|(path, deferred)| (path, deferred.since_ms)).filter(|(_, ms)| *ms <= until_ms).collect()
         });
         for (path, since_ms) in awaited {
             info.files += 1;

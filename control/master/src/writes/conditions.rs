@@ -2,7 +2,7 @@
 //! the rules.
 
 use citius_understore::VersionToken;
-use citius_wire::{Failure, FileKey, NAME_BYTES_MAX, NamespacePath, Outcome, Status};
+use citius_wire::{Failure, FileKey, NamespacePath, Outcome, Status, conflict_name};
 
 use super::Writes;
 use super::backlog::Turn;
@@ -48,7 +48,10 @@ impl Writes {
                 self.intents.log_condition(ConditionChange::Set { file, replaces: None }).await?;
             }
             Found::File(theirs) if !condition.allows(theirs.token.as_bytes()) => {
-                let name = conflict_name(path.name().unwrap_or_default(), file, path_room(&mounted, &path)?);
+                // All keys of a cluster begin alike.
+                let FileKey([.., a, b, c, d]) = file;
+                let tag = u32::from_be_bytes([a, b, c, d]);
+                let name = conflict_name(path.name().unwrap_or_default(), tag, path_room(&mounted, &path)?);
                 // Before the file leaves the path: the metadata cache must not show what was there earlier.
                 self.resolver.record_change(mounted.id, relative_to_mount(&mounted, &path), None);
                 self.intents.log_condition(ConditionChange::RecordConflict { file, name: name.clone() }).await?;
@@ -97,31 +100,5 @@ impl Writes {
             "another program wrote {path} before the file of Citius was persisted there, which is kept as {kept_at}; compare \
              both, then rename or delete that file with `citius mv` or `citius rm`"
         )
-    }
-}
-
-/// The name for a file in conflict, at most `room_bytes` longer than its `name` if that is possible. It begins with an
-/// underscore, so that Hadoop, Spark and Arrow do not read the file as a part of a table.
-fn conflict_name(name: &str, file: FileKey, room_bytes: usize) -> String {
-    // All keys of a cluster begin alike.
-    let FileKey([.., a, b, c, d]) = file;
-    let suffix = format!(".conflict-{:08x}", u32::from_be_bytes([a, b, c, d]));
-    let kept_bytes = NAME_BYTES_MAX.min(name.len() + room_bytes).saturating_sub("_".len() + suffix.len());
-    let kept = (0..=kept_bytes.min(name.len())).rev().find_map(|end| name.get(..end)).unwrap_or_default();
-    format!("_{kept}{suffix}")
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn conflict_names_fit_the_limits_of_names_and_paths() {
-        let name = |name: &str, room_bytes| conflict_name(name, FileKey([0xab; 16]), room_bytes);
-        assert_eq!(name("1.json", 100), "_1.json.conflict-abababab");
-        assert_eq!(name("1.json", 16), "_1.j.conflict-abababab");
-        assert_eq!(name(&"n".repeat(NAME_BYTES_MAX), 100).len(), NAME_BYTES_MAX);
-        assert_eq!(name(&format!("n{}", "ü".repeat(127)), 100).len(), NAME_BYTES_MAX - 1);
     }
 }

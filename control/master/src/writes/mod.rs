@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `writers` | reports the files that are being written, and the machines of their writers |
 //! | `writing` | files being written: create, renew, publish |
+//! | `write_leases` | the trees that mounts change by themselves, and the clients that wait for them |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `conditions` | conflicts of unpersisted files with other programs |
 //! | `staged_attributes` | the attributes that a file gets before it appears in a file system |
@@ -19,6 +20,7 @@ mod markers;
 mod metadata;
 mod persist_plan;
 mod staged_attributes;
+pub(crate) mod write_leases;
 mod writers;
 pub(crate) mod writing;
 

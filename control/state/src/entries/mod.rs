@@ -215,6 +215,12 @@ impl State {
         self.entries.stored_at(mount, store_path).is_some_and(|entry| entry.is_private())
     }
 
+    /// The same for any path of a tree.
+    pub(crate) fn has_private_at_or_below(&self, top: &NamespacePath) -> bool {
+        self.locate_in_mount(top)
+            .is_ok_and(|(mount, top)| self.entries.tree(mount.id, top).any(|(path, _)| self.is_private(mount.id, path)))
+    }
+
     /// The entry of a path, if it has one.
     pub(crate) fn entry_at(&self, path: &NamespacePath) -> Option<&Entry> {
         let (mount, store_path) = self.locate_in_mount(path).ok()?;

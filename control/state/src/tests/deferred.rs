@@ -30,8 +30,7 @@ impl Fixture {
     }
 
     fn begin_catch_up(&mut self, text: &str) -> Option<IntentId> {
-        let (action, versions) = self.state.deferred_at(text)?.intent(&path(text));
-        let applied = self.apply(None, Change::IntentBegin { mount: mount_of(text), action, versions }).ok()?;
+        let applied = self.apply(None, Change::Deferred(Box::new(DeferredChange::CatchUp(text.to_owned())))).ok()?;
         let Reply::Intent(id) = applied.reply else { panic!("{applied:?}") };
         Some(id)
     }
@@ -91,7 +90,7 @@ fn a_removed_version_stays_hidden_until_it_is_deleted_or_replaced() {
     assert_eq!(fixture.refused(unpersisted), Status::Unavailable);
     fixture.pending_file(key(1), "/data/file");
     assert_eq!(fixture.state.persist_condition(key(1)), &PersistCondition::Version(TOKEN.to_vec()));
-    assert_eq!(fixture.lacks(), []);
+    assert!(fixture.lacks().is_empty() && fixture.begin_catch_up("/data/file").is_none());
 
     fixture.done(deferred(rename("/data/file", "/data/moved", false), Some(TOKEN)));
     assert_eq!(fixture.lacks(), [("/data/file".to_owned(), Lack::RemovalOfFile(TOKEN.to_vec()))]);
@@ -136,6 +135,8 @@ fn the_removal_of_a_private_file_or_a_marker_is_not_deferred_nor_continued_by_a_
     for text in ["/data/private", "/data/_SUCCESS"] {
         assert_eq!(fixture.refused(deferred(delete(text, false), Some(TOKEN))), Status::Unavailable);
     }
+    fixture.done(chmod("/data/directory/private", 0o600));
+    assert_eq!(fixture.refused(deferred(delete("/data/directory", false), None)), Status::Unavailable);
     fixture.done(deferred(delete("/data/public", false), Some(TOKEN)));
     assert_eq!(fixture.state.recover(Vec::new(), fixture.now_ms, fixture.now_ms).changes, ["/data/public"]);
     assert_eq!(fixture.lacks(), []);

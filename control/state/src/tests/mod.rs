@@ -26,6 +26,7 @@ mod stored;
 mod terms;
 mod users;
 mod write;
+mod write_leases;
 
 use super::sessions::Sessions;
 use super::*;

@@ -487,6 +487,7 @@ fn name_of(change: &Change) -> &'static str {
     match change {
         Change::Init { .. } => "Init",
         Change::Deferred(_) => "Deferred",
+        Change::WriteLease(_) => "WriteLease",
         Change::MountAdd { .. } => "MountAdd",
         Change::MountRemove { .. } => "MountRemove",
         Change::MountSet { .. } => "MountSet",

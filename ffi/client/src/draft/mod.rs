@@ -16,6 +16,7 @@
 //! | `publishing` | carries them out on a writer: streams, starts again, publishes |
 //! | `tracked`, `base` | the file in the cluster, which readers use too; its version |
 //! | `descriptors` | the further calls that a mount needs for POSIX descriptors |
+//! | `write_back` | a new file that is published after its close |
 //! | `spool`, `spool_file`, `saved` | the written bytes; their file; a draft as the next process finds it |
 //!
 //! Invariants:
@@ -38,6 +39,7 @@ mod spool;
 mod spool_file;
 mod state;
 mod tracked;
+mod write_back;
 
 pub(crate) use base::lasting_metadata;
 pub use base::{FileVersion, open_if_there};
@@ -98,6 +100,8 @@ pub struct Draft {
     owner: Owner,
     /// See [`Draft::hold_back_temporary`].
     may_hold_back: bool,
+    /// The write of the last [`Draft::try_to_publish`], if that may have succeeded in spite of its error.
+    unanswered: Option<FileKey>,
     /// See [`Draft::take_rebased`].
     is_rebased: bool,
 }
@@ -250,6 +254,7 @@ impl Draft {
             options,
             owner,
             may_hold_back: false,
+            unanswered: None,
             is_rebased: false,
         }
     }
@@ -267,6 +272,7 @@ impl Draft {
     fn reset(&mut self, base: Option<Base>) {
         self.state.reset(base.as_ref().map(|base| base.version.length));
         self.file.base = base;
+        self.unanswered = None;
         self.spool.clear();
     }
 

@@ -11,7 +11,7 @@ use citius_wire::{ClientId, Expected};
 use std::time::{Duration, Instant};
 
 /// The attempts of one call, with its clock.
-struct Retries {
+pub(super) struct Retries {
     attempts: Attempts,
     runtime: &'static dyn Runtime,
     began: Instant,
@@ -200,7 +200,7 @@ impl Draft {
         self.file.version().filter(|base| self.state.extends(base.length))
     }
 
-    fn retries(&self) -> Retries {
+    pub(super) fn retries(&self) -> Retries {
         let config = self.file.client.config();
         Retries { attempts: Attempts::new(config.timeout), runtime: config.runtime, began: config.runtime.now() }
     }
@@ -220,7 +220,7 @@ impl Draft {
         Ok(())
     }
 
-    async fn writer(&mut self) -> Result<&mut AsyncWriter, Error> {
+    pub(super) async fn writer(&mut self) -> Result<&mut AsyncWriter, Error> {
         let writer = match self.writer.take() {
             Some(writer) => writer,
             None => Box::pin(self.start_writer()).await?,
@@ -341,7 +341,7 @@ impl Draft {
         Box::pin(self.writer().await?.append(bytes)).await.map(|()| start)
     }
 
-    async fn stream_until(&mut self, end: u64) -> Result<(), Error> {
+    pub(super) async fn stream_until(&mut self, end: u64) -> Result<(), Error> {
         let mut chunk = vec![0; (end - self.streamed()).min(CHUNK_BYTES) as usize];
         while self.streamed() < end {
             chunk.truncate((end - self.streamed()) as usize);
@@ -368,7 +368,11 @@ impl Draft {
         Ok(())
     }
 
-    async fn write_out(&mut self, before_close: impl Fn(FileKey, u64), retries: &Retries) -> Result<(), Error> {
+    pub(super) async fn write_out(
+        &mut self,
+        before_close: impl Fn(FileKey, u64),
+        retries: &Retries,
+    ) -> Result<(), Error> {
         if self.writer().await?.position() == 0 && self.is_dirty() {
             Box::pin(self.extend_base()).await?;
         }

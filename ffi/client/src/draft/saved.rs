@@ -112,9 +112,13 @@ impl Draft {
 
     /// Takes the path of a new file again. That of an exclusive create has stayed reserved. If another host has taken
     /// any other meanwhile, the publication decides.
-    pub async fn take_path_again(&mut self) {
+    ///
+    /// # Errors
+    /// As [`AsyncClient::create`](crate::AsyncClient::create). The draft goes on.
+    pub async fn take_path_again(&mut self) -> Result<(), Error> {
         if self.file.version().is_none() && self.is_dirty() && self.file.path().is_some() {
-            self.writer = self.create_writer(false, &WriteTerms::default()).await.ok();
+            self.writer = Some(self.create_writer(false, &WriteTerms::default()).await?);
         }
+        Ok(())
     }
 }

@@ -241,6 +241,18 @@ impl State {
         self.validate();
     }
 
+    /// Ends a call whose failure is not final.
+    pub(super) fn survive(&mut self) {
+        self.step = Step::Idle;
+    }
+
+    /// A draft without a base becomes that of an exclusive create.
+    pub(super) fn make_exclusive(&mut self) {
+        assert!(!self.has_base(), "it would no longer replace its base");
+        self.phase = Phase::Replacing;
+        self.origin = Origin::Exclusive;
+    }
+
     pub(super) fn fail(&mut self, error: Error) {
         self.step = Step::Failed(error);
     }

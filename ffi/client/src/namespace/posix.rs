@@ -6,7 +6,8 @@ use crate::config::Config;
 use crate::error::Error;
 use citius_wire::{
     Attributes, CLOSE_NOTICE, ClientId, DeferrableChange, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks,
-    LOCKS_MAX, LockChange, LockedFile, NamespacePath, Operation, Outcome, Serial, StableId, Status, WriteType,
+    LOCKS_MAX, LeaseStanding, LockChange, LockedFile, NamespacePath, Operation, Outcome, Serial, StableId, Status,
+    WriteLeaseId, WriteLeaseRequest, WriteLeaseStep, WriteType,
 };
 
 /// A change for [`AsyncClient::change_once`]. Its fields are the arguments of the call with the same name.
@@ -170,6 +171,27 @@ impl AsyncClient {
             Outcome::Done => Ok(()),
             _ => Err(self.unexpected_outcome()),
         }
+    }
+
+    /// Takes a step of a write lease, and returns its standing.
+    ///
+    /// # Errors
+    /// As [`WriteLeaseStep`] says, or another status that the master returns.
+    pub async fn write_lease(&self, id: WriteLeaseId, step: WriteLeaseStep) -> Result<LeaseStanding, Error> {
+        match self.0.execute(Operation::WriteLease(Box::new(WriteLeaseRequest { id, step })), self.0.deadline()).await?
+        {
+            Outcome::WriteLease(standing) => Ok(standing),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Sends a delete that was made under a write lease. `seen` is the version of the file, or `None` for a directory.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the lease has ended, and the path has something else. Otherwise as [`AsyncClient::delete`].
+    pub async fn send_queued_delete(&self, path: &str, seen: Option<FileKey>) -> Result<(), Error> {
+        let delete = Operation::Deferrable(Box::new(DeferrableChange::QueuedDelete(path.to_owned(), seen)));
+        self.execute_expecting_done(delete, &parse_path(path)?).await
     }
 
     async fn stand_in_for(&self, dead: ClientId) -> Result<Self, Error> {

@@ -2,7 +2,7 @@
 
 pub(crate) mod copy;
 mod loader;
-mod persist;
+pub(crate) mod persist;
 pub(crate) mod residency;
 mod small_reads;
 mod small_writes;

@@ -10,6 +10,16 @@ use std::time::Duration;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(4);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
+/// The pending files that a call waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Uploads {
+    /// All but those that jobs still have in their staging directories.
+    #[default]
+    Committed,
+    /// Those too. Each is then copied when its job commits it.
+    All,
+}
+
 impl AsyncClient {
     /// Has the `must-cache` files at and below a path written to their under-store in the background, and failed files
     /// of the backlog there retried at once. Returns the backlog at and below the path, without waiting for it.
@@ -55,8 +65,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::persist`].
     pub async fn wait_for_commit(&self, path: &str) -> Result<(), Error> {
-        let query = |until_ms| Operation::CommittedBacklog { path: path.to_owned(), until_ms };
-        self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, |_| Ok(())).await
+        self.wait_for_uploads(path, Uploads::Committed, |_| Ok(())).await
     }
 
     /// As [`AsyncClient::persist_with_progress`], but leaves `must-cache` files alone. The path need not exist.
@@ -66,9 +75,13 @@ impl AsyncClient {
     pub async fn wait_for_uploads(
         &self,
         path: &str,
+        uploads: Uploads,
         on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let query = |until_ms| Operation::Backlog { path: path.to_owned(), until_ms };
+        let query = |until_ms| match uploads {
+            Uploads::Committed => Operation::CommittedBacklog { path: path.to_owned(), until_ms },
+            Uploads::All => Operation::Backlog { path: path.to_owned(), until_ms },
+        };
         self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, on_progress).await
     }
 

@@ -86,8 +86,8 @@ pub struct AsyncWriter {
     block_filled: u32,
     buffer: Vec<u8>,
     length: u64,
-    /// Whether all of its content is with the workers, by [`AsyncWriter::extend`].
-    is_extended: bool,
+    /// Whether all of its content is with the workers, so that only the master is left to tell.
+    is_with_workers: bool,
     failed: Option<Error>,
     /// Set during each step, so that it stays set if one is cancelled. Nobody knows then which bytes were written.
     is_interrupted: bool,
@@ -201,7 +201,7 @@ impl AsyncClient {
             block_filled: 0,
             buffer: Vec::new(),
             length: 0,
-            is_extended: false,
+            is_with_workers: false,
             failed: None,
             is_interrupted: false,
             unfinished,
@@ -383,7 +383,8 @@ impl AsyncWriter {
         } else {
             Err(Error::new(Status::InvalidArgument, "the file cannot reuse these blocks: write all of its bytes"))
         };
-        (self.length, self.is_extended) = (length, true);
+        self.length = length;
+        self.is_with_workers = true;
         self.record_failure(result).await
     }
 
@@ -439,6 +440,14 @@ impl AsyncWriter {
         Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
     }
 
+    /// Does all of the close of an unpersisted file that no reader sees. The rest is one log entry.
+    pub(crate) async fn prepare_close(&mut self) -> Result<(), Error> {
+        self.check_failure()?;
+        self.is_interrupted = true;
+        let result = Box::pin(self.leave_with_workers()).await;
+        self.record_failure(result).await
+    }
+
     /// Makes all later calls fail, as a cancelled one does.
     pub(crate) fn mark_interrupted(&mut self) {
         self.is_interrupted = true;
@@ -470,7 +479,7 @@ impl AsyncWriter {
 
     /// Writes bytes that fit into the current block, and ends the block when it is full.
     async fn fill_block(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
-        if self.is_extended {
+        if self.is_with_workers {
             return Err(Error::new(Status::InvalidArgument, "the file has all of its content: close it"));
         }
         // The worker may have no room before other writers' blocks have reached their under-store.
@@ -572,15 +581,26 @@ impl AsyncWriter {
         if !attributes.is_empty() {
             self.client.check_master_knows_terms().await?;
         }
+        if self.created.write_type.is_persisted_at_close() {
+            let content = self.end_content().await?;
+            return self.finish_in_store(content, attributes).await;
+        }
+        self.leave_with_workers().await?;
+        let attributes = (!attributes.is_empty()).then(|| Box::new(attributes));
+        let complete = Operation::Complete { file: self.created.file, length: self.length, attributes };
+        match self.client.execute(complete, self.client.deadline()).await? {
+            Outcome::Done => Ok(self.created.file),
+            _ => Err(self.client.protocol_error("its reply to completing a file is of another kind")),
+        }
+    }
+
+    /// Ends the last block. Returns all of a small file instead.
+    async fn end_content(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let is_small = self.buffer.len() as u64 == self.length && self.buffer.len() <= PUT_BYTES_MAX;
         if self.block_filled > 0 && !is_small {
             self.end_block().await?;
         }
-        let content = is_small.then(|| core::mem::take(&mut self.buffer));
-        match self.created.write_type.is_persisted_at_close() {
-            true => self.finish_in_store(content, attributes).await,
-            false => self.finish_on_workers(content, attributes).await.map(|()| self.created.file),
-        }
+        Ok(is_small.then(|| core::mem::take(&mut self.buffer)))
     }
 
     /// `content` is all of a small file.
@@ -602,18 +622,16 @@ impl AsyncWriter {
         Ok(published.file)
     }
 
-    async fn finish_on_workers(&mut self, content: Option<Vec<u8>>, attributes: Attributes) -> Result<(), Error> {
+    async fn leave_with_workers(&mut self) -> Result<(), Error> {
+        if core::mem::replace(&mut self.is_with_workers, true) {
+            return Ok(());
+        }
+        let content = self.end_content().await?;
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
         match content {
-            Some(content) => put(target, content, Closing::default()).await.map(drop)?,
-            None if self.is_extended || self.created.write_type == WriteType::MustCache => {}
-            None => replication::commit(target, self.index).await?,
-        }
-        let attributes = (!attributes.is_empty()).then(|| Box::new(attributes));
-        let complete = Operation::Complete { file: self.created.file, length: self.length, attributes };
-        match self.client.execute(complete, self.client.deadline()).await? {
-            Outcome::Done => Ok(()),
-            _ => Err(self.client.protocol_error("its reply to completing a file is of another kind")),
+            Some(content) => put(target, content, Closing::default()).await.map(drop),
+            None if self.created.write_type == WriteType::MustCache => Ok(()),
+            None => replication::commit(target, self.index).await,
         }
     }
 

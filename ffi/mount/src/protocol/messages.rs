@@ -52,8 +52,8 @@ opcodes! {
     Lookup = 1, Forget = 2, GetAttr = 3, SetAttr = 4, ReadLink = 5, Symlink = 6, Mknod = 8, Mkdir = 9, Unlink = 10,
     Rmdir = 11, Rename = 12, Link = 13, Open = 14, Read = 15, Write = 16, StatFs = 17, Release = 18, Fsync = 20,
     SetXattr = 21, GetXattr = 22, ListXattr = 23, RemoveXattr = 24, Flush = 25, Init = 26, OpenDir = 27, ReleaseDir = 29,
-    GetLock = 31, SetLock = 32, WaitForLock = 33, Create = 35, Interrupt = 36, BatchForget = 42, Fallocate = 43,
-    ReadDirPlus = 44, Rename2 = 45, CopyRange = 47, CopyRange64 = 53
+    FsyncDir = 30, GetLock = 31, SetLock = 32, WaitForLock = 33, Create = 35, Interrupt = 36, BatchForget = 42,
+    Fallocate = 43, ReadDirPlus = 44, Rename2 = 45, CopyRange = 47, CopyRange64 = 53
 }
 
 pub(crate) struct Request {
@@ -223,6 +223,13 @@ impl Device {
         poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout)) != Ok(0)
     }
 
+    /// Whether the mount of a descriptor of /dev/fuse has ended.
+    pub(crate) fn is_unmounted(device: impl AsFd) -> io::Result<bool> {
+        let mut device = [PollFd::new(&device, PollFlags::OUT)];
+        poll(&mut device, Some(&Timespec::default()))?;
+        Ok(device[0].revents().contains(PollFlags::ERR))
+    }
+
     /// Waits for a request or the unmount. The runtime watches the device only meanwhile, or each request would wake it too.
     #[allow(unsafe_code)]
     pub(crate) async fn until_ready(&self) -> io::Result<()> {
@@ -241,7 +248,9 @@ impl Device {
 
     /// Asks for the requests that an earlier server has read, but not answered.
     pub(crate) fn resend(&self) -> io::Result<()> {
-        self.send(NOTIFY_RESEND, 0, &Reply::default())
+        // After the unmount, a server may still have a queue to send.
+        let sent = self.send(NOTIFY_RESEND, 0, &Reply::default());
+        if Self::is_unmounted(&self.0)? { Ok(()) } else { sent }
     }
 
     /// Drops the cached attributes of a node. With `pages` also its content, which waits for its reads and writes.

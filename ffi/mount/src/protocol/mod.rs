@@ -25,6 +25,7 @@ mod recalls;
 mod retries;
 mod server;
 
-pub use passthrough::{can_pass_through, passthrough_of_mounts};
+pub(crate) use messages::Device;
+pub use passthrough::{can_pass_through, flag_of_mounts};
 pub use recalls::can_die_in_recall;
 pub use server::{Server, ServerConfig};

@@ -113,6 +113,9 @@ impl Server {
             Opcode::Fallocate => self.allocate(vfs, node, arguments).boxed(),
             Opcode::CopyRange | Opcode::CopyRange64 => self.copy(vfs, request).boxed(),
             Opcode::Flush | Opcode::Fsync => self.flush(vfs, request).boxed(),
+            Opcode::FsyncDir if vfs.writes_back() => {
+                vfs.sync_directory().map(|synced| synced.map(|()| Reply::default())).boxed()
+            }
             Opcode::Release => self.release(vfs, request).boxed(),
             Opcode::GetXattr | Opcode::ListXattr => self.get_extended(vfs, request).boxed(),
             Opcode::SetXattr | Opcode::RemoveXattr => self.set_extended(vfs, request).boxed(),
@@ -144,7 +147,6 @@ impl Server {
                 self.vfs.release_directory(arguments.u64s::<1>()?[0]);
                 Ok(reply)
             }
-            // The kernel then does without. Names are durable when their call returns, so that suits the fsync of a directory.
             _ => Err(Errno::NOSYS.into()),
         }
     }

@@ -60,14 +60,14 @@ pub(crate) fn is_kernel_at_least(version: [u32; 2]) -> bool {
     release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok()).ge(version)
 }
 
-/// The mounts of this host that answer this user, and whether each passes files through.
-pub fn passthrough_of_mounts() -> Vec<(PathBuf, bool)> {
+/// The mounts of this host that answer this user, and whether each has a flag such as `user.citius.passthrough`.
+pub fn flag_of_mounts(attribute: &'static str) -> Vec<(PathBuf, bool)> {
     let (sender, answers) = std::sync::mpsc::channel();
     for dir in mounted_directories() {
         let (sender, mut value) = (sender.clone(), [0]);
         // A mount whose cluster is away makes its callers wait.
         drop(std::thread::Builder::new().spawn(move || {
-            if rustix::fs::getxattr(&dir, "user.citius.passthrough", &mut value).is_ok() {
+            if rustix::fs::getxattr(&dir, attribute, &mut value).is_ok() {
                 drop(sender.send((dir, value == *b"1")));
             }
         }));

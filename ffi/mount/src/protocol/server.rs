@@ -45,6 +45,8 @@ pub struct ServerConfig {
     pub write_type: WriteType,
     /// Whether a `cache-through` file with a temporary name is uploaded only by its rename.
     pub holds_back_temporary: bool,
+    /// Whether new files, mkdirs and deletes are acknowledged from the spool; see [`Config`](crate::Config::writes_back).
+    pub writes_back: bool,
     /// Room for the changes of open files.
     pub spool: SpoolSpace,
     /// How long the kernel answers `stat` by itself without a lease.
@@ -138,6 +140,7 @@ impl Server {
             root,
             write_type,
             holds_back_temporary,
+            writes_back,
             spool,
             attribute_timeout,
             wants_passthrough,
@@ -163,6 +166,7 @@ impl Server {
                 root,
                 write_type,
                 holds_back_temporary,
+                writes_back,
                 spool,
                 users,
                 groups,
@@ -210,14 +214,20 @@ impl Server {
     /// # Errors
     /// If /dev/fuse cannot be read.
     pub async fn run(self: &Arc<Self>) -> io::Result<()> {
+        let serve = async {
+            self.read_until_unmounted().await?;
+            self.vfs.end_write_back();
+            self.close_when(|| !self.vfs.has_queued_changes()).await;
+            io::Result::Ok(())
+        };
         tokio::select! {
-            unmounted = self.read_until_unmounted() => unmounted?,
+            served = serve => served?,
+            () = self.vfs.write_back() => {}
             _ = futures::future::join(self.vfs.resume_drafts(), self.vfs.renew_locks()) => {}
             () = self.meter.keep_reporting(&self.client) => {}
             () = self.follow_recalls() => {}
             () = self.publish_logs() => {}
         }
-        self.close_when(|| true).await;
         self.vfs.finish().await.map_err(io::Error::other)
     }
 
@@ -230,7 +240,7 @@ impl Server {
         let report = |left: &BacklogInfo| {
             if left.files > 0 && reported.elapsed() >= PROGRESS_INTERVAL {
                 reported = Instant::now();
-                tracing::info!(changes = left.files, bytes = left.bytes, "the mount waits for its under-store");
+                tracing::warn!(changes = left.files, bytes = left.bytes, "the mount waits for its under-store");
             }
         };
         let unsafe_changes = |error| io::Error::other(format!("not all changes are in their under-store: {error}"));
@@ -244,6 +254,7 @@ impl Server {
 
     /// Leaves all requests to the next process, from the first moment at which all drafts are saved. Can be cancelled.
     pub async fn retire(&self) {
+        self.vfs.end_write_back();
         self.close_when(|| !self.vfs.has_unsaved_drafts()).await;
     }
 

@@ -4,6 +4,7 @@ use super::acls::AclKind;
 use super::metadata::now_ns;
 use super::nodes::{Node, Nodes, Stamp};
 use super::path_locks::Access;
+use super::queue::Stage;
 use super::versions::Occasion;
 use super::{Entry, Handle, Metadata, MetadataChange, NodeId, StatPurpose, Vfs};
 use crate::error::Result;
@@ -26,9 +27,14 @@ impl Vfs {
     }
 
     pub(super) async fn look_up_locked(&self, parent: NodeId, name: &str, path: &str) -> Result<Entry> {
+        if self.queue().is_free(path, self.lease_time()) {
+            return self.enter(parent, name, None, Stamp::MAX);
+        }
+        let is_ahead = self.is_ahead_of_master(path);
         let (known, asked_at) = {
             let mut nodes = self.nodes.lock();
             match nodes.child(parent, name).map(|node| &node.record) {
+                Some(&super::saved::Record { id, .. }) if is_ahead => return count_lookup(&mut nodes, id),
                 Some(&super::saved::Record { id, is_private: true, file_uid, .. }) if file_uid == self.caller.uid => {
                     return count_lookup(&mut nodes, id);
                 }
@@ -87,15 +93,16 @@ impl Vfs {
     pub async fn metadata(&self, id: NodeId, purpose: StatPurpose) -> Result<Entry> {
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
         if self.nodes.lock().get(id)?.is_closing {
-            drop(self.edit(id).await?);
+            drop(self.edit_even_if_queued(id).await?);
         }
+        let is_ahead = path.as_ref().is_some_and(|path| self.is_ahead_of_master(path));
         let (record, is_observed, asked_at) = {
             let nodes = self.nodes.lock();
             let node = nodes.get(id)?;
             if let Some(entry) = self.leased_entry(node) {
                 return Ok(entry);
             }
-            if node.record.is_private || self.is_viewer(node) {
+            if node.record.is_private || is_ahead || self.is_viewer(node) {
                 return Ok(node.entry());
             }
             (node.record.without_places(), node.source_of_times.is_some(), nodes.stamp)
@@ -135,7 +142,8 @@ impl Vfs {
             return Err(Errno::FBIG.into());
         }
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        let mut file = self.edit(id).await?;
+        let mut file =
+            if change.length.is_some() { self.edit(id).await? } else { self.edit_even_if_queued(id).await? };
         let locks_out =
             change.mode.is_some_and(|mode| !mode & OWNER_READS_AND_WRITES != 0) && file.record()?.is_private;
         let (is_foreign, mut must_publish) = (file.is_of_another_user()?, false);
@@ -160,7 +168,14 @@ impl Vfs {
             Some(_) => path,
             None => self.last_path(id),
         };
-        match (file.draft_if_any().filter(|_| !is_foreign), path) {
+        let is_queued = match &path {
+            Some(path) => self.queue_attributes(id, path, &attributes).await?,
+            None => false,
+        };
+        if !is_queued && !attributes.is_empty() && file.stage()? == Stage::Direct {
+            self.wait_for_queue().await?;
+        }
+        match (file.draft_if_any().filter(|_| !is_foreign), path.filter(|_| !is_queued)) {
             (Some(draft), _) => draft.set_attributes(attributes).await?,
             (None, Some(path)) if !attributes.is_empty() => self.client().set_attributes(&path, attributes).await?,
             (None, _) => {}
@@ -189,10 +204,11 @@ impl Vfs {
 
     async fn extended_attributes(&self, id: NodeId) -> Result<Vec<(String, Vec<u8>)>> {
         let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else { return Ok(Vec::new()) };
+        self.wait_for_path(&path).await?;
         Ok(self.client().extended_attributes(&path).await?)
     }
 
-    /// The value of one of them, or `user.citius.cached_bytes`, `.persisted`, `.pinned` or `.passthrough` as a decimal number.
+    /// The value of one of them, or of one of the mount's own, which docs/mount.md lists.
     pub async fn extended_attribute(&self, id: NodeId, name: &str) -> Result<Vec<u8>> {
         if let Some(kind) = AclKind::named(name) {
             return Ok(self.acl_value(id, kind).await?.ok_or(Errno::NODATA)?);
@@ -215,6 +231,7 @@ impl Vfs {
                 rules.iter().any(|rule| rule.is_pinned && is_at_or_below(&path, rule.path.trim_end_matches('/'))).into()
             }
             "passthrough" if id == NodeId::ROOT => self.config.backing_files.is_available().into(),
+            "wants_write_back" => self.write_back.pace.lock().is_brisk().into(),
             "passthrough" => record.backing.is_some().into(),
             _ if record.metadata.kind() != FileType::RegularFile => return Err(Errno::NODATA.into()),
             "cached_bytes" | "persisted" if record.is_private => 0,
@@ -240,6 +257,7 @@ impl Vfs {
             return Err(Errno::OPNOTSUPP.into());
         }
         let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
+        self.wait_for_queue().await?;
         let mut file = self.edit(id).await?;
         if file.is_new() {
             file.publish().await?;
@@ -260,6 +278,7 @@ impl Vfs {
     }
 
     pub(super) async fn stat_if_there(&self, path: &str) -> Result<Option<FileInfo>> {
+        self.wait_for_path(path).await?;
         let info = none_if_missing(Box::pin(self.client().stat(path)).await)?;
         Ok(if path == self.config.root.as_str() { info } else { info.map(without_following) })
     }

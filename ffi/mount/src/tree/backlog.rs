@@ -3,34 +3,53 @@
 
 use super::Vfs;
 use crate::error::{Error, Result};
-use citius_client::{Status, WriteType};
-use citius_wire::{BacklogInfo, is_at_or_below, is_temporary_path};
+use citius_client::{AsyncClient, Status, Uploads, WriteType};
+use citius_wire::{BacklogInfo, is_at_or_below, is_in_staging_directory, is_temporary_path};
+
+/// Covers all that a process may have left in the backlog.
+#[derive(Clone, Default)]
+pub(super) struct LeftInBacklog {
+    /// Empty for the root.
+    top: Option<String>,
+    uploads: Uploads,
+}
+
+impl LeftInBacklog {
+    fn add(&mut self, path: &str) {
+        let top = self.top.get_or_insert_with(|| path.to_owned());
+        while !top.is_empty() && !is_at_or_below(path, top) {
+            top.truncate(top.rfind('/').unwrap_or(0));
+        }
+        if is_in_staging_directory(path) {
+            self.uploads = Uploads::All;
+        }
+    }
+}
 
 impl Vfs {
     /// Waits until the under-stores have all that this mount has left in the backlog. That includes the earlier files of
     /// other hosts in the same directories.
     ///
     /// # Errors
-    /// As [`AsyncClient::persist`](citius_client::AsyncClient::persist).
+    /// As [`AsyncClient::persist`], but a conflict is only logged.
     pub async fn wait_for_backlog(&self, mut on_progress: impl FnMut(&BacklogInfo)) -> Result<()> {
-        let may_have_inherited = self.is_taken_over() && (self.is_async() || self.holds_back());
-        let inherited = may_have_inherited.then(|| self.config.root.to_string());
-        let Some(top) = inherited.or_else(|| self.backlog_top.lock().clone()) else { return Ok(()) };
+        let left = match self.is_taken_over() && (self.is_async() || self.holds_back()) {
+            true => LeftInBacklog { top: Some(self.config.root.to_string()), uploads: Uploads::All },
+            false => self.left_in_backlog.lock().clone(),
+        };
+        let Some(top) = left.top else { return Ok(()) };
         let report = |left: &BacklogInfo| {
             on_progress(left);
             Ok(())
         };
-        Ok(Box::pin(self.root.client.wait_for_uploads(if top.is_empty() { "/" } else { &top }, report)).await?)
+        Ok(wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?)
     }
 
     /// Call this for each path that changes.
     pub(super) fn note_change(&self, path: &str) {
+        self.queue().note_name(path);
         if self.is_async() || self.holds_back() && is_temporary_path(path) {
-            let mut top = self.backlog_top.lock();
-            let top = top.get_or_insert_with(|| path.to_owned());
-            while !top.is_empty() && !is_at_or_below(path, top) {
-                top.truncate(top.rfind('/').unwrap_or(0));
-            }
+            self.left_in_backlog.lock().add(path);
         }
     }
 
@@ -45,7 +64,7 @@ impl Vfs {
             Some(refusal) if refusal.status == Status::PermissionDenied => Err(refusal.clone().into()),
             _ => Ok(()),
         };
-        Box::pin(self.client().wait_for_uploads(new, fail_if_refused)).await.map_err(|error| {
+        wait_for_uploads(self.client(), new, Uploads::All, fail_if_refused).await.map_err(|error| {
             // The kernel would repeat the rename after some errors, and then not find its source.
             let text = format!("it has its new name, but is not in its bucket: {}", error.message());
             Error::from(citius_client::Error::new(Status::UnderStore, text).with_path(new))
@@ -58,5 +77,27 @@ impl Vfs {
 
     fn is_async(&self) -> bool {
         self.config.write_type == WriteType::AsyncThrough
+    }
+}
+
+/// A file in conflict is in its bucket too, beside the one that another program has written just after it. The master
+/// reports that at each wait until somebody resolves it, so it must fail no call.
+async fn wait_for_uploads(
+    client: &AsyncClient,
+    path: &str,
+    uploads: Uploads,
+    mut on_progress: impl FnMut(&BacklogInfo) -> core::result::Result<(), citius_client::Error>,
+) -> core::result::Result<(), citius_client::Error> {
+    let mut is_failing = false;
+    let watch = |left: &BacklogInfo| {
+        is_failing = left.failure.is_some();
+        on_progress(left)
+    };
+    match Box::pin(client.wait_for_uploads(path, uploads, watch)).await {
+        Err(conflict) if conflict.status() == Status::Conflict && !is_failing => {
+            tracing::warn!("{conflict}");
+            Ok(())
+        }
+        uploaded => uploaded,
     }
 }

@@ -11,6 +11,7 @@ use super::editor::Editor;
 use super::logs::Log;
 use super::nodes::{Node, Nodes};
 use super::path_locks::Access;
+use super::queue::Stage;
 use super::saved::Record;
 use super::{Call, Handle, NodeId, Vfs};
 use crate::error::{Error, Result};
@@ -56,7 +57,7 @@ impl Vfs {
     /// `None` if the kind of this close makes no difference.
     pub fn question_of_close(&self, id: NodeId, handle: Handle, owner: u64) -> Option<CloseQuestion> {
         let nodes = self.nodes.lock();
-        let node = nodes.get(id).ok().filter(|_| handle.can_write())?;
+        let node = nodes.get(id).ok().filter(|node| handle.can_write() && node.record.stage != Stage::Queued)?;
         if node.authors.is_empty() {
             return node.opener.map(CloseQuestion::IsLastOfOpener);
         }
@@ -69,11 +70,11 @@ impl Vfs {
             return Ok(());
         }
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        let mut file = self.edit(id).await?;
+        let mut file = self.edit_even_if_queued(id).await?;
         let mut result = file.check(handle);
         if result.is_ok() && handle.can_write() {
             let must_publish = self.nodes.lock().note_close(id, owner, close)?;
-            if must_publish {
+            if must_publish && !file.queue_publication().await? {
                 result = file.publish().await;
             }
         }
@@ -83,6 +84,7 @@ impl Vfs {
     /// Publishes a file. Fails also for a reader's handle if the last draft was lost.
     pub async fn sync(&self, id: NodeId, handle: Handle) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        self.wait_for_queue().await?;
         let mut file = self.edit(id).await?;
         file.check(handle)?;
         if file.record()?.has_failed {
@@ -99,12 +101,11 @@ impl Vfs {
     /// Ends a handle, after its last descriptor and mapping. `flock_owner` is the owner of its `flock`, if it had one.
     pub async fn release(&self, id: NodeId, handle: Handle, flock_owner: Option<u64>, call: Call) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        let mut file = self.edit(id).await?;
+        let mut file = self.edit_even_if_queued(id).await?;
         let before = file.record()?;
         if before.released_by == call.id {
             return Ok(());
         }
-        let handles = before.handles.saturating_sub(1);
         let writers = before.writers.saturating_sub(handle.can_write().into());
         // The bytes of another process wait for its own close.
         let (must_publish, owners) = self.nodes.lock().update(id, |node| {
@@ -113,10 +114,11 @@ impl Vfs {
             (node.is_closing, lockers.chain(flock_owner).collect::<Vec<_>>())
         })?;
         let mut published = Ok(());
-        if must_publish {
+        if must_publish && !file.queue_publication().await? {
             file.announce_close().await?;
             published = file.publish().await;
         }
+        let handles = file.record()?.handles.saturating_sub(1);
         let unlocked = file.unlock_all(|lock| handles == 0 || owners.contains(&lock.owner)).await;
         self.nodes.lock().update(id, |node| {
             node.executions.retain(|running| *running != handle);
@@ -240,6 +242,10 @@ impl Editor<'_> {
         let id = self.id;
         let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
         if is_dirty {
+            if let Err(error) = vfs.wait_for_queue().await {
+                // Its locks may be given up next, and it must not be published without them.
+                return Err(if let Publication::Requested = publication { self.fail_draft(error) } else { error });
+            }
             self.tracked()?.path().into_iter().for_each(|path| vfs.note_change(path));
             Box::pin(self.confirm_locks()).await?;
             Box::pin(self.keep_rights()).await?;

@@ -226,6 +226,7 @@ impl Vfs {
     }
 
     async fn list(&self, id: NodeId, path: &str) -> Result<Listing> {
+        self.wait_for_path(path).await?;
         // Drafts first: one that is published meanwhile would be in neither list.
         let (mut by_offset, asked_at) = self.local_entries(id)?;
         let mut published = self.client().list_from(path, "", Some(u64::MAX))?;

@@ -3,6 +3,7 @@
 use super::locks::LockState;
 use super::nodes::{Node, Nodes};
 use super::open_file::OpenFile;
+use super::queue::Stage;
 use super::reads::Preread;
 use super::saved::Record;
 use super::{Handle, NodeId, Vfs};
@@ -31,8 +32,20 @@ pub(super) struct Editor<'a> {
 }
 
 impl Vfs {
-    /// The caller has locked the path of the node.
+    /// The caller has locked the path of the node. A file that is queued is sent first.
     pub(super) async fn edit(&self, id: NodeId) -> Result<Editor<'_>> {
+        loop {
+            let file = self.edit_even_if_queued(id).await?;
+            if file.stage()? != Stage::Queued {
+                return Ok(file);
+            }
+            drop(file);
+            Box::pin(self.wait_for_queue()).await?;
+        }
+    }
+
+    /// The caller must not wait for the queue while the file is in it.
+    pub(super) async fn edit_even_if_queued(&self, id: NodeId) -> Result<Editor<'_>> {
         let content = Arc::clone(&self.nodes.lock().get(id)?.content);
         let mut file = Editor { vfs: self, id, open: Arc::clone(&content.file).write_owned().await, content };
         if file.open.is_none() {
@@ -171,6 +184,9 @@ fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool
         }
     }
     if !open.is_dirty() {
+        if node.record.stage == Stage::Unannounced {
+            node.record.set_stage(Stage::Direct);
+        }
         node.authors.clear();
         node.moved_appends.note_published();
         node.opener = None;

@@ -4,6 +4,7 @@ use super::editor::Editor;
 use super::metadata::now_ns;
 use super::open_file::OpenFile;
 use super::path_locks::Access;
+use super::queue::Stage;
 use super::saved::Usage;
 use super::versions::{Occasion, Standing};
 use super::{Attempt, Call, Entry, Handle, Metadata, NewNode, NodeId, OpenFlags, Opened, Vfs};
@@ -34,7 +35,7 @@ impl Vfs {
     /// Opens the newest version of a file. `ESTALE` asks the caller to look its path up again, and to retry.
     pub async fn open(&self, id: NodeId, flags: OpenFlags, call: Call) -> Result<Opened> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        let mut file = self.edit(id).await?;
+        let mut file = if flags.may_change() { self.edit(id).await? } else { self.edit_even_if_queued(id).await? };
         // The kernel refuses such an open too, but only after this one has emptied the file.
         if flags.truncates && !flags.can_write && !self.nodes.lock().get(id)?.executions.is_empty() {
             return Err(Errno::TXTBSY.into());
@@ -69,16 +70,13 @@ impl Vfs {
         }
         let (metadata, attributes) = Box::pin(self.describe_new(&path, FileType::RegularFile, &new)).await?;
         let mut draft = self.new_file(&path);
-        match flags.is_exclusive {
-            true => draft.create_exclusively().await.map_err(exists_if_busy)?,
-            false => draft.create_unless_there().await?,
-        }
-        if !draft.holds_path() && flags.may_change() {
-            self.authorize_write(&path).await?;
-        }
-        if flags.appends {
-            // A log stays open for long, and other hosts append too.
-            draft.yield_path().await;
+        // A log stays open for long, and other hosts append too.
+        let claim = if flags.appends { None } else { self.claim_name(new.parent, &path).await? };
+        self.note_change(&path);
+        match claim {
+            Some(_) if flags.is_exclusive => draft.create_unannounced(),
+            Some(_) => {}
+            None => Box::pin(self.create_in_cluster(&mut draft, &path, flags)).await?,
         }
         if draft.file().version().is_none() {
             draft.set_attributes(attributes).await?;
@@ -86,9 +84,27 @@ impl Vfs {
         let id = self.insert_new(&new, metadata)?;
         let mut file = self.edit(id).await?;
         file.begin(self, OpenFile::Drafting(draft));
+        if claim.is_some() {
+            self.nodes.lock().update(id, |node| node.record.set_stage(Stage::Unannounced))?;
+        }
         let opened = file.add_handle(flags, call).await.inspect_err(|_| self.forget(id, 1))?;
         drop(file);
         Ok((self.nodes.lock().get(id)?.entry(), opened))
+    }
+
+    async fn create_in_cluster(&self, draft: &mut Draft, path: &str, flags: OpenFlags) -> Result<()> {
+        self.wait_for_path(path).await?;
+        match flags.is_exclusive {
+            true => draft.create_exclusively().await.map_err(exists_if_busy)?,
+            false => draft.create_unless_there().await?,
+        }
+        if !draft.holds_path() && flags.may_change() {
+            self.authorize_write(path).await?;
+        }
+        if flags.appends {
+            draft.yield_path().await;
+        }
+        Ok(())
     }
 
     /// Writes all bytes. After a failure the file is as it was last published, and none of its handles can write or
@@ -106,7 +122,9 @@ impl Vfs {
             return Ok(());
         }
         file.adopt()?;
-        file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
+        if !file.write_unannounced(write.bytes, write.offset).await? {
+            file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
+        }
         let cached_from = file.opened()?.appended_from().filter(|_| !handle.is_direct());
         let expects_close = self.nodes.lock().change(id, |node| {
             if let Some(base_length) = cached_from {
@@ -128,13 +146,14 @@ impl Vfs {
     /// with `EOPNOTSUPP` if the caller should read and write instead.
     pub async fn copy(&self, from: NodeId, to: NodeId, handle: Handle, bytes_max: u64) -> Result<u64> {
         let ([_, path], _guard) = self.lock_paths([(from, None), (to, None)], Access::Use).await;
-        let source = self.edit(from).await?.opened()?.published().await?.cloned();
+        let source = self.edit_even_if_queued(from).await?.opened()?.published().await?.cloned();
         let mut file = self.edit(to).await?;
         file.check(handle)?;
         let draft = file.draft()?;
         let is_new = path.is_some() && draft.file().version().is_none() && draft.length() == 0;
         let source = source.filter(|source| is_new && (STORE_COPY_BYTES_MIN..=bytes_max).contains(&source.len()));
         let source = source.ok_or(Errno::OPNOTSUPP)?;
+        self.wait_for_queue().await?;
         draft.publish_copy(&source, &|write| self.note_publication(to, write, source.len())).await?;
         Ok(draft.length())
     }
@@ -144,7 +163,7 @@ impl Vfs {
         Box::new(self.new_draft(TrackedFile::new(self.client(), path)))
     }
 
-    fn insert_new(&self, new: &NewNode<'_>, metadata: Metadata) -> Result<NodeId> {
+    pub(super) fn insert_new(&self, new: &NewNode<'_>, metadata: Metadata) -> Result<NodeId> {
         let mut nodes = self.nodes.lock();
         nodes.change(new.parent, |parent| parent.record.metadata.touch())?;
         let id = nodes.insert(new.parent, new.name, metadata);

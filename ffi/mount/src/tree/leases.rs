@@ -141,7 +141,7 @@ impl Vfs {
         !lease.is_recalled() && self.lease_time() < lease.until()
     }
 
-    fn lease_time(&self) -> Instant {
+    pub(super) fn lease_time(&self) -> Instant {
         self.client().config().runtime.lease_time()
     }
 }

@@ -48,6 +48,7 @@ impl Vfs {
     pub async fn try_lock(&self, id: NodeId, handle: Handle, wanted: Lock) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
+        file.announce().await?;
         // The holder of the lock must be able to publish.
         if let Some(draft) = file.draft_if_any() {
             draft.yield_path().await;

@@ -8,6 +8,7 @@
 //! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
 //! | `handle`, `open_file`, `editor` | how a file was opened; what its handles share; exclusive access to that |
 //! | `files`, `closes`, `logs` | opens, creates and writes; when a draft is published; when time does that |
+//! | `write_back`, `queue`, `sending` | the calls that the mount answers by itself; their order; how the cluster gets them |
 //! | `backlog` | the changes that their under-store gets later, and who waits for them |
 //! | `versions` | what an open file does when another host has changed it |
 //! | `moved_appends` | readers of appends that another host has overtaken |
@@ -41,10 +42,13 @@ mod nodes;
 mod open_file;
 mod passthrough;
 mod path_locks;
+mod queue;
 mod reads;
 mod saved;
+mod sending;
 mod takeover;
 mod versions;
+mod write_back;
 
 pub use closes::{Close, CloseQuestion};
 pub use directories::{DirEntry, ListingCache};
@@ -65,6 +69,7 @@ use core::time::Duration;
 use nodes::{Node, Nodes};
 use parking_lot::Mutex;
 use path_locks::{Access, PathGuard, PathLocks};
+use queue::Queue;
 use rustix::io::Errno;
 use saved::{SavedNodes, UserClient};
 use std::collections::HashMap;
@@ -83,6 +88,9 @@ pub struct Config {
     pub write_type: WriteType,
     /// Whether a `cache-through` file with a temporary name is uploaded only by its rename.
     pub holds_back_temporary: bool,
+    /// Whether new files, mkdirs and deletes are acknowledged from the spool, and sent later. It needs `async-through`,
+    /// a single user, and a task for [`Vfs::write_back`].
+    pub writes_back: bool,
     /// The room of all drafts. They outlive this process if it [saves them](SpoolSpace::saving_in).
     pub spool: SpoolSpace,
     /// The users of this host.
@@ -171,8 +179,8 @@ pub struct Shared {
     paths: PathLocks,
     listings: directories::Listings,
     leases: leases::Leases,
-    /// The path that contains all that this process may have left in the backlog; empty for the root.
-    backlog_top: Mutex<Option<String>>,
+    write_back: write_back::WriteBack,
+    left_in_backlog: Mutex<backlog::LeftInBacklog>,
     store_mounts: Mutex<HashMap<MountId, StoreMount>>,
 }
 
@@ -195,6 +203,7 @@ impl Vfs {
         let (saved, left) = SavedNodes::open(saved, client.id())?;
         let backed: Vec<_> = left.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
         let own = left.header.map(|header| UserClient { uid: ROOT_UID, client: header.client });
+        let queue = if config.writes_back && own.is_some() { Queue::inherited(left.queued) } else { Queue::default() };
         let shared = Shared {
             holder: left.header.map_or(client.id(), |header| header.holder),
             predecessors: own.into_iter().chain(left.users).collect(),
@@ -202,7 +211,8 @@ impl Vfs {
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
-            backlog_top: Mutex::default(),
+            write_back: write_back::WriteBack::new(queue),
+            left_in_backlog: Mutex::default(),
             store_mounts: Mutex::default(),
             callers: Mutex::default(),
             root: Caller::new(ROOT_UID, client),
@@ -218,13 +228,14 @@ impl Vfs {
         !self.predecessors.is_empty()
     }
 
-    /// Frees the paths that the previous process was writing, but for those that it has created exclusively.
-    /// It must be the first call after a takeover.
+    /// Frees the paths that the previous process was writing, but for those that it has created exclusively, and
+    /// takes its write lease. It must be the first call after a takeover.
     pub async fn abort_previous_writers(&self) -> Result<()> {
         let abort = |UserClient { uid, client }| async move {
             let successor = if uid == ROOT_UID { self.root.client.clone() } else { self.connect(uid).await? };
             Ok(successor.abort_writes_of(client).await?)
         };
+        self.inherit_lease().await;
         let aborted = futures::future::join_all(self.predecessors.iter().copied().map(abort)).await;
         // A process that dies before this leaves the task to the next one.
         self.nodes.lock().saved.save_header(self.holder, self.root.client.id());
@@ -233,12 +244,12 @@ impl Vfs {
 
     /// Whether the end of this mount would lose content.
     pub fn has_drafts(&self) -> bool {
-        self.nodes.lock().open().any(|node| node.record.is_private)
+        self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_private)
     }
 
-    /// Whether the end of this process would lose content, because the spool has no room for it.
+    /// Whether the end of this process would lose content, because the spool has no room for it or it is being sent.
     pub fn has_unsaved_drafts(&self) -> bool {
-        self.nodes.lock().open().any(|node| node.record.is_unsaved())
+        self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_unsaved())
     }
 
     /// The entry of a node as the mount has last seen it.

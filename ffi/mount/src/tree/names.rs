@@ -35,9 +35,23 @@ impl Vfs {
     /// Creates a directory.
     pub async fn mkdir(&self, new: NewNode<'_>, call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let (_, attributes) = Box::pin(self.describe_new(&path, FileType::Directory, &new)).await?;
-        let mkdir = PathChange::Mkdir { path: &path, parents: false, attributes: &attributes };
-        self.name_change(new.parent, call).execute(0, mkdir, &path).await.map_err(exists_if_busy)?;
+        let (metadata, attributes) = Box::pin(self.describe_new(&path, FileType::Directory, &new)).await?;
+        let change = self.name_change(new.parent, call);
+        if self.queue_mkdir((new.parent, &path), &attributes, &change).await? {
+            let id = self.insert_new(&new, metadata)?;
+            let mut nodes = self.nodes.lock();
+            let of_parent = nodes.get(new.parent)?.mount_has_permissions;
+            return nodes.update(id, |node| {
+                node.mount_has_permissions = of_parent;
+                node.entry()
+            });
+        }
+        self.begin_change(&[&path]).await?;
+        match change.execute(0, PathChange::Mkdir { path: &path, parents: false, attributes: &attributes }, &path).await
+        {
+            Err(made) if made.status() == Status::AlreadyExists && change.was_queued() => {}
+            made => made.map_err(exists_if_busy)?,
+        }
         self.finish_new((new.parent, new.name), &path).await
     }
 
@@ -46,6 +60,7 @@ impl Vfs {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let (_, attributes) =
             Box::pin(self.describe_new(&path, FileType::Symlink, &NewNode { mode: 0o777, ..new })).await?;
+        self.begin_change(&[&path]).await?;
         self.write_link(&path, target, attributes, &self.name_change(new.parent, call)).await?;
         self.finish_new((new.parent, new.name), &path).await
     }
@@ -88,6 +103,7 @@ impl Vfs {
     /// two show as one inode, until either changes.
     pub async fn link(&self, id: NodeId, (parent, name): Name<'_>, call: Call) -> Result<Entry> {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
+        self.begin_change(&[&to]).await?;
         let mut file = self.edit(id).await?;
         file.publish_for_new_name().await?;
         let change = self.name_change(parent, call);
@@ -162,11 +178,15 @@ impl Vfs {
     pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
         let change = self.name_change(parent, call);
+        if self.queue_delete((parent, name), &path, &change).await? {
+            return self.finish_removal((parent, name), None).await;
+        }
         self.note_change(&path);
+        self.wait_for_queue().await?;
         let victim = self.prepare_removal((parent, name), &path, &change).await?;
         let is_new = victim.as_ref().is_some_and(Editor::is_new);
         match change.execute(0, PathChange::Delete { path: &path, recursive: false }, &path).await {
-            Err(missing) if missing.status() == Status::NotFound && is_new => {}
+            Err(missing) if missing.status() == Status::NotFound && (is_new || change.was_queued()) => {}
             deleted => deleted?,
         }
         self.finish_removal((parent, name), victim).await
@@ -175,8 +195,7 @@ impl Vfs {
     /// Renames a file or directory. Its open files are published first, and stay open.
     pub async fn rename(&self, from: Name<'_>, to: Name<'_>, overwrite: bool, call: Call) -> Result<()> {
         let ([old, new], guard) = self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
-        self.note_change(&old);
-        self.note_change(&new);
+        self.begin_change(&[&old, &new]).await?;
         self.rename_locked([from, to], [&old, &new], overwrite, call).await?;
         drop(guard);
         self.upload_renamed([&old, &new]).await
@@ -212,8 +231,7 @@ impl Vfs {
     pub async fn exchange(&self, names: [Name<'_>; 2], call: Call) -> Result<()> {
         let ([one, other], guard) =
             self.lock_names(names.map(|(parent, name)| (parent, Some(name))), Access::Change).await?;
-        self.note_change(&one);
-        self.note_change(&other);
+        self.begin_change(&[&one, &other]).await?;
         self.exchange_locked(names, [&one, &other], call).await?;
         drop(guard);
         self.upload_renamed([&one, &other]).await?;
@@ -295,8 +313,16 @@ impl Vfs {
         Ok(rename(2, false).await?)
     }
 
+    /// Prepares a change that is not queued, and that may put anything at these paths.
+    async fn begin_change(&self, paths: &[&str]) -> Result<()> {
+        for path in paths {
+            self.note_change(path);
+            self.queue().forget_tree(path);
+        }
+        self.wait_for_queue().await
+    }
+
     async fn finish_new(&self, (parent, name): Name<'_>, path: &str) -> Result<Entry> {
-        self.note_change(path);
         self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())?;
         Box::pin(self.look_up_locked(parent, name, path)).await
     }

@@ -2,23 +2,27 @@
 //!
 //! ```text
 //!  page:  | slot | slot | … 8 of 512 bytes |        slot 0 of the file has the Header, and the next USERS_MAX a UserClient each
-//!  slot:  | length u16, 0 if free | rkyv archive of a Record |
+//!  slot:  | length u16, 0 if free | rkyv archive of a Record, or of a Queued change if the length has that flag |
 //! ```
 //!
 //! No slot crosses a page, so a process that is killed has written all of it or nothing.
 
 use super::callers::USERS_MAX;
+use super::queue::{Queued, Stage};
 use super::{BackingId, Metadata, NodeId};
 use citius_client::FileVersion;
-use citius_wire::{ClientId, FileKey, Serial, StableId};
+use citius_wire::{ClientId, FileKey, Layout, Serial, StableId, append_archive, read_archive};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
 /// It also covers the format of saved drafts.
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
 const SLOT_BYTES: usize = 512;
+/// Flags in the length of a slot.
+const IS_QUEUED: u16 = 1 << 15;
+const HAS_TABLE: u16 = 1 << 14;
 
 const _: () = assert!(2 + size_of::<ArchivedRecord>() + super::NAME_BYTES_MAX <= SLOT_BYTES);
 
@@ -53,6 +57,8 @@ pub(super) enum Request {
     Change { step: u8, id: (ClientId, Serial) },
     /// The write of a link.
     Write(FileKey),
+    /// A mkdir or delete that has joined the queue, or was just about to.
+    Queued,
 }
 
 /// How a file is used.
@@ -119,12 +125,20 @@ pub(super) struct Record {
     pub(super) usage: Usage,
     /// Whether the kernel was ever allowed to cache it, or its listing, under a lease.
     pub(super) was_leased: bool,
+    pub(super) stage: Stage,
 }
 
 impl Record {
     /// A copy that needs no allocation.
     pub(super) fn without_places(&self) -> Self {
         Self { place: None, former_place: None, ..*self }
+    }
+
+    /// Also counts the handle of the queue.
+    pub(super) fn set_stage(&mut self, stage: Stage) {
+        let handles_of = |stage| u32::from(stage == Stage::Queued);
+        self.handles = self.handles.saturating_sub(handles_of(self.stage)) + handles_of(stage);
+        self.stage = stage;
     }
 
     pub(super) fn is_mutable(&self) -> bool {
@@ -163,6 +177,7 @@ pub(super) struct Inheritance {
     pub(super) header: Option<Header>,
     pub(super) users: Vec<UserClient>,
     pub(super) records: Vec<(usize, Record)>,
+    pub(super) queued: Vec<(usize, Queued)>,
 }
 
 impl SavedNodes {
@@ -179,7 +194,8 @@ impl SavedNodes {
             (Self { file, slot_count: 1 + USERS_MAX, free_slots: Vec::new() }, Inheritance::default());
         for (slot, bytes) in bytes.chunks(SLOT_BYTES).enumerate() {
             let (length, rest) = bytes.split_first_chunk().ok_or_else(foreign)?;
-            match rest.get(..u16::from_le_bytes(*length).into()).ok_or_else(foreign)? {
+            let length = u16::from_le_bytes(*length);
+            match rest.get(..(length & !(IS_QUEUED | HAS_TABLE)).into()).ok_or_else(foreign)? {
                 archive if slot == 0 => {
                     let header = rkyv::from_bytes::<Header, rancor::Failure>(archive).ok();
                     left.header = Some(header.filter(|header| header.version == VERSION).ok_or_else(foreign)?);
@@ -189,6 +205,10 @@ impl SavedNodes {
                     left.users.push(rkyv::from_bytes::<UserClient, rancor::Failure>(archive).map_err(|_| foreign())?);
                 }
                 [] => saved.free_slots.push(slot),
+                archive if length & IS_QUEUED != 0 => {
+                    let layout = if length & HAS_TABLE == 0 { Layout::Plain } else { Layout::WithTable };
+                    left.queued.push((slot, read_archive(archive, layout).ok_or_else(foreign)?));
+                }
                 archive => {
                     let record = rkyv::from_bytes::<Record, rancor::Failure>(archive).map_err(|_| foreign())?;
                     left.records.push((slot, record));
@@ -220,6 +240,15 @@ impl SavedNodes {
         self.write(slot, &rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, buffer).expect(OUT_OF_MEMORY));
     }
 
+    /// Returns its slot; `None` if it is too long for one.
+    pub(super) fn save_queued(&mut self, queued: &Queued) -> Option<usize> {
+        let mut archive = Vec::with_capacity(SLOT_BYTES);
+        let flags = if append_archive(queued, &mut archive) == Layout::Plain { 0 } else { HAS_TABLE };
+        let slot = (2 + archive.len() <= SLOT_BYTES).then(|| self.allocate())?;
+        self.write_with(IS_QUEUED | flags, slot, &archive);
+        Some(slot)
+    }
+
     pub(super) fn save_user(&self, index: usize, user: UserClient) {
         assert!(index < USERS_MAX);
         self.write(1 + index, &rkyv::to_bytes::<rancor::Failure>(&user).expect(OUT_OF_MEMORY));
@@ -231,7 +260,11 @@ impl SavedNodes {
     }
 
     fn write(&self, slot: usize, archive: &[u8]) {
-        let bytes = [&(archive.len() as u16).to_le_bytes(), archive].concat();
+        self.write_with(0, slot, archive);
+    }
+
+    fn write_with(&self, flags: u16, slot: usize, archive: &[u8]) {
+        let bytes = [&(archive.len() as u16 | flags).to_le_bytes(), archive].concat();
         assert!(bytes.len() <= SLOT_BYTES);
         self.file.write_all_at(&bytes, (slot * SLOT_BYTES) as u64).expect(OUT_OF_MEMORY);
     }

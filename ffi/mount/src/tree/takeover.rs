@@ -8,6 +8,7 @@
 //! | a write, which may append | recognizes it by its id, which is saved together with its bytes |
 //! | a publication, a link | finds the key of its write in a record, and asks the master how that has ended |
 //! | mkdir, delete, rename | finds the id of the change in the record of its directory, and repeats it: the master executes each id once |
+//! | a queued mkdir or delete | sends the queue, and repeats the call, which may find its work done |
 //! | a create | discards the draft, which no program has seen |
 //! | `O_EXCL` | finds the name still reserved for the mount, and takes it again |
 //!
@@ -17,6 +18,7 @@ use super::editor::Editor;
 use super::nodes::{Node, Nodes};
 use super::open_file::OpenFile;
 use super::path_locks::Access;
+use super::queue::Stage;
 use super::saved::{Record, Request, Unanswered};
 use super::{Call, Metadata, NewNode, NodeId, Vfs};
 use crate::error::Result;
@@ -86,7 +88,21 @@ impl NameChange<'_> {
         matches!(self.sent, Some(Request::Change { step, .. }) if step >= wanted)
     }
 
-    /// Executes a step, or returns the result that it had.
+    /// Whether the previous process may have queued it.
+    pub(super) fn was_queued(&self) -> bool {
+        matches!(self.sent, Some(Request::Queued))
+    }
+
+    /// Whether the previous process has got the call too. It is then not queued.
+    pub(super) fn is_resent(&self) -> bool {
+        self.call.is_resent
+    }
+
+    pub(super) fn note_queued(&self) {
+        self.note(Request::Queued);
+    }
+
+    /// Executes a step, or returns the result that it had. The queue must have been sent.
     pub(super) async fn execute(
         &self,
         step: u8,
@@ -97,7 +113,9 @@ impl NameChange<'_> {
             Some(Request::Change { step: sent, id }) if sent == step => id,
             _ => self.vfs.client().new_change_id(),
         };
-        self.note(Request::Change { step, id });
+        if !self.was_queued() {
+            self.note(Request::Change { step, id });
+        }
         self.vfs
             .client()
             .change_once(id, change, self.vfs.config.write_type)
@@ -144,7 +162,7 @@ impl Vfs {
         let saved = self.nodes.lock().saved_drafts();
         let resume = |(id, _)| async move {
             let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-            drop(self.edit(id).await);
+            drop(self.edit_even_if_queued(id).await);
         };
         futures::future::join_all(saved.into_iter().map(resume)).await;
     }
@@ -213,8 +231,10 @@ impl Editor<'_> {
                     tracing::warn!(%error, "appends to a file that the previous server has published will not follow a rename");
                 }
             }
-            Ok(None) if held_path => draft.take_path_again().await,
+            Ok(None) if held_path && record.stage == Stage::Direct => drop(draft.take_path_again().await),
             Ok(None) => {}
+            // At worst it is published twice, the second time as a conflict.
+            Err(_) if record.stage != Stage::Direct => {}
             Err(error) => {
                 let error = draft.fail(Error::new(Status::Aborted, error.to_string()));
                 tracing::warn!(%error, "cannot go on with an open file, whose writer gets EIO");

@@ -9,6 +9,7 @@
 use super::editor::{Editor, detach_if_moved};
 use super::nodes::Node;
 use super::open_file::OpenFile;
+use super::queue::Stage;
 use super::saved::Record;
 use super::{Entry, Metadata, NodeId, OpenFlags, Vfs};
 use crate::error::{Error, Result};
@@ -179,6 +180,9 @@ impl Editor<'_> {
     pub(super) async fn switch_to_newest(&mut self, occasion: Occasion) -> Result<Standing> {
         let vfs = self.vfs;
         let Some(path) = vfs.last_path(self.id) else { return Ok(Standing::Gone) };
+        if self.stage()? != Stage::Direct {
+            return Ok(Standing::Current);
+        }
         let newer = match &mut *self.open {
             Some(open) => open.newer_version().await,
             None => Box::pin(vfs.client().open(&path)).await.map(Some),

@@ -84,6 +84,16 @@ pub(super) fn fuse_mount(dir: &Path, has_passthrough: bool) -> Finding {
     if has_passthrough { fact("on") } else { fact("off").problem(Note, WITHOUT_PASSTHROUGH, PASSTHROUGH_FIX) }
 }
 
+/// A running mount whose programs would gain much from write-back.
+pub(super) fn slow_mount(dir: &Path) -> Finding {
+    let fact = Finding::new("fuse", format!("programs create or delete many files at {}", dir.display()));
+    fact.problem(
+        Note,
+        "they wait for the cluster at each",
+        "`citius fuse --write-back DIR`, if a local disk's promise is enough",
+    )
+}
+
 impl Machine {
     /// The default of `--memory`.
     fn cache_bytes(&self) -> u64 {

@@ -18,7 +18,10 @@ pub(crate) fn run(global: &GlobalArgs, args: &DoctorArgs) -> Result<(), CliError
     let machine = probe::machine(home.as_deref());
     let mut findings = machine::diagnose(&machine);
     findings.push(machine::fuse(&machine, citius_mount::check_access(), citius_mount::can_pass_through()));
-    findings.extend(citius_mount::passthrough_of_mounts().iter().map(|(dir, is_on)| machine::fuse_mount(dir, *is_on)));
+    let mounts = citius_mount::flag_of_mounts("user.citius.passthrough");
+    findings.extend(mounts.iter().map(|(dir, is_on)| machine::fuse_mount(dir, *is_on)));
+    let mounts = citius_mount::flag_of_mounts("user.citius.wants_write_back");
+    findings.extend(mounts.iter().filter(|(_, is_on)| *is_on).map(|(dir, _)| machine::slow_mount(dir)));
     findings.extend(cluster::diagnose(&probe::cluster(global, home.as_deref())));
 
     let mut out = io::stdout().lock();

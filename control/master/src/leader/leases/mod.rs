@@ -64,6 +64,10 @@ impl Leases {
         self.table.lock().has_session(client)
     }
 
+    pub(crate) fn has_other_reader_below(&self, client: ClientId, top: &NamespacePath) -> bool {
+        self.table.lock().has_other_holder_below(client, top.as_str(), Instant::now())
+    }
+
     /// Returns when no client uses cached metadata that a change of these paths touches.
     async fn recall(&self, paths: Vec<NamespacePath>) -> ChangeGuard<'_> {
         let guard = ChangeGuard { leases: self, paths };
@@ -148,7 +152,9 @@ impl Leader {
             // The clock of the client may be slower.
             let now = Instant::now();
             let term = Duration::from_millis(valid_ms) * 5 / 4;
-            let session = table.grant(client, directory.as_str(), now..now + term, || is_unsettled(state, &directory));
+            let session = table.grant(client, directory.as_str(), now..now + term, || {
+                is_unsettled(state, &directory) || state.write_leases_around(directory.as_str()).next().is_some()
+            });
             Ok(Outcome::Lease(session.map(|session| LeaseGrant { session, valid_ms: valid_ms as u32 })))
         })
     }
@@ -225,8 +231,9 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::IntentBegin { action, .. } => action.paths().flat_map(NamespacePath::parse).collect(),
         Change::Deferred(change) => match &**change {
             DeferredChange::Begin(_, action, _) => action.paths().flat_map(NamespacePath::parse).collect(),
-            DeferredChange::Forget(path) => named(path),
+            DeferredChange::CatchUp(path) | DeferredChange::Forget(path) => named(path),
         },
+        Change::WriteLease(change) => change.1.path().map_or_else(Vec::new, named),
         Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
             of_file(*file)
         }

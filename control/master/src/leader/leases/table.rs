@@ -84,6 +84,15 @@ impl LeaseTable {
         self.sessions.contains_key(&client)
     }
 
+    /// Whether another client, whose session is live, holds a directory strictly below a path.
+    pub(super) fn has_other_holder_below(&self, client: ClientId, top: &str, now: Instant) -> bool {
+        let is_other = |(holder, end): (&ClientId, &Instant)| {
+            *holder != client && now < *end && self.sessions.get(holder).is_some_and(|session| now < session.live_until)
+        };
+        let mut below = touched(&self.directories, top).filter(|path| path.len() > top.len());
+        below.any(|path| self.directories[path].holders.iter().any(is_other))
+    }
+
     /// Grants a lease for a period that begins now. `is_unsettled` tells whether a change that has ended here still goes on in the
     /// under-store; it is asked only for the first holder.
     pub(super) fn grant(

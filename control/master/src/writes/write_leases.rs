@@ -1,0 +1,210 @@
+//! Grants write leases, recalls them for other clients, and ends those of silent holders. The log has the leases, and
+//! only the leader their times: a new one counts from its own start.
+//!
+//! Budget: a log entry for each tree, and one for the end of a lease. Without leases, a request costs one look at an
+//! empty table.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use citius_wire::{
+    ClientId, Failure, LeaseStanding, NamespacePath, Operation, Outcome, Status, WRITE_LEASE_POLL_INTERVAL,
+    WRITE_LEASE_TIMEOUT, WriteLeaseRequest, WriteLeaseStep,
+};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::leader::Leader;
+use crate::state::{Change, State, WriteLease};
+
+/// The write leases of one leader.
+pub(crate) struct WriteLeases {
+    leader: Arc<Leader>,
+    started: Instant,
+    renewals: Mutex<BTreeMap<WriteLease, Renewal>>,
+    /// Notified when a lease is recalled, and when one ends.
+    changed: Notify,
+}
+
+#[derive(Clone, Copy)]
+struct Renewal {
+    at: Instant,
+    /// It is `Ended` before the log says so.
+    standing: LeaseStanding,
+}
+
+/// The paths that a request must find up to date.
+#[derive(Clone, Copy)]
+pub(crate) enum Reach {
+    /// A name, or the entries of a directory.
+    Path,
+    Tree,
+}
+
+impl Reach {
+    /// `None` if it shows and changes nothing.
+    fn of(operation: &Operation) -> Option<Self> {
+        use Operation::*;
+        match operation {
+            Lease { .. } | WriteLease(_) | WaitReason { .. } | ReportEvents { .. } => None,
+            Stat { .. } | Open { .. } | OpenIfCached(_) | LinkTarget { .. } | ExtendedAttributes { .. } => {
+                Some(Self::Path)
+            }
+            _ => Some(Self::Tree),
+        }
+    }
+
+    fn leases(self, state: &State, path: &NamespacePath) -> Vec<WriteLease> {
+        match self {
+            Self::Path => state.write_lease_over(path.as_str()).into_iter().collect(),
+            Self::Tree => state.write_leases_around(path.as_str()).collect(),
+        }
+    }
+}
+
+impl WriteLeases {
+    pub(crate) fn new(leader: &Arc<Leader>) -> Arc<Self> {
+        Arc::new(Self {
+            leader: Arc::clone(leader),
+            started: Instant::now(),
+            renewals: Mutex::default(),
+            changed: Notify::new(),
+        })
+    }
+
+    pub(crate) async fn execute(&self, client: ClientId, request: &WriteLeaseRequest) -> Result<Outcome, Failure> {
+        let lease = WriteLease { client, id: request.id };
+        self.update(lease, |renewal| renewal.at = Instant::now());
+        if let Some(top) = request.step.path() {
+            self.check_tree(lease, &NamespacePath::parse(top)?)?;
+        }
+        match &request.step {
+            WriteLeaseStep::Poll => self.wait_for_recall(lease).await,
+            step => self.log(lease, step.clone()).await?,
+        }
+        Ok(Outcome::WriteLease(self.standing(lease)))
+    }
+
+    /// Returns when no other client has a lease on a path of these operations.
+    pub(crate) async fn recall_for(&self, client: ClientId, operations: &[Operation]) -> Result<(), Failure> {
+        if self.leader.state(|state| state.write_leases().next().is_none()) {
+            return Ok(());
+        }
+        for (operation, reach) in operations.iter().filter_map(|operation| Some((operation, Reach::of(operation)?))) {
+            for path in operation.rule().paths.into_iter().flatten() {
+                Box::pin(self.recall(client, path, reach)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The same for one path.
+    pub(crate) async fn recall(&self, client: ClientId, path: &str, reach: Reach) -> Result<(), Failure> {
+        let Ok(path) = NamespacePath::parse(path) else { return Ok(()) };
+        let mut leases = self.leader.state(|state| reach.leases(state, &path));
+        leases.retain(|lease| lease.client != client);
+        leases.iter().for_each(|lease| self.ask_back(*lease));
+        for lease in leases {
+            self.wait_for_end(lease).await?;
+        }
+        Ok(())
+    }
+
+    /// The background task that ends the leases of holders that have died, if nobody else needs them.
+    pub(crate) async fn keep_ending_silent(self: Arc<Self>) {
+        loop {
+            sleep(WRITE_LEASE_TIMEOUT).await;
+            let leases: Vec<_> = self.leader.state(|state| state.write_leases().collect());
+            for lease in &leases {
+                // The next round tries again.
+                drop(self.end_if_silent(*lease).await);
+            }
+            let is_logged = |lease: &WriteLease| leases.binary_search_by_key(&lease.id, |logged| logged.id).is_ok();
+            let is_recent = |renewal: &Renewal| renewal.at.elapsed() < 2 * WRITE_LEASE_TIMEOUT;
+            self.renewals.lock().retain(|lease, renewal| is_recent(renewal) || is_logged(lease));
+        }
+    }
+
+    fn check_tree(&self, lease: WriteLease, top: &NamespacePath) -> Result<(), Failure> {
+        if self.leader.state(|state| self.leader.needs_folders(state, top.as_str())) {
+            return Err(Failure::new(Status::Unsupported, format!("{top} has the permissions of its folder")));
+        }
+        if self.leader.leases.has_other_reader_below(lease.client, top) {
+            return Err(Failure::new(Status::FileBusy, format!("another client reads below {top}")));
+        }
+        // The log checks again, but only after it has recalled the leases of readers.
+        self.leader.state(|state| state.check_write_lease(lease, top))
+    }
+
+    async fn wait_for_recall(&self, lease: WriteLease) {
+        let deadline = Instant::now() + WRITE_LEASE_POLL_INTERVAL;
+        loop {
+            let changed = self.changed.notified();
+            if self.standing(lease) != LeaseStanding::Held || timeout_at(deadline, changed).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn ask_back(&self, lease: WriteLease) {
+        self.update(lease, |renewal| {
+            if renewal.standing == LeaseStanding::Held {
+                renewal.standing = LeaseStanding::Recalled;
+                self.changed.notify_waiters();
+            }
+        });
+    }
+
+    /// Also waits for the next process of the holder, which may have inherited the lease.
+    async fn wait_for_end(&self, mut lease: WriteLease) -> Result<(), Failure> {
+        loop {
+            let changed = self.changed.notified();
+            match self.leader.state(|state| state.write_lease_of(lease.id.holder)) {
+                Some(next) if next == lease || next.client != lease.client => lease = next,
+                _ => return Ok(()),
+            }
+            self.ask_back(lease);
+            if let Some(deadline) = self.end_if_silent(lease).await? {
+                drop(timeout_at(deadline, changed).await);
+            }
+        }
+    }
+
+    /// Returns when its holder will count as silent, if it does not yet.
+    async fn end_if_silent(&self, lease: WriteLease) -> Result<Option<Instant>, Failure> {
+        let deadline = self.update(lease, |renewal| {
+            let deadline = Some(renewal.at + WRITE_LEASE_TIMEOUT).filter(|deadline| Instant::now() < *deadline);
+            if deadline.is_none() {
+                renewal.standing = LeaseStanding::Ended;
+            }
+            deadline.filter(|_| renewal.standing != LeaseStanding::Ended)
+        });
+        if deadline.is_none() {
+            tracing::warn!(mount = %lease.id.holder, "a silent mount loses its write lease, so others miss its last changes");
+            self.log(lease, WriteLeaseStep::Return).await?;
+        }
+        Ok(deadline)
+    }
+
+    async fn log(&self, lease: WriteLease, step: WriteLeaseStep) -> Result<(), Failure> {
+        if !self.leader.state(State::has_write_leases_format) {
+            return Err(Failure::new(Status::Unsupported, "not all masters know write leases: upgrade them"));
+        }
+        let logged = self.leader.propose(None, Change::WriteLease(Box::new((lease, step)))).await;
+        self.changed.notify_waiters();
+        logged.map(drop)
+    }
+
+    fn standing(&self, lease: WriteLease) -> LeaseStanding {
+        match self.leader.state(|state| state.has_write_lease(lease)) {
+            true => self.update(lease, |renewal| renewal.standing),
+            false => LeaseStanding::Ended,
+        }
+    }
+
+    fn update<T>(&self, lease: WriteLease, update: impl FnOnce(&mut Renewal) -> T) -> T {
+        let inherited = Renewal { at: self.started, standing: LeaseStanding::Held };
+        update(self.renewals.lock().entry(lease).or_insert(inherited))
+    }
+}

@@ -1,0 +1,183 @@
+//! The trees that mounts change by themselves. [`citius_wire::WriteLeaseStep`] describes the protocol; the leader keeps
+//! the time.
+//!
+//! Invariants:
+//! - The trees of two holders do not overlap.
+//! - No other client begins to write a file or to change a name in a tree. None was doing so when it was taken.
+
+use super::State;
+use super::command::{Caller, Change, Reply};
+use super::deferred::DeferredChange;
+use super::exchanges::ExchangeChange;
+use citius_wire::{ClientId, Failure, NamespacePath, Status, WRITE_LEASE_TREES_MAX, WriteLeaseId, WriteLeaseStep};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::iter::successors;
+
+/// The [format](crate::LOG_FORMAT) of the log that has write leases.
+const WRITE_LEASES_FORMAT: u32 = 3;
+/// Trees of all leases.
+const TREES_MAX: usize = 1 << 16;
+
+/// A write lease.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteLease {
+    /// The only client that does not wait for it.
+    pub client: ClientId,
+    /// Its id.
+    pub id: WriteLeaseId,
+}
+
+/// The leases, by holder and by the tops of their trees. The root is the empty path.
+#[derive(Clone, Default)]
+pub(crate) struct WriteLeases {
+    by_holder: BTreeMap<ClientId, (WriteLease, Vec<String>)>,
+    by_top: BTreeMap<String, WriteLease>,
+}
+
+impl WriteLeases {
+    pub(crate) fn trees(&self) -> impl Iterator<Item = (String, WriteLease)> {
+        self.by_top.iter().map(|(top, lease)| (top.clone(), *lease))
+    }
+
+    pub(crate) fn insert(&mut self, top: String, lease: WriteLease) {
+        if self.by_top.insert(top.clone(), lease).is_none() {
+            self.by_holder.entry(lease.id.holder).or_insert((lease, Vec::new())).1.push(top);
+        }
+    }
+
+    /// Ends the lease of a holder, and returns its trees.
+    fn remove(&mut self, holder: ClientId) -> Vec<String> {
+        let (_, tops) = self.by_holder.remove(&holder).unzip();
+        tops.iter().flatten().for_each(|top| drop(self.by_top.remove_entry(top)));
+        tops.unwrap_or_default()
+    }
+}
+
+impl State {
+    /// All write leases, in the order of their ids.
+    pub fn write_leases(&self) -> impl Iterator<Item = WriteLease> {
+        self.write_leases.by_holder.values().map(|(lease, _)| *lease)
+    }
+
+    /// Whether all masters know write leases.
+    pub fn has_write_leases_format(&self) -> bool {
+        self.log_format >= WRITE_LEASES_FORMAT
+    }
+
+    /// The lease that a holder has now.
+    pub fn write_lease_of(&self, holder: ClientId) -> Option<WriteLease> {
+        self.write_leases.by_holder.get(&holder).map(|(lease, _)| *lease)
+    }
+
+    /// Whether a lease has begun, and has not ended.
+    pub fn has_write_lease(&self, lease: WriteLease) -> bool {
+        self.write_lease_of(lease.id.holder) == Some(lease)
+    }
+
+    /// The lease on a tree that contains a normalized path.
+    #[inline]
+    pub fn write_lease_over(&self, path: &str) -> Option<WriteLease> {
+        let by_top = &self.write_leases.by_top;
+        let own = (!by_top.is_empty()).then(|| path.trim_end_matches('/'));
+        successors(own, |path| Some(path.rsplit_once('/')?.0)).find_map(|top| by_top.get(top).copied())
+    }
+
+    /// That one, and the leases on trees below the path.
+    pub fn write_leases_around(&self, path: &str) -> impl Iterator<Item = WriteLease> + use<'_> {
+        let by_top = &self.write_leases.by_top;
+        let stem = path.trim_end_matches('/');
+        let below = (!by_top.is_empty()).then(|| by_top.range(format!("{stem}/")..format!("{stem}0")));
+        self.write_lease_over(path).into_iter().chain(below.into_iter().flatten().map(|(_, lease)| *lease))
+    }
+
+    /// Refuses a tree that a lease cannot have now.
+    ///
+    /// # Errors
+    /// As [`WriteLeaseStep::Take`].
+    pub fn check_write_lease(&self, lease: WriteLease, top: &NamespacePath) -> Result<(), Failure> {
+        let mount = self.mount_of(top).filter(|mount| !mount.read_only);
+        let has_inner_mount = self.mounts().any(|inner| inner.path != *top && inner.path.is_under(top));
+        if mount.is_none() || has_inner_mount {
+            return Err(Failure::new(Status::Unsupported, format!("{top} can have no write lease")));
+        }
+        let overlaps =
+            |path: &str| NamespacePath::parse(path).is_ok_and(|path| path.is_under(top) || top.is_under(&path));
+        let is_other = |caller: Option<Caller>| caller.is_some_and(|caller| caller.client != lease.client);
+        let is_written_by_other = |file| {
+            self.write_of(file).is_some_and(|write| write.client != lease.client) && self.path_of(file).is_under(top)
+        };
+        let is_busy = self.write_leases.by_top.len() >= TREES_MAX
+            || self.write_leases_around(top.as_str()).any(|other| other.id.holder != lease.id.holder)
+            || self.intents().any(|intent| is_other(intent.caller) && intent.action.paths().any(overlaps))
+            || self.exchanges().any(|exchange| exchange.paths.iter().any(|path| overlaps(path)))
+            || self.reservations.kept.keys().any(|path| overlaps(path))
+            || self.being_written().any(is_written_by_other);
+        if is_busy {
+            Err(Failure::new(Status::FileBusy, format!("another client is at work in {top}")))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn change_write_lease(&mut self, lease: WriteLease, step: &WriteLeaseStep) -> Result<Reply, Failure> {
+        let holder = lease.id.holder;
+        let held = self.write_leases.by_holder.get(&holder);
+        let is_held = self.has_write_lease(lease);
+        let is_late = held.is_some_and(|(held, _)| held.client == lease.client && held.id.number > lease.id.number);
+        let is_full = is_held && held.is_some_and(|(_, tops)| tops.len() >= WRITE_LEASE_TREES_MAX);
+        let tops = match step {
+            WriteLeaseStep::Return if is_held => return Ok(self.end_write_lease(holder)),
+            WriteLeaseStep::Return | WriteLeaseStep::Poll => return Ok(Reply::Done),
+            WriteLeaseStep::Extend(_) if !is_held => return Err(ended()),
+            _ if is_late || is_full && step.path().is_some() => return Err(ended()),
+            WriteLeaseStep::Inherit => self.write_leases.remove(holder),
+            WriteLeaseStep::Take(top) | WriteLeaseStep::Extend(top) => {
+                let top = NamespacePath::parse(top)?;
+                self.check_write_lease(lease, &top)?;
+                if !is_held {
+                    self.end_write_lease(holder);
+                }
+                vec![top.as_str().trim_end_matches('/').to_owned()]
+            }
+        };
+        tops.into_iter().for_each(|top| self.write_leases.insert(top, lease));
+        Ok(Reply::Done)
+    }
+
+    fn end_write_lease(&mut self, holder: ClientId) -> Reply {
+        self.write_leases.remove(holder);
+        Reply::Done
+    }
+
+    /// Refuses a change that was already on its way when a lease was taken. Its retry recalls the lease.
+    pub(crate) fn check_not_leased(&self, change: &Change, caller: Option<Caller>) -> Result<(), Failure> {
+        let Some(caller) = caller.filter(|_| !self.write_leases.by_top.is_empty()) else { return Ok(()) };
+        let paths: Vec<&str> = match change {
+            _ if let Some(create) = change.as_create() => vec![&create.path],
+            Change::CreateMany(create) => vec![&create.directory],
+            Change::IntentBegin { action, .. } => action.paths().collect(),
+            Change::Deferred(change) if let DeferredChange::Begin(_, action, _) = &**change => action.paths().collect(),
+            Change::Exchange(change) if let ExchangeChange::Begin([one, other]) = &**change => vec![one, other],
+            Change::MountAdd { path, .. } | Change::MountRemove { path } => vec![path],
+            _ => Vec::new(),
+        };
+        match paths.iter().find(|path| self.write_leases_around(path).any(|lease| lease.client != caller.client)) {
+            Some(path) => Err(Failure::new(Status::Unavailable, format!("a mount has a write lease on {path}"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn validate_write_leases(&self) {
+        let WriteLeases { by_holder, by_top } = &self.write_leases;
+        assert_eq!(by_holder.values().map(|(_, tops)| tops.len()).sum::<usize>(), by_top.len());
+        for (top, lease) in by_top {
+            assert!(self.write_leases_around(top).all(|other| other == *lease), "{top} has one holder");
+            assert!(self.has_write_lease(*lease));
+        }
+    }
+}
+
+fn ended() -> Failure {
+    Failure::new(Status::FileBusy, "this write lease has ended, or takes no further tree")
+}

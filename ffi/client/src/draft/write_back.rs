@@ -1,0 +1,80 @@
+//! A new `async-through` file that the cluster hears of only after its close. Its program cannot be told of a failure
+//! any more, so none of these calls loses the content.
+
+use super::spool::Need;
+use super::state::{Progress, State, Step};
+use super::{Draft, Error, FileKey, Status};
+
+impl Draft {
+    /// As [`Draft::create_exclusively`], for an owner who knows that the name is free, and keeps others from taking it.
+    pub fn create_unannounced(&mut self) {
+        self.state = State::created(false);
+    }
+
+    /// Writes to the spool alone. Returns false if that has no room: the bytes must then go to [`Draft::write`].
+    pub fn write_to_spool(&mut self, bytes: &[u8], offset: Option<u64>) -> bool {
+        let start = offset.unwrap_or(self.length());
+        let progress = Progress { streamed: 0, spooled_bytes: 0 };
+        let is_written = self.writer.is_none()
+            && !bytes.is_empty()
+            && self.check().is_ok()
+            && self.state.write(offset, bytes.len() as u64, progress).is_ok()
+            && self.spool.write(start, bytes, Need::OnlyCopy).is_ok();
+        if is_written {
+            self.attributes.modified = None;
+            self.state.written(start..start + bytes.len() as u64);
+        }
+        is_written
+    }
+
+    /// Makes sure that its publication replaces no file.
+    pub fn keep_from_replacing(&mut self) {
+        self.state.make_exclusive();
+    }
+
+    /// Does all of a publication that nobody sees, so that many files can do so at once and still appear in order.
+    /// A failure is left to [`Draft::try_to_publish`].
+    pub async fn prepare_publication(&mut self) {
+        let prepare = async {
+            self.writer().await?;
+            self.stream_until(self.length()).await?;
+            self.writer().await?.prepare_close().await
+        };
+        if Box::pin(prepare).await.is_err() {
+            self.abort_writer_for_restart().await;
+        }
+    }
+
+    /// Undoes that, and frees the room that it has taken.
+    pub async fn withdraw_publication(&mut self) {
+        self.abort_writer_for_restart().await;
+    }
+
+    /// As [`Draft::publish_with`], but tries once, and keeps the changes after any failure.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if another file has its path. That may be its own, if the master has forgotten an attempt
+    /// whose answer was lost.
+    pub async fn try_to_publish(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
+        if let Some(write) = self.unanswered {
+            match Box::pin(self.file.client.outcome_of_write(write)).await {
+                Ok(Some(key)) => return self.finish_publication(write, key, self.length()).await,
+                Err(error) if error.status() != Status::NotFound => return Err(error),
+                Ok(None) | Err(_) => self.unanswered = None,
+            }
+        }
+        self.begin(Step::Publishing)?;
+        let sent = parking_lot::Mutex::new(None);
+        let note = |write, length| {
+            *sent.lock() = Some(write);
+            before_close(write, length);
+        };
+        let result = Box::pin(self.write_out(note, &self.retries())).await;
+        if result.is_err() {
+            self.unanswered = sent.into_inner();
+            self.abort_writer_for_restart().await;
+        }
+        self.state.survive();
+        result
+    }
+}

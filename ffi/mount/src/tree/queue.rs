@@ -1,0 +1,457 @@
+//! The changes that a mount with write-back has acknowledged and not sent yet, and the write lease that allows this.
+//! No clock and no I/O.
+//!
+//! ```text
+//!            a first tree          recalled, lost or idle           all is sent
+//!  None ─────────────────▶ Held ─────────────────────────▶ Returning ──────────▶ None
+//! ```
+//!
+//! Invariants:
+//! - A change joins only while the lease is held, and only in one of its trees. So without a lease the queue is empty.
+//! - Changes leave in the order in which they have joined.
+//! - The names of a known directory include all that it has, with the queue applied. Some of them may be gone.
+
+use super::NodeId;
+use citius_client::{Attributes, FileKey};
+use citius_wire::{LeaseStanding, WRITE_LEASE_TERM, WRITE_LEASE_TREES_MAX, WriteLeaseStep, is_at_or_below};
+use core::iter::successors;
+use core::time::Duration;
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::time::Instant;
+
+/// How long a change waits before it is sent, so that a short burst has the processors to itself. A lease is also
+/// returned after this time without a change.
+const REST: Duration = Duration::from_secs(1);
+/// Further calls wait. Each queued file has a descriptor, and another host may have to wait for all of them.
+const CHANGES_MAX: u64 = 4096;
+/// Files that go to the workers at the same time.
+const RUN_MAX: usize = 32;
+/// How long the names of a directory are relied on. Programs that bypass Citius recall no lease.
+const KNOWN_FOR: Duration = Duration::from_secs(30);
+/// How long a directory does without write-back after its lease was refused or recalled.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// A change that the master has not heard of.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub(super) struct Queued {
+    /// It grows with each change, also across the processes of a mount.
+    pub(super) number: u64,
+    pub(super) path: String,
+    pub(super) change: Change,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub(super) enum Change {
+    /// The draft of a new file. It counts only while the node is [queued](Stage::Queued).
+    Publish(NodeId),
+    Mkdir(Attributes),
+    /// With the version of the file; `None` for a directory.
+    Delete(Option<FileKey>),
+    /// Of a directory.
+    SetAttributes(Attributes),
+}
+
+/// The relation of an open file to the queue.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Its draft deals with the cluster by itself.
+    #[default]
+    Direct,
+    /// It is new, and only the write lease keeps its name free.
+    Unannounced,
+    /// It was closed. The queue counts as one of its handles.
+    Queued,
+}
+
+/// The next step before changes in a directory can be queued.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    Nothing,
+    Listing,
+    /// A request for the lease with this number.
+    Lease(u64, WriteLeaseStep),
+    /// They cannot be queued now.
+    Impossible,
+}
+
+#[derive(Default)]
+enum Lease {
+    #[default]
+    None,
+    Held(Held),
+    Returning,
+}
+
+struct Held {
+    /// The root is the empty path.
+    tops: Vec<String>,
+    valid_until: Instant,
+    used_at: Instant,
+    known: HashMap<String, Directory>,
+}
+
+struct Directory {
+    /// `None` if there are too many.
+    names: Option<HashSet<String>>,
+    /// Whether it was made under this lease, so that no other host has seen it.
+    is_new: bool,
+    until: Instant,
+}
+
+struct Waiting {
+    queued: Queued,
+    /// Where it is saved.
+    slot: usize,
+    /// `None` if the previous process has queued it.
+    due: Option<Instant>,
+}
+
+/// All times are on the clock for leases.
+#[derive(Default)]
+pub(super) struct Queue {
+    waiting: VecDeque<Waiting>,
+    /// The number of the newest change.
+    last: u64,
+    /// 0 if there is none.
+    first_inherited: u64,
+    /// Somebody waits for the changes up to this number.
+    awaited: u64,
+    /// The newest waiting change of each path, and of the entries of each directory.
+    last_at: HashMap<String, u64>,
+    last_in: HashMap<String, u64>,
+    lease: Lease,
+    lease_number: u64,
+    /// Whether it takes no further lease.
+    is_closed: bool,
+    paused_until: HashMap<String, Instant>,
+}
+
+fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+fn trim(directory: &str) -> &str {
+    directory.trim_end_matches('/')
+}
+
+impl Queue {
+    /// The queue of a process that must first send the saved changes of the previous one, and return its lease.
+    pub(super) fn inherited(mut saved: Vec<(usize, Queued)>) -> Self {
+        saved.sort_by_key(|(_, queued)| queued.number);
+        let first_inherited = saved.first().map_or(0, |(_, queued)| queued.number);
+        let mut queue = Self { first_inherited, lease: Lease::Returning, ..Self::default() };
+        saved.into_iter().for_each(|(slot, queued)| queue.append(Waiting { queued, slot, due: None }));
+        queue
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// The number of the newest change.
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// The change that must have been sent before another one joins.
+    pub(super) fn last_without_room(&self) -> u64 {
+        (self.last + 1).saturating_sub(CHANGES_MAX)
+    }
+
+    /// The newest change that the master must have before it is asked about a path; 0 if there is none.
+    pub(super) fn last_touching(&self, path: &str) -> u64 {
+        let own = (!self.is_empty()).then(|| trim(path));
+        let on_the_way = successors(own, |path| Some(path.rsplit_once('/')?.0)).flat_map(|path| self.last_at.get(path));
+        on_the_way.chain(own.and_then(|path| self.last_in.get(path))).copied().max().unwrap_or(0)
+    }
+
+    /// Whether the changes up to a number have left.
+    pub(super) fn has_sent(&self, number: u64) -> bool {
+        self.waiting.front().is_none_or(|first| number < first.queued.number)
+    }
+
+    /// Ends the rest of the changes up to a number.
+    pub(super) fn hasten(&mut self, number: u64) {
+        self.awaited = self.awaited.max(number);
+    }
+
+    /// Adds the change with the next number, which the caller has saved. [`Queue::covers`] must hold for its path.
+    pub(super) fn push(&mut self, queued: Queued, slot: usize, now: Instant) {
+        let Lease::Held(held) = &mut self.lease else { unreachable!("the path is covered") };
+        held.used_at = now;
+        let (directory, name) = split(&queued.path);
+        match queued.change {
+            Change::Mkdir(_) => {
+                let new = Directory { names: Some(HashSet::new()), is_new: true, until: now + KNOWN_FOR };
+                held.known.insert(queued.path.clone(), new);
+            }
+            Change::Delete(_) => {
+                held.known.remove(&queued.path);
+                held.known.get_mut(directory).and_then(|known| known.names.as_mut()).map(|names| names.remove(name));
+            }
+            Change::Publish(_) | Change::SetAttributes(_) => {}
+        }
+        self.append(Waiting { queued, slot, due: Some(now + REST) });
+    }
+
+    fn append(&mut self, waiting: Waiting) {
+        let Queued { number, path, .. } = &waiting.queued;
+        self.last = *number;
+        self.last_at.insert(path.clone(), *number);
+        self.last_in.insert(split(path).0.to_owned(), *number);
+        self.waiting.push_back(waiting);
+    }
+
+    /// The changes to send next: one, or a run of files. Otherwise how long the first one still rests, if there is one.
+    pub(super) fn next_run(&self, now: Instant) -> Result<Vec<Queued>, Option<Duration>> {
+        let rest = |waiting: &Waiting| match waiting.due {
+            Some(due) if waiting.queued.number > self.awaited => due.saturating_duration_since(now),
+            _ => Duration::ZERO,
+        };
+        let first = self.waiting.front().ok_or(None)?;
+        if !rest(first).is_zero() {
+            return Err(Some(rest(first)));
+        }
+        let is_due_file =
+            |waiting: &&Waiting| matches!(waiting.queued.change, Change::Publish(_)) && rest(waiting).is_zero();
+        let count = self.waiting.iter().take(RUN_MAX).take_while(is_due_file).count().max(1);
+        Ok(self.waiting.iter().take(count).map(|waiting| waiting.queued.clone()).collect())
+    }
+
+    /// Empties the changes of the attributes of a directory, which has turned out to be another host's.
+    pub(super) fn spare_attributes(&mut self, path: &str) {
+        for Waiting { queued, .. } in self.waiting.iter_mut().filter(|waiting| waiting.queued.path == path) {
+            if let Change::SetAttributes(attributes) = &mut queued.change {
+                *attributes = Attributes::default();
+            }
+        }
+    }
+
+    /// Whether the previous process may have sent the change with this number.
+    pub(super) fn may_have_sent(&self, number: u64) -> bool {
+        number == self.first_inherited
+    }
+
+    /// Removes the first change, and returns its slot.
+    pub(super) fn finish_first(&mut self) -> usize {
+        let Waiting { queued, slot, .. } = self.waiting.pop_front().expect("it is being sent");
+        for (last, path) in [(&mut self.last_at, &*queued.path), (&mut self.last_in, split(&queued.path).0)] {
+            if last.get(path) == Some(&queued.number) {
+                last.remove(path);
+            }
+        }
+        slot
+    }
+
+    /// Whether a change of a path can join.
+    pub(super) fn covers(&self, path: &str, now: Instant) -> bool {
+        self.held(now).is_some_and(|held| held.tops.iter().any(|top| is_at_or_below(trim(path), top)))
+    }
+
+    pub(super) fn need_of(&self, directory: &str, now: Instant) -> Need {
+        let is_paused = self.paused_until.get(trim(directory)).is_some_and(|until| now < *until);
+        match &self.lease {
+            _ if self.is_closed => Need::Impossible,
+            _ if self.known(directory, now).is_some() => Need::Nothing,
+            _ if self.covers(directory, now) => Need::Listing,
+            Lease::None if !is_paused => Need::Lease(self.lease_number + 1, WriteLeaseStep::Take(directory.to_owned())),
+            Lease::Held(held) if !is_paused && now < held.valid_until && held.tops.len() < WRITE_LEASE_TREES_MAX => {
+                Need::Lease(self.lease_number, WriteLeaseStep::Extend(directory.to_owned()))
+            }
+            _ => Need::Impossible,
+        }
+    }
+
+    /// Takes the answer to a request for a tree, which was sent at `sent`.
+    pub(super) fn note_answer(&mut self, (number, step): (u64, &WriteLeaseStep), is_granted: bool, sent: Instant) {
+        let top = trim(step.path().unwrap_or_default()).to_owned();
+        match (&mut self.lease, step) {
+            (Lease::None, WriteLeaseStep::Take(_)) if is_granted => {
+                let valid_until = sent + WRITE_LEASE_TERM;
+                self.lease = Lease::Held(Held { tops: vec![top], valid_until, used_at: sent, known: HashMap::new() });
+            }
+            (Lease::Held(held), _) if is_granted && number == self.lease_number => held.tops.push(top),
+            _ if is_granted => {}
+            _ => self.pause([top], sent),
+        }
+        // Also after a refusal: the master may have granted it without an answer.
+        self.lease_number = self.lease_number.max(number);
+    }
+
+    /// Takes the answer to a poll that was sent at `sent`.
+    pub(super) fn note_poll(&mut self, standing: LeaseStanding, sent: Instant, now: Instant) {
+        let is_empty = self.is_empty();
+        let Lease::Held(held) = &mut self.lease else { return };
+        held.valid_until = sent + WRITE_LEASE_TERM;
+        held.known.retain(|_, directory| now < directory.until);
+        if standing == LeaseStanding::Recalled {
+            let tops = core::mem::take(&mut held.tops);
+            self.pause(tops, now);
+            self.begin_return();
+        } else if standing == LeaseStanding::Ended || is_empty && now >= held.used_at + REST {
+            self.begin_return();
+        }
+    }
+
+    fn pause(&mut self, tops: impl IntoIterator<Item = String>, now: Instant) {
+        self.paused_until.retain(|_, until| now < *until);
+        self.paused_until.extend(tops.into_iter().map(|top| (top, now + PAUSE)));
+    }
+
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+        self.begin_return();
+    }
+
+    fn begin_return(&mut self) {
+        if let Lease::Held(_) = self.lease {
+            self.lease = Lease::Returning;
+        }
+    }
+
+    pub(super) fn is_returning(&self) -> bool {
+        matches!(self.lease, Lease::Returning)
+    }
+
+    /// The number of the lease, until it has been returned.
+    pub(super) fn lease_number(&self) -> Option<u64> {
+        (!matches!(self.lease, Lease::None)).then_some(self.lease_number)
+    }
+
+    pub(super) fn end_lease(&mut self) {
+        assert!(self.is_returning() && self.is_empty());
+        self.lease = Lease::None;
+    }
+
+    /// Keeps the lease from counting as idle.
+    pub(super) fn note_use(&mut self, now: Instant) {
+        if let Lease::Held(held) = &mut self.lease {
+            held.used_at = now;
+        }
+    }
+
+    /// Takes a listing that has begun at `began`, under the lease with this number.
+    pub(super) fn note_listing(
+        &mut self,
+        number: u64,
+        directory: &str,
+        names: Option<HashSet<String>>,
+        began: Instant,
+    ) {
+        if let Lease::Held(held) = &mut self.lease
+            && number == self.lease_number
+        {
+            held.known.insert(trim(directory).to_owned(), Directory { names, is_new: false, until: began + KNOWN_FOR });
+        }
+    }
+
+    /// Call this before anything may appear at a path.
+    pub(super) fn note_name(&mut self, path: &str) {
+        let Lease::Held(held) = &mut self.lease else { return };
+        let (directory, name) = split(path);
+        if let Some(names) = held.known.get_mut(directory).and_then(|known| known.names.as_mut()) {
+            names.insert(name.to_owned());
+        }
+    }
+
+    /// Call this before a directory moves to or from a path.
+    pub(super) fn forget_tree(&mut self, top: &str) {
+        if let Lease::Held(held) = &mut self.lease {
+            held.known.retain(|directory, _| !is_at_or_below(directory, top));
+        }
+    }
+
+    /// Whether nothing is at a path, as far as the mount knows without asking.
+    pub(super) fn is_free(&self, path: &str, now: Instant) -> bool {
+        let (directory, name) = split(path);
+        self.known(directory, now).and_then(|known| known.names.as_ref()).is_some_and(|names| !names.contains(name))
+    }
+
+    pub(super) fn is_empty_directory(&self, path: &str, now: Instant) -> bool {
+        self.known(path, now).and_then(|known| known.names.as_ref()).is_some_and(HashSet::is_empty)
+    }
+
+    pub(super) fn is_new_directory(&self, path: &str, now: Instant) -> bool {
+        self.known(path, now).is_some_and(|known| known.is_new)
+    }
+
+    /// Whether the mount knows more of a directory than the master.
+    pub(super) fn is_ahead_at(&self, directory: &str, now: Instant) -> bool {
+        self.known(directory, now).is_some() && self.last_touching(directory) > 0
+    }
+
+    fn held(&self, now: Instant) -> Option<&Held> {
+        if let Lease::Held(held) = &self.lease { Some(held).filter(|held| now < held.valid_until) } else { None }
+    }
+
+    fn known(&self, directory: &str, now: Instant) -> Option<&Directory> {
+        self.held(now)?.known.get(trim(directory)).filter(|known| now < known.until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// With a lease on `/a`, which has the file `old`.
+    fn leased(now: Instant) -> Queue {
+        let mut queue = Queue::default();
+        let Need::Lease(number, step) = queue.need_of("/a", now) else { panic!("it has no lease") };
+        queue.note_answer((number, &step), true, now);
+        assert_eq!(queue.need_of("/a", now), Need::Listing);
+        queue.note_listing(number, "/a", Some(["old".to_owned()].into()), now);
+        queue
+    }
+
+    fn push(queue: &mut Queue, path: &str, change: Change, now: Instant) {
+        queue.note_name(path);
+        queue.push(Queued { number: queue.last() + 1, path: path.to_owned(), change }, 0, now);
+    }
+
+    #[test]
+    fn changes_rest_and_then_leave_in_order_with_runs_of_files() {
+        let now = Instant::now();
+        let mut queue = leased(now);
+        push(&mut queue, "/a/d", Change::Mkdir(Attributes::default()), now);
+        ["/a/d/1", "/a/d/2"].iter().for_each(|path| push(&mut queue, path, Change::Publish(NodeId(3)), now));
+        push(&mut queue, "/a/old", Change::Delete(None), now);
+        assert_eq!(
+            ["/a/d/1", "/a/d/3", "/a/d", "/a", "/a/other", "/"].map(|at| queue.last_touching(at)),
+            [2, 1, 3, 4, 0, 0]
+        );
+        assert_eq!(
+            ["/a/old", "/a/d", "/a/d/1", "/a/d/3"].map(|path| queue.is_free(path, now)),
+            [true, false, false, true]
+        );
+
+        assert_eq!(queue.next_run(now).unwrap_err(), Some(REST));
+        queue.hasten(3);
+        let mut runs = Vec::new();
+        while let Ok(run) = queue.next_run(now) {
+            runs.push(run.iter().map(|queued| (queue.finish_first(), queued.number).1).collect::<Vec<_>>());
+        }
+        assert_eq!(runs, [vec![1], vec![2, 3]]);
+        assert!(queue.has_sent(3) && !queue.has_sent(4) && queue.last_touching("/a/d") == 0);
+    }
+
+    #[test]
+    fn nothing_is_known_beyond_the_term_or_after_a_recall_which_pauses_its_tree() {
+        let now = Instant::now();
+        let later = now + WRITE_LEASE_TERM;
+        let mut queue = leased(now);
+        push(&mut queue, "/a/old", Change::Delete(None), now);
+        assert!(queue.is_empty_directory("/a", now) && !queue.covers("/ab", now));
+        assert!(!queue.is_free("/a/new", later) && queue.need_of("/b", later) == Need::Impossible);
+
+        queue.note_poll(LeaseStanding::Held, later, later);
+        assert!(queue.is_free("/a/new", later));
+        queue.note_poll(LeaseStanding::Recalled, later, later);
+        assert!(queue.is_returning() && !queue.is_free("/a/new", later));
+        queue.finish_first();
+        queue.end_lease();
+        assert_eq!(queue.need_of("/a", later), Need::Impossible);
+        assert_eq!(queue.need_of("/a/d", later), Need::Lease(2, WriteLeaseStep::Take("/a/d".to_owned())));
+    }
+}

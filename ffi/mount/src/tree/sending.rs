@@ -1,0 +1,284 @@
+//! Sends the queue of a mount with write-back, and keeps and returns its lease.
+//!
+//! Nobody can be told of a failure any more. So a change is repeated until the cluster takes or refuses it, and a file
+//! whose name is refused gets another one. The usual cause is another host that has gone on while this one was silent.
+//!
+//! Budget: the files of a run share their creates and the sync of the journal. Then each change costs one log entry, in
+//! a row, which is what keeps their order.
+
+use super::editor::Editor;
+use super::queue::{Change, Queued, Stage};
+use super::{NodeId, Vfs};
+use crate::error::{Error, Result};
+use citius_client::{Attributes, PathChange, Status};
+use citius_rpc::{Backoff, Deadline, race};
+use citius_wire::{
+    LeaseStanding, NAME_BYTES_MAX, WRITE_LEASE_POLL_INTERVAL, WriteLeaseStep, conflict_name, stable_hash,
+};
+use core::time::Duration;
+use futures::future::{join, join_all};
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
+/// A mount whose queue has been stuck for this long falls silent, so that other hosts can go on.
+const STUCK_MAX: Duration = Duration::from_secs(20);
+/// A name that is busy for this long is another host's. An earlier attempt of this one may hold it for a minute.
+const BUSY_MAX: Duration = Duration::from_secs(90);
+/// The number of a lease that a process has taken over.
+const INHERITED_LEASE: u64 = 0;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    /// An earlier one may have taken effect.
+    Repeated,
+    /// The same, and a file that finds its name busy gives it up.
+    LastForName,
+}
+
+/// Whether the same change would meet the same answer again.
+pub(super) fn is_refusal(status: Status) -> bool {
+    use Status::*;
+    let is_about_names = matches!(status, NotFound | AlreadyExists | NotEmpty | NotADirectory | IsADirectory);
+    let is_about_others = matches!(status, VersionChanged | Conflict | FileBusy);
+    is_about_names || is_about_others || matches!(status, PermissionDenied | InvalidArgument | ReadOnly | Unsupported)
+}
+
+impl Vfs {
+    /// Never returns. Cancelling it loses a file, unless the mount [has no queued changes](Vfs::has_queued_changes).
+    pub async fn write_back(&self) {
+        let keep_leases = async {
+            loop {
+                self.until(|queue| queue.lease_number()).await;
+                self.hold_lease().await;
+            }
+        };
+        join(Box::pin(self.keep_sending()), Box::pin(keep_leases)).await;
+    }
+
+    /// Returns the lease of a mount that ends. [`Vfs::write_back`] must have sent all, and have been dropped.
+    pub async fn return_lease(&self) {
+        self.end_write_back();
+        self.hold_lease().await;
+    }
+
+    /// Takes the lease of the previous process. If this fails, that lease ends by itself, and delays this process too.
+    pub(super) async fn inherit_lease(&self) {
+        if self.queue().is_returning()
+            && let Err(error) = self.ask_for_lease(INHERITED_LEASE, WriteLeaseStep::Inherit).await
+        {
+            tracing::warn!(%error, "other hosts may not wait for the last changes of the previous server");
+        }
+    }
+
+    /// Renews the lease until it is to be returned and nothing depends on it, and returns it.
+    async fn hold_lease(&self) {
+        let Some(number) = self.queue().lease_number() else { return };
+        let settle = async {
+            self.until(|queue| queue.is_returning().then_some(())).await;
+            drop(self.write_back.creating.write().await);
+            let last = self.queue().last();
+            self.until_sent(last).await;
+            let open: Vec<_> = self.nodes.lock().open().map(|node| (node.record.id, node.record.stage)).collect();
+            let unannounced = open.into_iter().filter(|(_, stage)| *stage == Stage::Unannounced);
+            let announce = |(id, _)| async move {
+                // One that has been closed meanwhile needs nothing.
+                while let Ok(mut file) = self.edit(id).await
+                    && file.announce().await.is_err()
+                {
+                    drop(file);
+                    self.client().config().runtime.sleep(WRITE_LEASE_POLL_INTERVAL).await;
+                }
+            };
+            join_all(unannounced.map(announce)).await;
+        };
+        race(Box::pin(settle), Box::pin(self.keep_renewing(number))).await;
+        // If the master does not hear of it, the lease ends by itself.
+        drop(self.ask_for_lease(number, WriteLeaseStep::Return).await);
+        self.queue().end_lease();
+    }
+
+    async fn keep_renewing(&self, number: u64) {
+        loop {
+            let sent = self.lease_time();
+            let is_stuck = self.write_back.failure.lock().as_ref().is_some_and(|(_, since)| sent >= *since + STUCK_MAX);
+            let standing = match is_stuck {
+                true => Some(LeaseStanding::Ended),
+                false => self.ask_for_lease(number, WriteLeaseStep::Poll).await.ok(),
+            };
+            if let Some(standing) = standing {
+                self.queue().note_poll(standing, sent, self.lease_time());
+                self.write_back.changed.notify_waiters();
+            }
+            if standing != Some(LeaseStanding::Held) {
+                self.client().config().runtime.sleep(WRITE_LEASE_POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn keep_sending(&self) {
+        loop {
+            let changed = self.write_back.changed.notified();
+            let next = self.queue().next_run(self.lease_time());
+            match next {
+                Ok(run) => self.send_run(&run).await,
+                Err(Some(rest)) => {
+                    Deadline::on(self.client().config().runtime, rest).timeout(changed).await.unwrap_or(())
+                }
+                Err(None) => changed.await,
+            }
+        }
+    }
+
+    async fn send_run(&self, run: &[Queued]) {
+        let prepare = |queued| async move {
+            if let Some(mut file) = self.queued_file(queued).await
+                && let Some(draft) = file.draft_if_any().filter(|draft| draft.is_dirty())
+            {
+                draft.prepare_publication().await;
+            }
+        };
+        join_all(run.iter().map(prepare)).await;
+        for (index, queued) in run.iter().enumerate() {
+            Box::pin(self.send_until_done(queued, &run[index + 1..])).await;
+            let slot = self.queue().finish_first();
+            self.nodes.lock().saved.free(slot);
+            self.write_back.changed.notify_waiters();
+        }
+    }
+
+    async fn send_until_done(&self, queued: &Queued, later: &[Queued]) {
+        let runtime = self.client().config().runtime;
+        let mut backoff = BACKOFF;
+        let mut attempt = if self.queue().may_have_sent(queued.number) { Attempt::Repeated } else { Attempt::First };
+        let mut failing_since = None;
+        let mut busy_since = None;
+        while let Err(error) = Box::pin(self.send(queued, attempt)).await {
+            let now = self.lease_time();
+            if failing_since.is_none() {
+                tracing::warn!(path = queued.path, %error, "cannot send a change yet; it is kept, and later ones wait");
+                // They may have the room that it needs.
+                for later in later {
+                    if let Some(draft) = self.queued_file(later).await.as_mut().and_then(Editor::draft_if_any) {
+                        draft.withdraw_publication().await;
+                    }
+                }
+            }
+            let is_busy = matches!(&error, Error::Failed(error) if error.status() == Status::FileBusy);
+            busy_since = is_busy.then(|| busy_since.unwrap_or(now));
+            let is_taken = busy_since.is_some_and(|since| now >= since + BUSY_MAX);
+            attempt = if is_taken { Attempt::LastForName } else { Attempt::Repeated };
+            *self.write_back.failure.lock() = Some((error, *failing_since.get_or_insert(now)));
+            runtime.sleep(backoff.next_pause(runtime)).await;
+        }
+        *self.write_back.failure.lock() = None;
+    }
+
+    /// `None` if it is another change, or the previous process has published the file.
+    async fn queued_file(&self, queued: &Queued) -> Option<Editor<'_>> {
+        let Change::Publish(id) = queued.change else { return None };
+        let stage = self.nodes.lock().get(id).ok()?.record.stage;
+        if stage == Stage::Queued { self.edit_even_if_queued(id).await.ok() } else { None }
+    }
+
+    /// An error asks for another attempt.
+    async fn send(&self, queued: &Queued, attempt: Attempt) -> Result<()> {
+        let path = &queued.path;
+        let sent = match &queued.change {
+            Change::Publish(_) => match self.queued_file(queued).await {
+                Some(mut file) => return file.send(attempt).await,
+                None => return Ok(()),
+            },
+            Change::Mkdir(attributes) => self.make_directory(path, attributes).await,
+            Change::Delete(seen) => self.client().send_queued_delete(path, *seen).await,
+            Change::SetAttributes(attributes) if attributes.is_empty() => Ok(()),
+            Change::SetAttributes(attributes) => self.client().set_attributes(path, attributes.clone()).await,
+        };
+        let Err(error) = sent else { return Ok(()) };
+        match error.status() {
+            Status::NotFound => {}
+            Status::AlreadyExists if attempt == Attempt::First => self.queue().spare_attributes(path),
+            Status::AlreadyExists => {}
+            status if is_refusal(status) || status == Status::NoSpace => {
+                self.report(&format!("a change of {path} was undone: {}", error.message()));
+            }
+            _ => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Tells the log, and the next fsync of a directory.
+    fn report(&self, text: &str) {
+        tracing::warn!("{text}");
+        *self.write_back.refusal.lock() = Some(Error::lost(text));
+    }
+
+    /// Also makes the directories above it, if another host has removed them.
+    async fn make_directory(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+    ) -> core::result::Result<(), citius_client::Error> {
+        let client = self.client();
+        let mkdir = |parents| {
+            let change = PathChange::Mkdir { path, parents, attributes };
+            Box::pin(client.change_once(client.new_change_id(), change, self.config.write_type))
+        };
+        match mkdir(false).await {
+            Err(error) if error.status() == Status::NotFound => mkdir(true).await,
+            made => made,
+        }
+    }
+}
+
+impl Editor<'_> {
+    /// Tries to publish a queued file. After a refusal it prepares the next attempt.
+    async fn send(&mut self, attempt: Attempt) -> Result<()> {
+        let vfs = self.vfs;
+        let id = self.id;
+        let published = match self.draft_if_any().filter(|draft| draft.is_dirty()) {
+            Some(draft) => draft.try_to_publish(|write, length| vfs.note_publication(id, write, length)).await,
+            None => Ok(()),
+        };
+        let Err(error) = published else {
+            self.update_node();
+            return vfs.nodes.lock().update(id, |node| node.record.set_stage(Stage::Direct));
+        };
+        let path = self.tracked()?.path().unwrap_or_default().to_owned();
+        let status = match (error.status(), path.rsplit_once('/')) {
+            (Status::FileBusy, _) if attempt != Attempt::LastForName => None,
+            (Status::NotFound, Some(("", _))) => None,
+            (Status::NotFound, Some((directory, _))) => {
+                let made = vfs.make_directory(directory, &Attributes::default()).await;
+                made.err().map(|error| error.status()).filter(|status| *status != Status::AlreadyExists)
+            }
+            (status, _) => Some(status),
+        };
+        if status.is_some_and(is_refusal) {
+            let kept_at = self.move_aside().await?;
+            vfs.report(&format!("{path} is kept as {kept_at}: {}", error.message()));
+        }
+        Err(error.into())
+    }
+
+    /// Gives a file the name of a conflict. If it has one already, it goes up by one directory. Returns its new path.
+    async fn move_aside(&mut self) -> Result<String> {
+        let vfs = self.vfs;
+        let place = {
+            let nodes = vfs.nodes.lock();
+            let place_of = |id| nodes.get(id).ok().and_then(|node| node.record.place.clone());
+            let (parent, name) = place_of(self.id).unwrap_or((NodeId::ROOT, String::new()));
+            let (parent, name) = match name.strip_prefix('_').and_then(|rest| rest.rsplit_once(".conflict-")) {
+                Some((own, _)) => (place_of(parent).map_or(NodeId::ROOT, |(above, _)| above), own),
+                None => (parent, &*name),
+            };
+            let (client, serial) = vfs.client().new_change_id();
+            let tag = stable_hash(&serial.to_string(), &client.0) as u32;
+            (nodes.path(parent).map_or(NodeId::ROOT, |_| parent), conflict_name(name, tag, NAME_BYTES_MAX))
+        };
+        let kept_at = vfs.path((place.0, Some(&place.1))).unwrap_or_default();
+        vfs.note_change(&kept_at);
+        vfs.nodes.lock().relocate(self.id, Some(place));
+        self.tracked()?.follow_rename(kept_at.clone(), false).await;
+        Ok(kept_at)
+    }
+}

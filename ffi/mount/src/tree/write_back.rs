@@ -1,0 +1,406 @@
+//! Write-back: under a write lease, the mount answers creates, closes of new files, mkdirs and deletes by itself, and
+//! queues them. `queue` has the rules, and `sending` empties it.
+//!
+//! Any other change waits until the queue is empty, and a question to the master for the changes that it concerns. So
+//! the cluster only ever has states that the tree has had. A call may wait for the queue with an open file locked,
+//! unless that file is queued.
+//!
+//! Budget: a request and a listing for the first change in a directory that the mount has not made. No other request.
+
+use super::editor::Editor;
+use super::nodes::Node;
+use super::queue::{Change, Need, Queue, Queued, Stage};
+use super::sending::is_refusal;
+use super::takeover::NameChange;
+use super::{NodeId, Vfs};
+use crate::error::{Error, Result};
+use citius_client::{Attributes, Status, Time};
+use citius_rpc::Deadline;
+use citius_wire::{LeaseStanding, WriteLeaseId, WriteLeaseStep};
+use parking_lot::{Mutex, MutexGuard};
+use rustix::fs::FileType;
+use std::collections::HashSet;
+use std::sync::Once;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, RwLock, RwLockReadGuard};
+
+/// New files in a directory with more entries are not queued.
+const KNOWN_NAMES_MAX: usize = 2048;
+/// A longer path may not fit into the slot of a saved change.
+const PATH_BYTES_MAX: usize = 320;
+/// A longer file goes to the cluster while it is written, so that its program hears of a lack of room, and another
+/// host need not wait for it.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// A mount without write-back recommends it after this many creates and deletes within this time.
+const BRISK_CHANGES: u32 = 300;
+const BRISK_PERIOD: Duration = Duration::from_secs(30);
+
+/// Counts the changes that write-back would have queued, since the start of a period.
+#[derive(Default)]
+pub(super) struct Pace(Option<(Instant, u32)>);
+
+impl Pace {
+    /// Once it is, it stays so.
+    pub(super) fn is_brisk(&self) -> bool {
+        self.0.is_some_and(|(_, changes)| changes >= BRISK_CHANGES)
+    }
+
+    /// Returns whether this change has made it brisk.
+    fn note_change(&mut self, now: Instant) -> bool {
+        if self.is_brisk() {
+            return false;
+        }
+        self.0.take_if(|(began, _)| now >= *began + BRISK_PERIOD);
+        self.0.get_or_insert((now, 0)).1 += 1;
+        self.is_brisk()
+    }
+}
+
+/// The queue, and what its users wait for.
+pub(super) struct WriteBack {
+    /// Locked before the nodes.
+    queue: Mutex<Queue>,
+    /// Notified when the lease changes, and when changes leave or become due.
+    pub(super) changed: Notify,
+    /// Shared by the calls that make unannounced files. The return of the lease waits for them.
+    pub(super) creating: RwLock<()>,
+    asking: tokio::sync::Mutex<()>,
+    /// Why the first change has not left, with the time of its first failure.
+    pub(super) failure: Mutex<Option<(Error, Instant)>>,
+    /// Why the last change was given up, until a directory is synced.
+    pub(super) refusal: Mutex<Option<Error>>,
+    pub(super) pace: Mutex<Pace>,
+    warning: Once,
+}
+
+impl WriteBack {
+    pub(super) fn new(queue: Queue) -> Self {
+        Self {
+            queue: Mutex::new(queue),
+            changed: Notify::new(),
+            creating: RwLock::default(),
+            asking: tokio::sync::Mutex::default(),
+            failure: Mutex::default(),
+            refusal: Mutex::default(),
+            pace: Mutex::default(),
+            warning: Once::new(),
+        }
+    }
+}
+
+/// Whether every under-store takes a path. No program would hear of a later refusal.
+fn is_plain(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    path.len() <= PATH_BYTES_MAX
+        && !name.contains(|character: char| character.is_control() || "\\:".contains(character))
+        && !name.ends_with(['.', ' ', '$'])
+        && !name.starts_with(".citius")
+}
+
+impl Vfs {
+    /// Whether the mount has acknowledged changes that the master does not have.
+    pub fn has_queued_changes(&self) -> bool {
+        !self.queue().is_empty()
+    }
+
+    /// Sends the queue at once, and queues nothing further.
+    pub fn end_write_back(&self) {
+        self.queue().close();
+        self.write_back.changed.notify_waiters();
+    }
+
+    /// Whether the fsync of a directory has anything to do.
+    pub fn writes_back(&self) -> bool {
+        self.config.writes_back
+    }
+
+    /// The fsync of a directory. Fails once if a change was undone, or a file got another name, since the last one.
+    pub async fn sync_directory(&self) -> Result<()> {
+        self.wait_for_queue().await?;
+        self.write_back.refusal.lock().take().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.write_back.queue.lock()
+    }
+
+    /// Returns when the master has all changes so far.
+    pub(super) async fn wait_for_queue(&self) -> Result<()> {
+        let last = self.queue().last();
+        self.wait_until_sent(last).await
+    }
+
+    /// Returns when it has those that concern a path.
+    pub(super) async fn wait_for_path(&self, path: &str) -> Result<()> {
+        let last = self.queue().last_touching(path);
+        self.wait_until_sent(last).await
+    }
+
+    /// Fails only if sending has failed too, and the time limit has passed.
+    pub(super) async fn wait_until_sent(&self, number: u64) -> Result<()> {
+        while !self.queue().has_sent(number) {
+            let config = self.client().config();
+            let sent = Deadline::on(config.runtime, config.timeout).timeout(Box::pin(self.until_sent(number))).await;
+            if let Some((failure, _)) = self.write_back.failure.lock().as_ref().filter(|_| sent.is_none()) {
+                let text = format!("an earlier change is still in the queue of the mount: {failure}");
+                return Err(citius_client::Error::new(Status::TimedOut, text).into());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn until_sent(&self, number: u64) {
+        self.queue().hasten(number);
+        self.write_back.changed.notify_waiters();
+        self.until(|queue| queue.has_sent(number).then_some(())).await;
+    }
+
+    pub(super) async fn until<T>(&self, found: impl Fn(&Queue) -> Option<T>) -> T {
+        loop {
+            let changed = self.write_back.changed.notified();
+            if let Some(found) = found(&self.queue()) {
+                return found;
+            }
+            changed.await;
+        }
+    }
+
+    pub(super) async fn ask_for_lease(&self, number: u64, step: WriteLeaseStep) -> Result<LeaseStanding> {
+        Ok(Box::pin(self.root.client.write_lease(WriteLeaseId { holder: self.holder, number }, step)).await?)
+    }
+
+    /// Whether a new entry can be queued. The lease is not returned while the guard exists.
+    pub(super) async fn claim_name(&self, parent: NodeId, path: &str) -> Result<Option<RwLockReadGuard<'_, ()>>> {
+        // Only the master can apply a default ACL.
+        let has_acl = self.nodes.lock().get(parent)?.record.metadata.has_acl;
+        if has_acl || !is_plain(path) || !self.lease_directory(parent).await? {
+            return Ok(None);
+        }
+        let guard = self.write_back.creating.read().await;
+        let mut queue = self.queue();
+        queue.note_use(self.lease_time());
+        Ok(queue.is_free(path, self.lease_time()).then_some(guard))
+    }
+
+    /// Queues a mkdir, if it can.
+    pub(super) async fn queue_mkdir(
+        &self,
+        (parent, path): (NodeId, &str),
+        attributes: &Attributes,
+        call: &NameChange<'_>,
+    ) -> Result<bool> {
+        if call.is_resent() || self.claim_name(parent, path).await?.is_none() {
+            return Ok(false);
+        }
+        self.note_change(path);
+        call.note_queued();
+        Ok(self.push(path, Change::Mkdir(attributes.clone())))
+    }
+
+    /// Queues the delete of a file that is not open, or of an empty directory, if it can.
+    pub(super) async fn queue_delete(
+        &self,
+        (parent, name): (NodeId, &str),
+        path: &str,
+        call: &NameChange<'_>,
+    ) -> Result<bool> {
+        let closed = |node: &Node| {
+            let observed = node.source_of_times.map(|(version, _)| version);
+            let version = observed.or(node.record.version.map(|version| version.key));
+            (node.record.handles == 0).then_some((node.record.id, node.record.metadata.kind(), version))
+        };
+        let found = self.nodes.lock().child(parent, name).and_then(closed);
+        let Some((id, kind, version)) = found.filter(|_| !call.is_resent()) else {
+            return Ok(false);
+        };
+        let seen = version.filter(|_| kind != FileType::Directory);
+        // Another host may have deleted it just before the lease began.
+        let can_queue = self.lease_directory(parent).await?
+            && !self.queue().is_free(path, self.lease_time())
+            && match kind {
+                FileType::Directory => {
+                    self.lease_directory(id).await? && self.queue().is_empty_directory(path, self.lease_time())
+                }
+                _ => seen.is_some(),
+            };
+        if !can_queue {
+            return Ok(false);
+        }
+        self.note_change(path);
+        call.note_queued();
+        let is_queued = self.push(path, Change::Delete(seen));
+        if is_queued {
+            self.nodes.lock().relocate(id, None);
+        }
+        Ok(is_queued)
+    }
+
+    /// Queues the attributes of a directory that the mount has just made, as tar sets them, if it is one.
+    pub(super) async fn queue_attributes(&self, id: NodeId, path: &str, attributes: &Attributes) -> Result<bool> {
+        Ok(self.queue().is_new_directory(path, self.lease_time())
+            && self.lease_directory(id).await?
+            && self.push(path, Change::SetAttributes(attributes.clone())))
+    }
+
+    /// Whether a path has a directory whose node is newer than what the master would say of it.
+    pub(super) fn is_ahead_of_master(&self, path: &str) -> bool {
+        self.queue().is_ahead_at(path, self.lease_time())
+    }
+
+    /// Saves a change and adds it to the queue, unless the lease has just ended.
+    fn push(&self, path: &str, change: Change) -> bool {
+        let now = self.lease_time();
+        let mut queue = self.queue();
+        let queued = Queued { number: queue.last() + 1, path: path.to_owned(), change };
+        let mut nodes = self.nodes.lock();
+        let Some(slot) = queue.covers(path, now).then(|| nodes.saved.save_queued(&queued)).flatten() else {
+            return false;
+        };
+        if let Change::Publish(id) = queued.change {
+            drop(nodes.update(id, |node| node.record.set_stage(Stage::Queued)));
+        }
+        if queue.is_empty() {
+            self.write_back.changed.notify_waiters();
+        }
+        queue.push(queued, slot, now);
+        true
+    }
+
+    /// Gets a lease on a directory, learns its names, and waits for room in the queue. Returns whether it has all that.
+    /// The kernel has locked the directory, so no name in it changes meanwhile.
+    async fn lease_directory(&self, id: NodeId) -> Result<bool> {
+        if !self.config.writes_back {
+            let could = self.config.kernel_checks_modes && !self.config.acts_for_callers;
+            if could && self.write_back.pace.lock().note_change(self.now()) {
+                tracing::warn!(
+                    "programs create or delete many files here, which is several times faster with --write-back"
+                );
+            }
+            return Ok(false);
+        }
+        let Some(path) = self.path((id, None)) else { return Ok(false) };
+        let last = self.queue().last_without_room();
+        self.wait_until_sent(last).await?;
+        let need = || self.queue().need_of(&path, self.lease_time());
+        if let Need::Lease(..) = need() {
+            let _turn = self.write_back.asking.lock().await;
+            if let Need::Lease(number, step) = need() {
+                Box::pin(self.ask_for_tree(number, step)).await?;
+            }
+        }
+        if need() == Need::Listing {
+            Box::pin(self.learn_names(id, &path)).await?;
+        }
+        Ok(need() == Need::Nothing)
+    }
+
+    async fn ask_for_tree(&self, number: u64, step: WriteLeaseStep) -> Result<()> {
+        let sent = self.lease_time();
+        let answer = match self.restricted_user().await? {
+            Some(user) => {
+                Err(citius_client::Error::new(Status::Unsupported, format!("{} is no superuser", user.name)).into())
+            }
+            None => self.ask_for_lease(number, step.clone()).await,
+        };
+        let is_granted = answer.as_ref().is_ok_and(|standing| *standing != LeaseStanding::Ended);
+        self.queue().note_answer((number, &step), is_granted, sent);
+        self.write_back.changed.notify_waiters();
+        match answer {
+            Err(Error::Failed(reason)) if reason.status() == Status::Unsupported => {
+                self.write_back
+                    .warning
+                    .call_once(|| tracing::warn!(%reason, "some changes are async-through, without write-back"));
+                Ok(())
+            }
+            Err(Error::Failed(refusal)) if refusal.status() == Status::FileBusy => Ok(()),
+            answer => answer.map(drop),
+        }
+    }
+
+    async fn learn_names(&self, id: NodeId, path: &str) -> Result<()> {
+        let began = self.lease_time();
+        let Some(lease) = self.queue().lease_number() else { return Ok(()) };
+        self.wait_for_path(path).await?;
+        // Drafts first: one that is published meanwhile would be in neither list.
+        let mut names: HashSet<_> = {
+            let nodes = self.nodes.lock();
+            let is_draft = |child: &NodeId| nodes.get(*child).is_ok_and(|node| node.record.is_private);
+            nodes.get(id)?.children.iter().filter(|(_, child)| is_draft(child)).map(|(name, _)| name.clone()).collect()
+        };
+        let mut published = self.client().list_from(path, "", Some(KNOWN_NAMES_MAX as u64 + 1))?;
+        while let Some(info) = published.next().await.transpose()? {
+            names.insert(info.path);
+        }
+        self.queue().note_listing(lease, path, Some(names).filter(|names| names.len() <= KNOWN_NAMES_MAX), began);
+        Ok(())
+    }
+}
+
+impl Editor<'_> {
+    pub(super) fn stage(&self) -> Result<Stage> {
+        Ok(self.vfs.nodes.lock().get(self.id)?.record.stage)
+    }
+
+    /// Leaves a new file to the queue after its close, if it can. Returns whether the queue has it.
+    pub(super) async fn queue_publication(&mut self) -> Result<bool> {
+        let vfs = self.vfs;
+        let stage = self.stage()?;
+        if stage != Stage::Unannounced {
+            return Ok(stage != Stage::Direct);
+        }
+        let record = self.record()?;
+        let is_announced = vfs.nodes.lock().get(self.id)?.announced_at.is_some();
+        let path = vfs.path((self.id, None)).filter(|path| vfs.queue().covers(path, vfs.lease_time()));
+        let draft = self.draft_if_any().filter(|draft| draft.is_dirty() && draft.file().version().is_none());
+        let Some((path, draft)) = path.zip(draft).filter(|_| !is_announced) else {
+            return Ok(false);
+        };
+        draft.keep_from_replacing();
+        // Its program has seen this time, and git and make would take a later one for a change.
+        let modified = Some(Time::from_ns(record.metadata.modified_ns));
+        draft.set_attributes(Attributes { modified, ..Attributes::default() }).await?;
+        self.update_node();
+        Ok(record.metadata.length <= FILE_BYTES_MAX
+            && self.record()?.saved_as.is_some()
+            && vfs.push(&path, Change::Publish(self.id)))
+    }
+
+    /// Writes to an unannounced file without the cluster, if it can. Otherwise announces it, and returns false.
+    pub(super) async fn write_unannounced(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<bool> {
+        if self.stage()? == Stage::Direct {
+            return Ok(false);
+        }
+        self.vfs.queue().note_use(self.vfs.lease_time());
+        let draft = self.draft()?;
+        let end = offset.unwrap_or(draft.length()).saturating_add(bytes.len() as u64);
+        if end <= FILE_BYTES_MAX && draft.write_to_spool(bytes, offset) {
+            return Ok(true);
+        }
+        let announced = Box::pin(self.announce()).await;
+        announced.map(|()| false).map_err(|error| self.fail_draft(error))
+    }
+
+    /// Makes an error of the queue final for the draft.
+    pub(super) fn fail_draft(&mut self, error: Error) -> Error {
+        if let Some(draft) = self.draft_if_any() {
+            draft.fail(citius_client::Error::new(Status::TimedOut, error.to_string()));
+        }
+        error
+    }
+
+    /// Gives an unannounced file its path in the cluster, as an ordinary create does. A refusal is left to its close.
+    pub(super) async fn announce(&mut self) -> Result<()> {
+        if self.stage()? != Stage::Unannounced {
+            return Ok(());
+        }
+        self.vfs.wait_for_queue().await?;
+        if let Some(draft) = self.draft_if_any() {
+            match Box::pin(draft.take_path_again()).await {
+                Err(error) if !is_refusal(error.status()) => return Err(error.into()),
+                _ => {}
+            }
+        }
+        self.vfs.nodes.lock().update(self.id, |node| node.record.set_stage(Stage::Direct))
+    }
+}

@@ -1,0 +1,198 @@
+"""`--write-back`: the mount answers by itself, and still nobody sees a stale tree, and no crash loses a closed file."""
+
+import contextlib
+import errno
+import os
+import shutil
+import signal
+import subprocess
+
+import pytest
+from conftest import on_a_folder, raises, shell, stopped, wait_until
+
+
+@pytest.fixture
+def fast(fuse):
+    return fuse("--write-back", "--attribute-timeout=1m")
+
+
+@contextlib.contextmanager
+def without_cluster(cluster, directory):
+    """The mount can go on in this directory for the term of its lease."""
+    (directory / "first").mkdir()
+    (directory / "first").rmdir()
+    with stopped(cluster.pid):
+        yield
+
+
+def write_tree(top, count=40):
+    for number in range(count):
+        (top / str(number // 10)).mkdir(exist_ok=True)
+        (top / f"{number // 10}/{number}").write_text(str(number))
+    return {f"{number // 10}/{number}": str(number) for number in range(count)}
+
+
+def files(top):
+    return {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
+
+
+def sync_directory(path):
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def test_new_trees_need_no_cluster_and_reach_it_by_themselves(cluster, fast, stored):
+    with without_cluster(cluster, fast):
+        (fast / "tree").mkdir()
+        written = write_tree(fast / "tree")
+        os.chmod(fast / "tree/0/0", 0o755)
+        os.utime(fast / "tree/0", (1_000_000, 1_000_000))
+        shell("echo one > script; (echo one; echo two) > output", fast / "tree")
+        assert (fast / "tree/3/39").read_text() == "39" and not (fast / "tree/3/40").exists()
+        with raises(errno.EEXIST):
+            (fast / "tree/0/0").touch(exist_ok=False)
+        modified = (fast / "tree/1/10").stat().st_mtime_ns
+    wait_until(lambda: files(stored() / "tree") == written | {"script": "one\n", "output": "one\ntwo\n"})
+    assert (fast / "tree/1/10").stat().st_mtime_ns == modified
+
+
+def test_another_host_sees_each_change_at_once(fast, there):
+    for round in range(3):
+        (fast / f"{round}").mkdir(0o700)
+        written = write_tree(fast / f"{round}")
+        os.utime(fast / f"{round}/0", (1_000_000, 1_000_000))
+        assert files(there / f"{round}") == written
+        assert [(there / f"{round}").stat().st_mode & 0o777, (there / f"{round}/0").stat().st_mtime] == [0o700, 1_000_000]
+        shutil.rmtree(fast / f"{round}/1")
+        assert sorted(os.listdir(there / f"{round}")) == ["0", "2", "3"]
+        (there / f"{round}/0/theirs").write_text("theirs")
+        assert (fast / f"{round}/0/theirs").read_text() == "theirs"
+
+
+def test_a_name_that_is_open_stays_taken_for_other_hosts(fast, there):
+    with open(fast / "lock", "x") as file:
+        with raises(errno.EEXIST):
+            open(there / "lock", "x")
+        file.write("ours")
+    assert (there / "lock").read_text() == "ours"
+
+
+def test_a_file_is_not_seen_in_part_after_the_close_of_a_duplicate(fast, there):
+    with open(fast / "arrays", "wb", buffering=0) as file:
+        for _ in range(3):
+            file.write(b"array")
+            os.close(os.dup(file.fileno()))
+        assert not (there / "arrays").exists()
+    assert (there / "arrays").read_bytes() == 3 * b"array"
+
+
+@pytest.mark.parametrize("synced", ["file", "directory"])
+def test_fsync_makes_all_earlier_changes_outlast_the_host(fast, there, synced):
+    written = write_tree(fast)
+    with open(fast / "last", "w") as file:
+        os.fsync(file.fileno()) if synced == "file" else sync_directory(fast.path)
+        with stopped(fast.server()):
+            assert files(there.path) == written | ({"last": ""} if synced == "file" else {})
+
+
+@pytest.mark.parametrize("is_unmounted", [False, True])
+def test_the_queue_outlasts_its_server(cluster, directory, fast, stored, is_unmounted):
+    old = write_tree(fast)
+    cluster.run("persist", directory)
+    (fast / "0/0").stat()
+    server = fast.server()
+    with without_cluster(cluster, fast / "0"):
+        (fast / "0/new").write_text("new")
+        (fast / "0/0").unlink()
+        (fast / "0/0").write_text("again")
+        (fast / "0/tree").mkdir()
+        new = {f"0/tree/{name}": text for name, text in write_tree(fast / "0/tree").items()}
+        subprocess.run(["umount", "--no-canonicalize", fast.path], check=True) if is_unmounted else None
+        os.kill(server, signal.SIGKILL)
+    if not is_unmounted:
+        fast.supervisor.terminate()
+    assert fast.supervisor.wait() == 0
+    assert files(stored()) == old | new | {"0/new": "new", "0/0": "again"}
+
+
+def test_the_late_changes_of_a_silent_host_replace_and_delete_nothing_newer(cluster, fast, there):
+    for name in ["deleted", "rewritten"]:
+        (there / name).write_text("old")
+        (fast / name).stat()
+    server = fast.server()
+    with without_cluster(cluster, fast):
+        for name in ["deleted", "rewritten"]:
+            (fast / name).unlink()
+        (fast / "in-the-way").mkdir()
+        (fast / "theirs").mkdir()
+        (fast / "theirs").chmod(0o777)
+        for name in ["both", "only-late", "in-the-way/file"]:
+            (fast / name).write_text("late")
+        os.kill(server, signal.SIGSTOP)
+    try:
+        for name in ["both", "rewritten", "in-the-way"]:
+            (there / name).write_text("newer")
+        (there / "theirs").mkdir(0o700)
+    finally:
+        os.kill(server, signal.SIGCONT)
+    with raises(errno.EIO):
+        sync_directory(fast.path)
+    assert (there / "theirs").stat().st_mode & 0o777 == 0o700
+    found = {name.split(".conflict-")[0]: text for name, text in files(there.path).items()}
+    assert found == dict.fromkeys(["both", "rewritten", "in-the-way"], "newer") | dict.fromkeys(["_both", "only-late", "_file"], "late")
+
+
+@on_a_folder
+def test_a_file_that_the_spool_has_no_room_for_goes_to_the_cluster(fuse, there):
+    fast = fuse("--write-back", "--spool-size", "6MiB")
+    (fast / "new").mkdir()
+    (fast / "new/large").write_bytes(content := os.urandom(12 << 20))
+    assert (there / "new/large").read_bytes() == content
+
+
+def test_tar_git_and_rm_do_what_they_do_on_a_disk(fast, there, tmp_path):
+    (tmp_path / "source").mkdir()
+    written = write_tree(tmp_path / "source")
+    shell("ln -s 0/0 link; git init -q; git add .; git -c user.name=a -c user.email=a@example.org commit -qm all", tmp_path / "source")
+    shell(f"tar c -C {tmp_path} source | tar x; git clone -q --no-hardlinks source clone; cp -a clone copy", fast.path)
+    assert shell("cd copy; git status --short; git fsck", fast.path) == ""
+    assert shell(f"tar c -C {tmp_path} source | tar d; diff -r -x .git clone copy", there.path) == ""
+    shell("rm -rf source clone copy/.git", fast.path)
+    assert files(there.path) == {f"copy/{name}": text for name, text in (written | {"link": "0"}).items()}
+
+
+@on_a_folder
+def test_a_mount_that_would_gain_says_so_once_and_so_does_doctor(cluster, here):
+    def advice():
+        return subprocess.run([cluster.program, "doctor"], capture_output=True, text=True).stdout.count(f"many files at {here.path}")
+
+    assert advice() == 0
+    for _ in range(320):
+        (here / "directory").mkdir()
+        (here / "directory").rmdir()
+    assert advice() == 1 and here.log.read_text().count("--write-back") == 1
+
+
+@on_a_folder
+def test_deletes_alone_outlast_a_server_that_dies_after_the_unmount(cluster, fast, there, stored):
+    (there / "old").write_text("old")
+    (fast / "old").stat()
+    server = fast.server()
+    with without_cluster(cluster, fast):
+        (fast / "old").unlink()
+        subprocess.run(["umount", "--no-canonicalize", fast.path], check=True)
+        os.kill(server, signal.SIGKILL)
+    assert fast.supervisor.wait() == 0 and os.listdir(stored()) == []
+
+
+@on_a_folder
+def test_a_busy_mount_is_upgraded(fast, there):
+    server, count = fast.server(), 0
+    (fast / "0").write_text("0")
+    fast.supervisor.send_signal(signal.SIGHUP)
+    while fast.server() == server:
+        (fast / str(count := count + 1)).write_text(str(count))
+    assert files(there.path) == {str(number): str(number) for number in range(count + 1)}
