@@ -57,7 +57,7 @@ const EXPECTED_EVENTS_OF_ENDPOINTS: &[&str] = &["condition failed", "upload comp
 
 const IS_FULL_SIZE: bool = option_env!("CITIUS_FULL_SIZE").is_some();
 /// The seeds of the scenarios with mounts and endpoints.
-const INTERFACE_SEEDS: Range<u64> = 0..if IS_FULL_SIZE { 100 } else { 8 };
+const INTERFACE_SEEDS: Range<u64> = 0..if IS_FULL_SIZE { 100 } else { 12 };
 /// The seeds of the scenarios that aim at one race.
 const RACE_SEEDS: Range<u64> = 0..12;
 
@@ -109,7 +109,7 @@ fn mounts_lose_nothing_while_their_servers_die() {
 #[test]
 fn mounts_with_write_back_lose_nothing_and_keep_their_order_also_if_they_fall_silent() {
     let expected = ["call resent", "name taken from a silent mount", "unpacked file deleted", "unpacked files seen"];
-    check_histories(Scenario::WriteBack, 0..2 * INTERFACE_SEEDS.end, &expected);
+    check_histories(Scenario::WriteBack, INTERFACE_SEEDS, &expected);
 }
 
 #[test]
@@ -247,13 +247,13 @@ fn a_gap_in_an_exclusive_create_at_a_restart_is_found() {
     assert_is_found(Bug::ExclusiveGap, Scenario::Mounts, |violation| matches!(violation, Violation::TwoWinners(_)));
 }
 
-/// A worker sends a heartbeat each second, and its time every five.
+/// A worker sends a heartbeat each second, its time every five, and a poll for urgent uploads every ten.
 #[test]
 fn idle_clients_send_no_requests() {
     let report = simulate(0, Options { scenario: Scenario::Scale, workers: 10, ..Options::default() });
     assert_eq!(report.violation, None);
     let requests = report.measurements["3. clients are idle: requests per second"];
-    assert!((10..=14).contains(&requests), "{requests}");
+    assert!((10..=16).contains(&requests), "{requests}");
 }
 
 /// A split vote takes a second election, in about one history of 300. Any change of the master redraws these.

@@ -31,7 +31,9 @@ def pjdfstest(folder, *patterns):
 @on_a_folder
 @each_promise
 def test_pjdfstest_passes_as_on_tmpfs_but_for_the_listed_cases(fuse, public, promise):
-    assert pjdfstest(public) - pjdfstest(fuse("--allow-other", promise).path) == DIFFERENCES
+    differences = pjdfstest(public) - pjdfstest(fuse("--allow-other", promise).path)
+    # Some of them show only once a file is in its under-store.
+    assert differences == DIFFERENCES if "cache-through" in promise else differences <= DIFFERENCES
 
 
 @on_a_folder

@@ -166,14 +166,15 @@ impl Draft {
         is_held_back && core::mem::take(&mut self.may_hold_back)
     }
 
-    /// A file that the journals have no room for can still go straight to its bucket, so it has only lost its writer.
+    /// Some failures cost only the writer. A file that the journals have no room for can still go straight to its
+    /// bucket, and appended bytes can follow those that another program has just written.
     fn soften(&mut self, error: Error) -> Error {
-        match error.status() {
-            Status::NoSpace | Status::Aborted if self.end_holding_back() => {
-                Error::new(Status::Aborted, error.message())
-            }
-            _ => error,
-        }
+        let can_go_on = match error.status() {
+            Status::NoSpace | Status::Aborted => self.end_holding_back(),
+            Status::Conflict => self.writer.is_some() && self.has_only_appended() && self.file.version().is_none(),
+            _ => false,
+        };
+        if can_go_on { Error::new(Status::Aborted, error.message()) } else { error }
     }
 
     /// Whether the spool has all that another writer needs.

@@ -87,10 +87,19 @@ impl Vfs {
         let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else {
             return Err(Errno::STALE.into());
         };
-        if self.stat_if_there(&path).await?.ok_or(Errno::STALE)?.own.link.is_some() {
-            return Ok(self.client().link_target(&path).await?.ok_or(Errno::STALE)?.into_bytes());
+        let is_real = async || Result::Ok(self.stat_if_there(&path).await?.ok_or(Errno::STALE)?.own.link.is_some());
+        if !is_real().await? {
+            let target = self.read_link_file(&path).await;
+            // A pending one becomes a real link when it reaches its folder, and an open follows that.
+            if target.is_ok() || !is_real().await? {
+                return target;
+            }
         }
-        let file = self.client().open(&path).await?;
+        Ok(self.client().link_target(&path).await?.ok_or(Errno::STALE)?.into_bytes())
+    }
+
+    async fn read_link_file(&self, path: &str) -> Result<Vec<u8>> {
+        let file = self.client().open(path).await?;
         if super::Metadata::of(&file.info(), &self.config).kind() != FileType::Symlink {
             return Err(Errno::STALE.into());
         }
