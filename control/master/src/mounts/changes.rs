@@ -68,8 +68,13 @@ impl Mounts {
                     self.store_attributes(&path).await;
                 }
                 let _no_new_jobs = if id.is_some() { Some(self.check_no_job(&path, "unmount").await?) } else { None };
+                let dropped: Vec<_> =
+                    self.leader.state(|state| state.deferred_around(&path).map(|(at, _)| at).collect());
                 let path = path.as_str().to_owned();
                 let reply = self.leader.propose(Some(caller), Change::MountRemove { path }).await?;
+                if let Some(first) = dropped.first() {
+                    tracing::warn!(count = dropped.len(), %first, "the bucket of a removed mount never gets these mkdirs and deletes");
+                }
                 if let Some(id) = id {
                     self.resolver.cache.forget(id);
                 }

@@ -16,7 +16,7 @@ use super::batch_cache::BatchCache;
 use super::resolve::{PathEntry, ResolvedPath, is_valid_name, listed_as_missing, relative_to_mount};
 use super::revalidation::{is_listed_object_store, page_around};
 use super::staging::is_staged;
-use crate::callers::Principal;
+use crate::callers::{Links, Principal};
 use crate::metadata_cache::{Found, SyncInterval, Trust};
 use crate::state::{Overlay, split};
 use crate::stores::table::Mounted;
@@ -130,10 +130,16 @@ impl Resolver {
         self.bucket_deciding(path, Reliance::Cached).is_some_and(|mounted| self.is_read_beside(&mounted, path))
     }
 
-    /// How old a listing may be that tells a reader that a path is missing. A POSIX mount looks up each name that it
-    /// creates, so for some seconds readers share what changes have assumed.
-    pub(super) fn age_of_missing_max(&self, mounted: &Mounted, path: &NamespacePath) -> SyncInterval {
-        if self.is_read_beside(mounted, path) { mounted.interval } else { Reliance::Recent.age_max(mounted) }
+    /// How old a listing may be that tells a reader that a path is missing; `None` if it takes no listing's word. A POSIX
+    /// mount looks up each name that it creates, so for some seconds it shares what changes have assumed.
+    pub(super) fn age_of_missing_max(
+        &self,
+        reader: &Principal,
+        mounted: &Mounted,
+        path: &NamespacePath,
+    ) -> Option<SyncInterval> {
+        let of_mount = (Links::of(reader) == Links::Seen).then(|| Reliance::Recent.age_max(mounted));
+        if self.is_read_beside(mounted, path) { Some(mounted.interval) } else { of_mount }
     }
 
     fn is_read_beside(&self, mounted: &Mounted, path: &NamespacePath) -> bool {

@@ -6,8 +6,8 @@
 use citius_understore::LocalStat;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, ClientId, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin,
-    Outcome, Persistence, READ, Right, Ring, Status, UserRole, WriteType,
+    Access, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin, Outcome,
+    Persistence, READ, Right, Ring, Status, UserRole, WriteType,
 };
 
 use super::Reader;
@@ -106,9 +106,9 @@ impl Reader {
     }
 
     /// Answers a `stat`. It may wait for an under-store.
-    pub(crate) async fn stat(&self, client: ClientId, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
+    pub(crate) async fn stat(&self, principal: &Principal, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        let resolved = self.resolver.resolve_for(Some(client), &path, now_ms).await?;
+        let resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
         if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) {
             self.resolver.note_reader(&resolved.mounted, &path, now_ms);
         }
@@ -118,14 +118,14 @@ impl Reader {
     /// Answers an `open`. `stale` is a version that the client has found to be gone.
     pub(crate) async fn open(
         &self,
-        client: ClientId,
+        principal: &Principal,
         path: &str,
         stale: Option<FileKey>,
         now_ms: u64,
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        self.check_not_closing(client, &path)?;
-        let mut resolved = self.resolver.resolve_for(Some(client), &path, now_ms).await?;
+        self.check_not_closing(principal.client, &path)?;
+        let mut resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
         if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == stale) {
             resolved.entry = self.resolver.stat_uncached(&resolved.mounted, &path).await?.into();
         }

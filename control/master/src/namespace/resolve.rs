@@ -13,12 +13,12 @@
 use std::sync::Arc;
 
 use citius_understore::{ATTRIBUTES_TREE, Kind, LocalDirectory, LocalStat, StorePath, UnderStore, VersionToken};
-use citius_wire::{ClientId, Epoch, Failure, FileKey, MountId, NamespacePath, OwnAttributes, Place, Status, WriteType};
+use citius_wire::{Epoch, Failure, FileKey, MountId, NamespacePath, OwnAttributes, Place, Status, WriteType};
 
 use super::Resolver;
 use super::assumptions::Reliance;
 use super::batch_cache::{BatchCache, Directory};
-use crate::callers::Links;
+use crate::callers::{Links, Principal};
 use crate::failure;
 use crate::metadata_cache::{Found, FoundFile, ListingStamp, MetadataCache, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
@@ -300,7 +300,7 @@ impl Resolver {
     /// not: they are often given a path that another program has just made.
     pub(crate) async fn resolve_for(
         &self,
-        reader: Option<ClientId>,
+        reader: Option<&Principal>,
         path: &NamespacePath,
         now_ms: u64,
     ) -> Result<ResolvedPath, Failure> {
@@ -320,9 +320,9 @@ impl Resolver {
         if let Some(found) = self.cache.fresh(id, store_path, interval, now_ms) {
             return Ok(ResolvedPath { mounted, entry: found.into() });
         }
-        if reader.is_some_and(|client| self.leader.leases.has_session(client))
-            && !is_changing
-            && listed_as_missing(&self.cache, &mounted, path, self.age_of_missing_max(&mounted, path), now_ms)
+        if let Some(reader) = reader.filter(|reader| !is_changing && self.leader.leases.has_session(reader.client))
+            && let Some(age_max) = self.age_of_missing_max(reader, &mounted, path)
+            && listed_as_missing(&self.cache, &mounted, path, age_max, now_ms)
         {
             return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
         }

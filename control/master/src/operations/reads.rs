@@ -46,7 +46,7 @@ impl Service {
         let now_ms = self.leader.now_ms();
         let viewer = Viewer::of(&principal.user);
         match operation {
-            Operation::Stat { path } => self.reader.stat(caller.client, path, now_ms).await,
+            Operation::Stat { path } => self.reader.stat(principal, path, now_ms).await,
             // It never waits, so it precedes the later reads of its group.
             Operation::Lease { path, is_listing } => {
                 self.leader.grant_lease(&self.resolver.cache, caller.client, path, *is_listing)
@@ -55,7 +55,7 @@ impl Service {
             Operation::PollRecalls(poll) => self.leader.leases.poll(caller.client, *poll).await,
             Operation::CompareFolder(comparison) => Box::pin(self.mounts.compare_folder(comparison)).await,
             Operation::ReportAccess(report) => Ok(self.mounts.record_access(report)),
-            Operation::Open { path, stale } => self.reader.open(caller.client, path, *stale, now_ms).await,
+            Operation::Open { path, stale } => self.reader.open(principal, path, *stale, now_ms).await,
             Operation::OpenIfCached(path) => self.reader.open_if_cached(path, now_ms),
             Operation::OpenMoved(open) => Ok(Outcome::Opened(Box::new(Box::pin(self.reader.open_moved(open)).await?))),
             Operation::ReportEvents { path, message } => Box::pin(self.mounts.receive_events(path, message)).await,
