@@ -233,7 +233,8 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
     };
     let stopped = async {
         terminate.recv().await;
-        if server.has_drafts() {
+        server.vfs.end_write_back();
+        if server.has_drafts() && !server.vfs.has_queued_changes() {
             tracing::warn!(
                 "the server of the mount ends once all changed or deleted files are closed; `fuser -m` shows who has any"
             );
