@@ -614,6 +614,28 @@ impl Protocol for Bucket {
         Ok(vec![first, self.store_part(to, upload_id, 2, vec![content.slice(half..)]).await?])
     }
 
+    fn copies_ranges(&self) -> bool {
+        self.rules().copies_parts
+    }
+
+    /// Ignores the version, as some stores do.
+    async fn copy_part(
+        &self,
+        from: &str,
+        _: &Object,
+        to: &str,
+        upload_id: &str,
+        number: u32,
+        range: std::ops::Range<u64>,
+    ) -> Result<Part> {
+        let fault = self.apply_fault(Request::Copy, from).await?;
+        let content = self.state.lock().objects.get(from).map(|source| source.content.clone());
+        let content = content.filter(|content| content.len() as u64 >= range.end);
+        let content =
+            unless_lost(fault, from, content.ok_or_else(|| Error::VersionChanged { path: from.to_owned() })?)?;
+        self.store_part(to, upload_id, number, vec![content.slice(range.start as usize..range.end as usize)]).await
+    }
+
     async fn begin_upload(&self, key: &str, &NewObject { file_id, .. }: &NewObject) -> Result<String> {
         let fault = self.apply_fault(Request::BeginUpload, key).await?;
         let mut state = self.state.lock();

@@ -277,6 +277,10 @@ impl Staged for FaultyStaged {
         inject(&self.hook, Operation::Write, &self.path, self.inner.copy(from, token, len)).await
     }
 
+    async fn append_copy(&mut self, from: &StorePath, token: &VersionToken, len: u64, range: Range<u64>) -> Result<()> {
+        inject(&self.hook, Operation::Write, &self.path, self.inner.append_copy(from, token, len, range)).await
+    }
+
     async fn seal(&mut self) -> Result<StagedRecord> {
         inject(&self.hook, Operation::Seal, &self.path, self.inner.seal()).await
     }

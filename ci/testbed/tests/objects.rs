@@ -101,7 +101,7 @@ async fn diagnosis_reports_names_that_a_listing_leaves_out() {
 async fn publish_deadline_starts_after_the_last_part() {
     /// Measurable, but shorter than the publishing window.
     const PART_TAKES: Duration = Duration::from_millis(20);
-    /// The time limit for publishing (`object/write.rs`).
+    /// The time limit for publishing (`object/write/mod.rs`).
     const WINDOW: Duration = Duration::from_secs(30);
     let arrived: Arc<Mutex<Duration>> = Arc::default();
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();

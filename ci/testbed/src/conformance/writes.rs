@@ -5,7 +5,10 @@ use super::*;
 pub(super) async fn copy_within_the_store(fixture: &Fixture) -> PointResult {
     const NOT_NATIVE: NotPassed = NotPassed::Skip("the store does not copy these files by itself");
     let (from, to) = (fixture.path("from"), fixture.path("to"));
-    for len in [LARGE_BYTES, 10, 0] {
+    if fixture.store.bucket().is_some() {
+        copy_ranges(fixture, &from, &to).await?;
+    }
+    for len in [LARGE_BYTES, 2 << 20, 10, 0] {
         let first = fixture.put(&from, &body(len, 1)).await?;
         let copied = match copy(fixture, &from, &first, len, &to, &Condition::MustNotExist).await {
             Err(Error::NotSupported { .. }) => return Err(NOT_NATIVE),
@@ -29,6 +32,41 @@ pub(super) async fn copy_within_the_store(fixture: &Fixture) -> PointResult {
     ensure!(fixture.names(&fixture.dir).await?.is_empty(), "the directory is not empty");
     // The adapter of an object store has read and written the bytes instead.
     if fixture.store.capabilities().native_copy { Ok(()) } else { Err(NOT_NATIVE) }
+}
+
+/// Ranges that are long, short, and behind other bytes, of a source that is there, and that was replaced.
+async fn copy_ranges(fixture: &Fixture, from: &StorePath, to: &StorePath) -> PointResult {
+    let content = body(LARGE_BYTES, 1);
+    let token = fixture.put(from, &content).await?;
+    let compose = async |pieces: &[Option<std::ops::Range<usize>>]| {
+        let mut staged = fixture.store.stage(to, fresh_id(), None).await?;
+        let mut expected = Vec::new();
+        let composed = async {
+            for piece in pieces.iter().cloned() {
+                let bytes = piece.clone().map_or_else(|| body(100, 2), |range| content.slice(range));
+                expected.extend_from_slice(&bytes);
+                match piece.map(|range| range.start as u64..range.end as u64) {
+                    Some(range) => staged.append_copy(from, &token, LARGE_BYTES as u64, range).await?,
+                    None => staged.write(bytes).await?,
+                }
+            }
+            staged.seal().await?;
+            staged.publish(&Condition::Any).await
+        };
+        match composed.await {
+            Ok(_) => Ok(expected),
+            Err(error) => staged.abandon().await.and(Err(error)),
+        }
+    };
+    let long = Some(7..LARGE_BYTES);
+    for pieces in [&[long.clone(), Some(3..50), None, long.clone()][..], &[long.clone(), None], &[Some(1..9)]] {
+        let expected = compose(pieces).await?;
+        ensure!(fixture.get(to).await? == expected, "the file of {pieces:?} has other content");
+    }
+    fixture.put(from, &body(LARGE_BYTES + 1, 2)).await?;
+    ensure_err!(compose(&[long, None]).await, Error::VersionChanged { .. });
+    fixture.store.delete_file(from).await?;
+    Ok(fixture.store.delete_file(to).await?)
 }
 
 /// Copies a version within the store. A failed copy is cleaned up.

@@ -51,6 +51,14 @@ pub struct AttributeObject {
 /// The further calls of an object store; see [`UnderStore::bucket`](crate::UnderStore::bucket).
 #[async_trait]
 pub trait Bucket: Send + Sync {
+    /// Whether the store itself copies the ranges of [`Staged::append_copy`](crate::Staged::append_copy), as far as its
+    /// answers so far show.
+    fn copies_ranges(&self) -> bool;
+
+    /// Whether [`UnderStore::mkdir_missing`](crate::UnderStore::mkdir_missing) is known to replace nothing, even if the
+    /// path is not missing after all.
+    fn checks_new_directories(&self) -> bool;
+
     /// The metadata of a version. It has tags only if the store counts them in the answer to a HEAD request.
     ///
     /// Budget: no request right after a stat of the object, otherwise one; and one more for tags.

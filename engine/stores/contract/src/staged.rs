@@ -25,6 +25,7 @@
 
 use std::{
     fmt,
+    ops::Range,
     sync::LazyLock,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -192,6 +193,14 @@ pub trait Staged: Send + Sync {
     /// The copy may still be in progress when this returns. A missing version, or a store that
     /// cannot copy after all, may then be reported by the seal or the publication.
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()>;
+
+    /// Appends a range of a version of one of the store's own files, which has `len` bytes. It need not pass through
+    /// this process if the store [copies ranges](crate::Bucket::copies_ranges). As with [`Staged::copy`], a later call
+    /// may report its failure. Only a [`crate::Bucket`] has this.
+    async fn append_copy(&mut self, from: &StorePath, token: &VersionToken, len: u64, range: Range<u64>) -> Result<()> {
+        let _ = (token, len, range);
+        Err(Error::NotSupported { store: from.to_string(), operation: COPY })
+    }
 
     /// Makes every byte durable in the store (a small put: complete in memory) and returns the record to publish. A
     /// second call returns a new record, with a new time limit if there is one.

@@ -122,6 +122,14 @@ impl Inner {
 
 #[async_trait]
 impl Bucket for Inner {
+    fn copies_ranges(&self) -> bool {
+        self.protocol.copies_ranges()
+    }
+
+    fn checks_new_directories(&self) -> bool {
+        self.protocol.checks_markers()
+    }
+
     async fn metadata(&self, path: &StorePath, token: &VersionToken) -> Result<ObjectMetadata> {
         self.find_long_segments(path).await?;
         let is_wanted = |object: &Object| Some(&*object.version) == version_text(token);

@@ -265,6 +265,11 @@ impl Listing {
             }
         };
         self.has_entries |= !keys.is_empty();
+        let has_slash = self.inner.protocol.rules().directory_marker == DirectoryMarker::WithSlash;
+        if has_slash && keys.first().is_some_and(|key| key.object.is_some() && name_of(key) == self.prefix) {
+            // A program that lists a directory may be about to empty it.
+            self.inner.markers.remember(&self.dir);
+        }
         if !self.has_entries && next.is_none() && !self.dir.is_root() {
             let has_others = !self.start.is_empty() && self.inner.has_keys(&self.prefix).await?;
             if !has_others {

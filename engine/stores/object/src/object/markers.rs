@@ -26,13 +26,17 @@ use tokio::{
 
 use super::{
     Inner, NewObject, Properties,
-    protocol::{DirectoryMarker, ListStart, Object},
+    escape::is_escaped,
+    list::name_of,
+    protocol::{DirectoryMarker, Key, ListStart, Object},
     random_file_id,
 };
 use citius_understore::{Condition, Error, Result, StorePath};
 
 /// The end of the key of an empty object that listings leave out.
 pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
+/// Keys that begin with the name of a directory, among which one listing looks for its own.
+const NEIGHBOURS_MAX: usize = 100;
 /// Directories that can get a marker at the same time.
 const MARKER_LOCKS: usize = 32;
 /// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above its files.
@@ -56,7 +60,7 @@ impl KnownMarkers {
         self.locks[self.slot(dir)].lock().await
     }
 
-    fn remember(&self, dir: &StorePath) {
+    pub(super) fn remember(&self, dir: &StorePath) {
         self.marked.lock()[self.slot(dir)] = Some((dir.clone(), Instant::now()));
     }
 
@@ -82,12 +86,51 @@ fn has_empty_name(key: &str) -> bool {
 }
 
 impl Inner {
-    /// Creates a directory marker. If its key ends in a slash, the length limit applies to the key with the slash.
+    /// Creates a directory marker.
     pub(super) async fn put_marker(&self, dir_key: &str, path: &StorePath) -> Result<()> {
-        if self.protocol.rules().directory_marker == DirectoryMarker::WithSlash {
-            self.check_length(dir_key, path.as_str())?;
-        }
+        self.check_marker_length(dir_key, path)?;
         self.protocol.put_marker(dir_key).await
+    }
+
+    /// Creates the marker of a directory that is taken to be missing. Budget: one request.
+    pub(super) async fn put_new_marker(&self, path: &StorePath) -> Result<()> {
+        let dir_key = self.dir_key(path)?;
+        self.check_marker_length(&dir_key, path)?;
+        match self.protocol.put_new_marker(&dir_key).await {
+            Ok(true) => Ok(()),
+            Ok(false) if !self.stat(path).await?.is_file() => Ok(()),
+            Ok(false) | Err(Error::AlreadyExists { .. }) => Err(Error::AlreadyExists { path: path.to_string() }),
+            Err(other) => Err(other),
+        }
+    }
+
+    /// If the key of a marker ends in a slash, the length limit applies to the key with the slash.
+    fn check_marker_length(&self, dir_key: &str, path: &StorePath) -> Result<()> {
+        match self.protocol.rules().directory_marker {
+            DirectoryMarker::WithSlash => self.check_length(dir_key, path.as_str()),
+            DirectoryMarker::WithoutSlash => Ok(()),
+        }
+    }
+
+    /// Whether one listing proves that a directory consists of nothing but Citius' kind of marker. Its removal then
+    /// needs no further questions.
+    pub(super) async fn is_only_marker(&self, dir: &StorePath) -> Result<bool> {
+        let rules = self.protocol.rules();
+        let is_listed = rules.is_consistent && rules.directory_marker == DirectoryMarker::WithSlash;
+        if !is_listed || self.protocol.has_empty_folders() || is_escaped(dir.as_str()) {
+            return Ok(false);
+        }
+        let key = self.key(dir)?;
+        let keys = match self.keys(&key, false, NEIGHBOURS_MAX, &ListStart::First).await {
+            Ok((keys, None)) => keys,
+            Err(error @ (Error::Unreachable { .. } | Error::TimedOut { .. })) => return Err(error),
+            // A policy may allow only listings of whole directories.
+            Ok(_) | Err(_) => return Ok(false),
+        };
+        let is_own = |rest: &str| rest.is_empty() || rest.starts_with('/') || rest == FOLDER_SUFFIX;
+        let own: Vec<_> = keys.iter().filter(|found| name_of(found).strip_prefix(&key).is_none_or(is_own)).collect();
+        let dir_key = self.dir_key(dir)?;
+        Ok(matches!(own[..], [Key { name: Ok(name), object: Some(Object { len: 0, .. }) }] if *name == dir_key))
     }
 
     /// Keeps the directory of an entry that is about to be deleted, or to be renamed `to` another path.

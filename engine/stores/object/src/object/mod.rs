@@ -24,7 +24,7 @@
 //! | `tree.rs` | renames and deletions |
 //! | `conditional_copy.rs` | copies that replace nothing, also where only writes are checked |
 //! | `rename_recovery.rs` | finishes interrupted renames |
-//! | `write.rs` | stages, publishes and settles writes, and removes orphaned uploads |
+//! | `write/` | stages, publishes and settles writes, and removes orphaned uploads |
 //! | `parts.rs` | part sizes |
 
 mod bucket;
@@ -459,7 +459,7 @@ impl UnderStore for ObjectStore {
 
     async fn mkdir_missing(&self, path: &StorePath) -> Result<()> {
         self.inner.check_escaped(path).await?;
-        self.inner.put_marker(&self.inner.dir_key(path)?, path).await
+        self.inner.put_new_marker(path).await
     }
 
     async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
@@ -480,9 +480,6 @@ impl UnderStore for ObjectStore {
         if path.is_root() {
             let reason = "it is the root of the mount, which cannot be created, moved or deleted".to_owned();
             return Err(Error::InvalidName { path: "/".into(), reason });
-        }
-        if self.inner.stat_by_listing(path).await?.is_file() {
-            return Err(Error::NotADirectory { path: path.to_string() });
         }
         self.inner.delete_dir(path, depth).await
     }

@@ -294,6 +294,20 @@ pub trait Protocol: Send + Sync {
     /// hidden object in the directory.
     async fn put_marker(&self, key: &str) -> Result<()>;
 
+    /// Whether the store is known to check the condition of [`Protocol::put_new_marker`].
+    fn checks_markers(&self) -> bool {
+        false
+    }
+
+    /// As [`Protocol::put_marker`], but replaces nothing if the store [checks](Protocol::checks_markers) that. Returns
+    /// `false` if the name is taken, perhaps by an attempt of this call whose answer was lost.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if it was taken before this call.
+    async fn put_new_marker(&self, key: &str) -> Result<bool> {
+        self.put_marker(key).await.map(|()| true)
+    }
+
     /// Deletes a key if it has this version. A missing key is no error. If the store cannot compare versions, the
     /// version is checked just before.
     ///
@@ -358,6 +372,28 @@ pub trait Protocol: Send + Sync {
     /// `VersionChanged` if the source has another version, `NotSupported` if the store cannot copy parts.
     async fn copy_parts(&self, from: &str, object: &Object, to: &str, upload_id: &str) -> Result<Vec<Part>> {
         let _ = (from, object, to, upload_id);
+        Err(Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY })
+    }
+
+    /// Whether [`Protocol::copy_part`] is worth a try.
+    fn copies_ranges(&self) -> bool {
+        false
+    }
+
+    /// Makes one part from a range of an object. Some stores copy whatever version that has by then.
+    ///
+    /// # Errors
+    /// As [`Protocol::copy_parts`].
+    async fn copy_part(
+        &self,
+        from: &str,
+        object: &Object,
+        to: &str,
+        upload_id: &str,
+        number: u32,
+        range: Range<u64>,
+    ) -> Result<Part> {
+        let _ = (from, object, to, upload_id, number, range);
         Err(Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY })
     }
 

@@ -4,8 +4,8 @@
 //! checked, and only the copied version is deleted. A directory rename copies all objects before it deletes any, so a
 //! failure leaves the source complete, and the call can be repeated. Finished copies are remembered and not made again.
 //!
-//! Budget, behind the caller's stats: a file is renamed by one copy and one delete, and deleted by one request. In a directory, each
-//! object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs`, `conditional_copy.rs`
+//! Budget, behind the caller's stats: a file is renamed by one copy and one delete, and deleted by one request; an
+//! empty directory takes a listing too. In a directory, each object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs`, `conditional_copy.rs`
 //! and the protocols add their own.
 
 use std::{collections::HashMap, time::Duration};
@@ -117,7 +117,12 @@ impl Inner {
 
     pub(super) async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
         let dir_key = self.dir_key(path)?;
+        let is_only_marker = depth == Depth::Empty && self.is_only_marker(path).await?;
+        if !is_only_marker && self.stat_by_listing(path).await?.is_file() {
+            return Err(Error::NotADirectory { path: path.to_string() });
+        }
         let hidden = match depth {
+            Depth::Empty if is_only_marker => Some(Vec::new()),
             Depth::Empty => {
                 Some(self.list_empty(&dir_key).await?.ok_or_else(|| Error::NotEmpty { path: path.to_string() })?)
             }
@@ -125,7 +130,9 @@ impl Inner {
         };
         self.keep_parent(path, None).await?;
         self.markers.forget(path);
-        self.delete_markers_beside(&dir_key).await?;
+        if !is_only_marker {
+            self.delete_markers_beside(&dir_key).await?;
+        }
         let Some(objects) = hidden else { return self.delete_tree(&dir_key).await };
         self.delete_listed(ListedTree { objects, markers: Vec::new() }).await?;
         self.protocol.delete(&dir_key, None).await

@@ -205,7 +205,9 @@ impl S3 {
         let parts = (0..object.len.div_ceil(part_bytes)).map(|at| {
             let range = at * part_bytes..object.len.min((at + 1) * part_bytes);
             // A part that is copied twice replaces itself.
-            retry_while_unavailable(move || self.copy_part(from, object, to, upload_id, at as u32 + 1, range.clone()))
+            retry_while_unavailable(move || {
+                self.send_part_copy(from, object, to, upload_id, at as u32 + 1, range.clone())
+            })
         });
         let parts = stream::iter(parts).buffered(PARTS_IN_FLIGHT_MAX).try_collect().await?;
         // Some stores ignore the condition of a part.
@@ -215,7 +217,7 @@ impl S3 {
         }
     }
 
-    async fn copy_part(
+    pub(super) async fn send_part_copy(
         &self,
         from: &str,
         object: &Object,

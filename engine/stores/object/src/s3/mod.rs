@@ -442,6 +442,17 @@ impl Protocol for S3 {
         self.mark_directory(key).await
     }
 
+    fn checks_markers(&self) -> bool {
+        self.has_guaranteed_conditions || self.rclone.checks_markers.load(Relaxed)
+    }
+
+    async fn put_new_marker(&self, key: &str) -> Result<bool> {
+        match self.checks_markers() {
+            true => self.send_new_marker(key).await,
+            false => self.mark_directory(key).await.map(|()| true),
+        }
+    }
+
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
         self.delete_object(key, version, VersionCheck::Always).await
     }
@@ -466,6 +477,25 @@ impl Protocol for S3 {
     async fn copy_parts(&self, from: &str, object: &Object, to: &str, upload_id: &str) -> Result<Vec<Part>> {
         match self.can_copy_parts(from).await? {
             true => self.copy_as_parts(from, object, to, upload_id).await,
+            false => Err(self.cannot_copy_parts()),
+        }
+    }
+
+    fn copies_ranges(&self) -> bool {
+        self.rules().copies_parts && self.is_ceph.get() != Some(&true)
+    }
+
+    async fn copy_part(
+        &self,
+        from: &str,
+        object: &Object,
+        to: &str,
+        upload_id: &str,
+        number: u32,
+        range: std::ops::Range<u64>,
+    ) -> Result<Part> {
+        match self.can_copy_parts(from).await? {
+            true => self.send_part_copy(from, object, to, upload_id, number, range).await,
             false => Err(self.cannot_copy_parts()),
         }
     }

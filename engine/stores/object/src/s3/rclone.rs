@@ -17,10 +17,16 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use http::Method;
 use tokio::sync::Mutex;
 
-use super::{S3, client::Request, xml::ListAnswer};
+use super::{
+    S3,
+    client::{Failure, Request},
+    xml::ListAnswer,
+};
 use crate::object::{FOLDER_SUFFIX, ListQuery, ListStart, Protocol};
 use citius_store_http::{BufferedResponse, header_of};
-use citius_understore::{Error, Operation, Result};
+use citius_understore::{Condition, Error, Operation, Result};
+
+const MARKER_TYPE: (&str, &str) = ("content-type", "application/x-directory");
 
 /// The signs of this server that a mount has seen.
 #[derive(Default)]
@@ -28,6 +34,8 @@ pub(super) struct RcloneSigns {
     is_recognized: AtomicBool,
     /// Other markers wait while the first one is examined.
     is_marker_examined: Mutex<bool>,
+    /// Whether the first marker was refused when it was sent again with a condition. rclone ignores conditions.
+    pub(super) checks_markers: AtomicBool,
 }
 
 impl S3 {
@@ -42,7 +50,8 @@ impl S3 {
         }
     }
 
-    /// See [`Protocol::put_marker`]. Budget: the first marker of a mount costs a listing too.
+    /// See [`Protocol::put_marker`]. Budget: the first marker of a mount costs a listing too, and the probe
+    /// of its condition.
     pub(super) async fn mark_directory(&self, dir_key: &str) -> Result<()> {
         let mut is_examined = self.rclone.is_marker_examined.lock().await;
         if !*is_examined && self.needs_probes() && !self.is_rclone() {
@@ -50,6 +59,8 @@ impl S3 {
             let has_become_file = self.has_become_file(dir_key).await?;
             *is_examined = true;
             if !has_become_file {
+                let is_checked = matches!(self.send_new_marker(dir_key).await, Err(Error::AlreadyExists { .. }));
+                self.rclone.checks_markers.store(is_checked, Relaxed);
                 return Ok(());
             }
             self.rclone.is_recognized.store(true, Relaxed);
@@ -85,8 +96,23 @@ impl S3 {
     }
 
     async fn send_marker(&self, key: &str) -> Result<()> {
-        let headers = [("content-type", "application/x-directory")];
-        let put = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, key) };
+        let put = Request { headers: &[MARKER_TYPE], ..Request::new(Operation::Change, Method::PUT, key) };
         self.client.send_checked(&put).await.map(drop)
+    }
+
+    /// See [`Protocol::put_new_marker`]. SeaweedFS 4.48 discards the object `a` at a PUT of `a/`, unless that has this
+    /// condition.
+    pub(super) async fn send_new_marker(&self, key: &str) -> Result<bool> {
+        let dialect = self.client.dialect;
+        let headers: Vec<_> =
+            dialect.put_condition(&Condition::MustNotExist).into_iter().chain([MARKER_TYPE]).collect();
+        let put = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, key) };
+        let answer = self.send_conditional(&put).await?;
+        match Failure::of(&answer) {
+            None => Ok(true),
+            Some(failure) if !dialect.is_exists_error(&failure) => Err(self.client.to_error(key, &failure)),
+            Some(_) if answer.is_final_refusal() => Err(Error::AlreadyExists { path: key.to_owned() }),
+            Some(_) => Ok(false),
+        }
     }
 }

@@ -3,7 +3,7 @@
 //! Every object that Citius writes has its file id in the metadata, so a HEAD request shows which write created it. A
 //! small write is buffered and sent as one PUT at publication. The parts of a larger write are sent while it is
 //! written. A copy gets the properties of its source. The store itself fills its parts if it can; otherwise, and if the copy is
-//! small, the bytes are read and sent again.
+//! small, the bytes are read and sent again. Ranges of other objects become parts in the same way (`copied_ranges.rs`).
 //!
 //! **Ending a write of unknown outcome.** An aborted upload can never be completed. A PUT cannot be taken back, so it
 //! has a deadline: after the record's `publish_by_ms` no PUT is sent, and none is waited for. Settling waits until that
@@ -16,7 +16,9 @@
 //! under the prefix. Most stores show neither the metadata nor the creator of an unfinished upload, so the caller must
 //! decide by upload id and age; see [`OrphanedWrite::Upload`].
 
-use std::{sync::Arc, time::Duration};
+mod copied_ranges;
+
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,6 +28,7 @@ use futures::{
 };
 use tokio::task::JoinHandle;
 
+use self::copied_ranges::{COPIED_BYTES_MIN, CopiedRange, Source};
 use super::{
     Inner,
     parts::PartSizes,
@@ -62,6 +65,10 @@ pub(super) struct StagedObject {
     part_sizes: PartSizes,
     buffered: Vec<Bytes>,
     buffered_bytes: u64,
+    /// A range that is too short for a part, unless it turns out to be the last. Nothing is buffered beside it.
+    short_range: Option<CopiedRange>,
+    /// The objects of which the store has copied ranges.
+    sources: Vec<Arc<Source>>,
     len: u64,
     /// `None` while all content is buffered.
     upload_id: Option<String>,
@@ -87,6 +94,8 @@ impl StagedObject {
             part_sizes: PartSizes::new(rules.part_bytes..=rules.part_bytes_max, len_hint),
             buffered: Vec::new(),
             buffered_bytes: 0,
+            short_range: None,
+            sources: Vec::new(),
             len: 0,
             upload_id: None,
             parts: Vec::new(),
@@ -130,16 +139,23 @@ impl StagedObject {
         true
     }
 
-    /// Sends the buffered bytes as one part, after waiting until few enough parts are in flight.
-    async fn send_part(&mut self) -> Result<()> {
+    /// Waits until few enough parts are in flight, and returns the number of the next one.
+    async fn begin_part(&mut self) -> Result<(UploadTarget, u32)> {
         let number = self.next_number;
-        assert!(number as usize <= PARTS_MAX, "a write that does not fit into the parts is refused earlier");
+        if number as usize > PARTS_MAX {
+            return Err(Error::store(self.path.as_str(), "the file has more parts than an upload may have"));
+        }
         let upload_id = self.upload_id().await?;
         while self.in_flight.len() >= self.part_sizes.in_flight_max(number) {
             self.collect_part().await?;
         }
         self.next_number += 1;
-        let upload = self.upload_target(upload_id);
+        Ok((self.upload_target(upload_id), number))
+    }
+
+    /// Sends the buffered bytes as one part.
+    async fn send_part(&mut self) -> Result<()> {
+        let (upload, number) = self.begin_part().await?;
         let inner = Arc::clone(&self.inner);
         let buffered = std::mem::take(&mut self.buffered);
         self.buffered_bytes = 0;
@@ -148,12 +164,38 @@ impl StagedObject {
         Ok(())
     }
 
+    /// Parts are cut exactly, without a copy. Bytes that fit into a small PUT are buffered until more arrive.
+    async fn buffer(&mut self, mut bytes: Bytes) -> Result<()> {
+        loop {
+            let part_bytes = self.part_sizes.part_bytes(self.next_number);
+            if self.buffered_bytes + bytes.len() as u64 <= part_bytes {
+                break;
+            }
+            let rest = bytes.split_off((part_bytes - self.buffered_bytes) as usize);
+            self.buffered.push(std::mem::replace(&mut bytes, rest));
+            self.buffered_bytes = part_bytes;
+            self.send_part().await?;
+        }
+        self.buffered_bytes += bytes.len() as u64;
+        self.buffered.push(bytes);
+        Ok(())
+    }
+
+    /// Counts bytes that are about to be added.
+    async fn grow(&mut self, count: u64) -> Result<()> {
+        assert!(self.sealed.is_none(), "a sealed write takes no bytes");
+        self.len += count;
+        self.inner.capabilities().check_len(&self.path, self.len)?;
+        self.read_short_range().await
+    }
+
     fn upload_target(&self, upload_id: String) -> UploadTarget {
         UploadTarget { key: self.key.clone(), upload_id, new: Arc::clone(&self.new) }
     }
 
     /// Sends everything except the publication itself. Returns the upload and its parts, or `None` for a small PUT.
     async fn complete(&mut self) -> Result<Option<(String, Vec<Part>)>> {
+        self.copy_last_range().await?;
         if self.upload_id.is_none() && self.buffered_bytes <= self.inner.protocol.rules().small_bytes_max {
             self.inner.traffic.pace_write(self.buffered_bytes).await;
             return Ok(None);
@@ -165,6 +207,7 @@ impl StagedObject {
         while !self.in_flight.is_empty() {
             self.collect_part().await?;
         }
+        self.check_sources().await?;
         let parts = ordered_parts(&self.path, std::mem::take(&mut self.parts))?;
         let sent: u64 = parts.iter().map(|part| part.len).sum();
         if sent != self.len {
@@ -201,43 +244,31 @@ impl Staged for StagedObject {
     }
 
     async fn write(&mut self, bytes: Bytes) -> Result<()> {
-        assert!(self.sealed.is_none(), "a sealed write takes no bytes");
-        let mut bytes = bytes;
-        self.len += bytes.len() as u64;
-        self.inner.capabilities().check_len(&self.path, self.len)?;
-        // Parts are cut exactly, without a copy. Bytes that fit into a small PUT are buffered until more arrive.
-        loop {
-            let part_bytes = self.part_sizes.part_bytes(self.next_number);
-            if self.buffered_bytes + bytes.len() as u64 <= part_bytes {
-                break;
-            }
-            let rest = bytes.split_off((part_bytes - self.buffered_bytes) as usize);
-            self.buffered.push(std::mem::replace(&mut bytes, rest));
-            self.buffered_bytes = part_bytes;
-            self.send_part().await?;
-        }
-        self.buffered_bytes += bytes.len() as u64;
-        self.buffered.push(bytes);
-        Ok(())
+        self.grow(bytes.len() as u64).await?;
+        self.buffer(bytes).await
+    }
+
+    async fn append_copy(&mut self, from: &StorePath, token: &VersionToken, len: u64, range: Range<u64>) -> Result<()> {
+        self.grow(range.end - range.start).await?;
+        let source = self.inner.source(from, token, len).await?;
+        self.add_range(CopiedRange { source: Arc::new(source), range }).await
     }
 
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()> {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole content of a write");
         self.inner.capabilities().check_len(&self.path, len)?;
-        self.inner.find_long_segments(from).await?;
-        let changed = || Error::VersionChanged { path: from.to_string() };
-        let (from_key, version) = (self.inner.object_key(from)?, version_text(token).ok_or_else(changed)?.to_owned());
-        let mut properties = self.inner.protocol.properties(&from_key, &version).await?;
+        let Source { key: from_key, object } = self.inner.source(from, token, len).await?;
+        let mut properties = self.inner.protocol.properties(&from_key, &object.version).await?;
         if let Some(headers) = self.inner.protocol.metadata_headers().filter(|_| self.has_own_metadata) {
             properties = properties.without(|name| headers.is_metadata(name));
             properties.append(self.new.properties.clone());
         }
         self.set_properties(properties);
-        let object = Object { len, version, mtime_ms: 0, properties: None };
         if len == 0 {
             return Ok(());
         }
-        if len <= self.inner.protocol.rules().small_bytes_max {
+        let is_copied = len > COPIED_BYTES_MIN && self.inner.protocol.copies_ranges();
+        if len <= self.inner.protocol.rules().small_bytes_max && !is_copied {
             let content = self.inner.read_piece(&from_key, &object, &(0..len)).await?;
             return self.write(content.into()).await;
         }

@@ -1,0 +1,133 @@
+//! Ranges of other objects in a write, which the store copies as parts of its upload.
+//!
+//! Only the last part may be short. So a range is read as far as it must fill up the part before it, and a short one
+//! is read unless it ends the file.
+//!
+//! Budget: one request for each 128 MiB, and at the end one HEAD for each source.
+
+use std::{ops::Range, sync::Arc};
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::{StagedObject, UploadTarget, retry_while_unavailable};
+use crate::object::{Inner, protocol::Object, version_text};
+use citius_understore::{Error, PARTS_MAX, Part, Result, StorePath, VersionToken};
+
+/// Fewer bytes are read and sent faster than the requests of an upload are made.
+pub(super) const COPIED_BYTES_MIN: u64 = 1 << 20;
+const COPIED_PART_BYTES: u64 = 128 << 20;
+const CHECKS_IN_FLIGHT_MAX: usize = 32;
+
+/// A version of an object.
+pub(super) struct Source {
+    pub(super) key: String,
+    pub(super) object: Object,
+}
+
+pub(super) struct CopiedRange {
+    pub(super) source: Arc<Source>,
+    pub(super) range: Range<u64>,
+}
+
+impl CopiedRange {
+    fn len(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+
+    /// Splits off its first bytes, or all.
+    fn take(&mut self, count: u64) -> Self {
+        let start = self.range.start;
+        self.range.start += count.min(self.len());
+        Self { source: Arc::clone(&self.source), range: start..self.range.start }
+    }
+}
+
+impl StagedObject {
+    pub(super) async fn add_range(&mut self, mut rest: CopiedRange) -> Result<()> {
+        while rest.len() > 0 {
+            let part_bytes = self.part_sizes.part_bytes(self.next_number);
+            // Parts grow only so that their numbers last.
+            let has_numbers = self.next_number as usize <= PARTS_MAX / 2;
+            let bytes_min = if has_numbers { self.inner.protocol.rules().part_bytes } else { part_bytes };
+            let copied_bytes = COPIED_PART_BYTES.max(part_bytes);
+            if self.buffered_bytes >= part_bytes {
+                self.send_part().await?;
+            } else if self.buffered_bytes > 0 || !self.inner.protocol.copies_ranges() {
+                self.read_range(rest.take(part_bytes - self.buffered_bytes)).await?;
+            } else if rest.len() < bytes_min {
+                self.short_range = Some(rest.take(bytes_min));
+            } else {
+                let count = if rest.len() < copied_bytes + bytes_min { rest.len() } else { copied_bytes };
+                self.copy_part(rest.take(count.min(self.inner.protocol.rules().part_bytes_max))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_short_range(&mut self) -> Result<()> {
+        let Some(short) = self.short_range.take() else { return Ok(()) };
+        self.read_range(short).await
+    }
+
+    pub(super) async fn copy_last_range(&mut self) -> Result<()> {
+        let is_worthwhile = |last: &mut CopiedRange| self.upload_id.is_some() || last.len() > COPIED_BYTES_MIN;
+        match self.short_range.take_if(is_worthwhile) {
+            Some(last) => self.copy_part(last).await,
+            None => self.read_short_range().await,
+        }
+    }
+
+    /// Call this after all parts are copied, because some stores ignore their conditions.
+    pub(super) async fn check_sources(&self) -> Result<()> {
+        let checks: Vec<_> = self.sources.iter().map(|source| self.inner.check_source(source)).collect();
+        stream::iter(checks).buffer_unordered(CHECKS_IN_FLIGHT_MAX).try_collect().await
+    }
+
+    async fn read_range(&mut self, copied: CopiedRange) -> Result<()> {
+        let content = self.inner.read_range(&copied).await?;
+        self.buffer(content.into()).await
+    }
+
+    async fn copy_part(&mut self, copied: CopiedRange) -> Result<()> {
+        let (upload, number) = self.begin_part().await?;
+        let Source { key, object } = &*copied.source;
+        if self.sources.last().is_none_or(|last| last.key != *key || last.object.version != object.version) {
+            self.sources.push(Arc::clone(&copied.source));
+        }
+        let inner = Arc::clone(&self.inner);
+        let copy = async move { inner.copy_part(&upload, number, &copied).await.map(|part| vec![part]) };
+        self.in_flight.push(tokio::spawn(copy));
+        Ok(())
+    }
+}
+
+impl Inner {
+    pub(super) async fn source(&self, path: &StorePath, token: &VersionToken, len: u64) -> Result<Source> {
+        self.find_long_segments(path).await?;
+        let key = self.object_key(path)?;
+        let version = version_text(token).ok_or_else(|| Error::VersionChanged { path: path.to_string() })?.to_owned();
+        Ok(Source { key, object: Object { len, version, mtime_ms: 0, properties: None } })
+    }
+
+    async fn check_source(&self, Source { key, object }: &Source) -> Result<()> {
+        let found = retry_while_unavailable(|| self.protocol.head(key)).await?.object;
+        if found.version == object.version { Ok(()) } else { Err(Error::VersionChanged { path: key.clone() }) }
+    }
+
+    async fn read_range(&self, CopiedRange { source, range }: &CopiedRange) -> Result<Vec<u8>> {
+        retry_while_unavailable(|| self.read_piece(&source.key, &source.object, range)).await
+    }
+
+    /// A store may turn out not to copy parts. Those that are under way are then read and sent.
+    async fn copy_part(&self, upload: &UploadTarget, number: u32, copied: &CopiedRange) -> Result<Part> {
+        let Source { key, object } = &*copied.source;
+        let copy =
+            || self.protocol.copy_part(key, object, &upload.key, &upload.upload_id, number, copied.range.clone());
+        match retry_while_unavailable(copy).await {
+            Err(Error::NotSupported { .. }) => {
+                self.send_part(upload, number, vec![self.read_range(copied).await?.into()]).await
+            }
+            part => part,
+        }
+    }
+}
