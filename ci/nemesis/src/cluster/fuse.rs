@@ -8,36 +8,52 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use citius_client::WriteType;
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::network::Host;
 use super::server::master_addresses;
 use super::{START_TIMEOUT, execute, state, wait_until};
 
+/// The promise of a close on a mount.
+#[derive(Clone, Copy)]
+pub(super) enum Promise {
+    Of(WriteType),
+    WriteBack,
+}
+
+/// Dropping it is a loss of power: its processes end at once, and its spool is gone.
 pub(crate) struct Fuse {
     pub(crate) host: Host,
     pub(crate) write_type: WriteType,
     pub(crate) log: PathBuf,
     folder: PathBuf,
+    spool: PathBuf,
     supervisor: Mutex<Child>,
     /// The server that has answered last. Only a fault may replace it.
     server: Mutex<Option<Pid>>,
 }
 
 impl Fuse {
-    pub(super) fn start(host: Host, write_type: WriteType, citius: &Path, logs: &Path) -> Result<Self> {
-        let [folder, spool, home] = ["mount", "spool", "home"].map(|name| state(&format!("{host}-{name}")));
+    /// `name` must be new.
+    pub(super) fn start(host: Host, name: &str, promise: Promise, citius: &Path, logs: &Path) -> Result<Self> {
+        let [folder, spool, home] = ["mount", "spool", "home"].map(|part| state(&format!("{name}-{part}")));
         fs::create_dir(&spool)?;
         let log = logs.join(format!("{host}.log"));
         let output = File::options().create(true).append(true).open(&log)?;
         let mut command = host.command(":");
-        command.arg(citius).arg("fuse").arg(&folder).arg("--spool-dir").arg(spool).arg("--home").arg(home);
-        command.args(["--write-type", write_type.name(), "--master", &master_addresses()]);
+        command.arg(citius).arg("fuse").arg(&folder).arg("--spool-dir").arg(&spool).arg("--home").arg(home);
+        let (write_type, flag) = match promise {
+            Promise::Of(write_type) => (write_type, format!("--write-type={}", write_type.name())),
+            Promise::WriteBack => (WriteType::AsyncThrough, "--write-back".to_owned()),
+        };
+        command.args([&flag, "--master", &master_addresses()]);
         // Without this flag a transfer may wait for ten minutes, which would count as a hang.
         command.args(["--timeout", "60s", "--token-file"]).arg(state("token")).env("NO_COLOR", "1");
         let supervisor = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
-        let fuse = Self { host, write_type, log, folder, supervisor: supervisor.into(), server: Mutex::default() };
-        wait_until(START_TIMEOUT, || fuse.is_mounted())
+        let fuse =
+            Self { host, write_type, log, folder, spool, supervisor: supervisor.into(), server: Mutex::default() };
+        wait_until(START_TIMEOUT, || fuse.is_mounted() || fuse.has_ended())
+            .and_then(|()| fuse.is_mounted().then_some(()).context("it has ended"))
             .and_then(|()| fuse.await_next_server(START_TIMEOUT))
             .with_context(|| format!("{host} does not mount: see its log in {}", logs.display()))?;
         Ok(fuse)
@@ -81,6 +97,10 @@ impl Fuse {
         })
     }
 
+    fn has_ended(&self) -> bool {
+        !matches!(self.supervisor.lock().try_wait(), Ok(None))
+    }
+
     fn is_mounted(&self) -> bool {
         fs::read_to_string("/proc/mounts").is_ok_and(|mounts| mounts.contains(&*self.folder.to_string_lossy()))
     }
@@ -95,7 +115,14 @@ impl Fuse {
 impl Drop for Fuse {
     /// A forced unmount ends the calls that hang, which no signal does.
     fn drop(&mut self) {
+        if !self.has_ended() {
+            let server = self.newest_server();
+            let _ = kill_process_group(Pid::from_child(self.supervisor.get_mut()), Signal::KILL);
+            let _ = server.map(|server| kill_process(server, Signal::KILL));
+        }
         let folder = self.folder.to_string_lossy();
         let _ = execute("umount", &["--force", "--lazy", "--no-canonicalize", "--internal-only", &folder]);
+        let _ = self.supervisor.get_mut().wait();
+        let _ = fs::remove_dir_all(&self.spool);
     }
 }

@@ -30,6 +30,7 @@ use citius_client::{Client, Config, Endpoint, Token, WriteType};
 
 pub(crate) use self::endpoint::S3Request;
 pub(crate) use self::fuse::Fuse;
+use self::fuse::Promise;
 pub(crate) use self::http::Reply;
 pub(crate) use self::network::{CLIENTS, HOSTS, Host, Loss, MASTERS, OPERATOR, STORE, WORKERS};
 pub(crate) use self::proxy::Request;
@@ -49,6 +50,8 @@ pub(crate) struct Cluster {
     pub(crate) stores: Stores,
     servers: Vec<Server>,
     fuses: Vec<Fuse>,
+    citius: PathBuf,
+    logs: PathBuf,
     token: Token,
     started: Instant,
 }
@@ -75,12 +78,20 @@ impl Cluster {
                 .with_context(|| format!("{host} does not start: see its log in {}", logs.display()))?;
             servers.push(server);
         }
-        let mut cluster = Self { stores, servers, fuses: Vec::new(), token, started };
+        let mut cluster = Self {
+            stores,
+            servers,
+            fuses: Vec::new(),
+            citius: citius.to_owned(),
+            logs: logs.to_owned(),
+            token,
+            started,
+        };
         let client = cluster.connect(START_TIMEOUT)?;
         cluster.stores.mount(&client)?;
         endpoint::add_key(&client)?;
         for (host, write_type) in CLIENTS.into_iter().zip(WRITE_TYPES) {
-            cluster.fuses.push(Fuse::start(host, write_type, citius, logs)?);
+            cluster.fuses.push(Fuse::start(host, &host.to_string(), Promise::Of(write_type), citius, logs)?);
         }
         Ok(cluster)
     }
@@ -100,6 +111,11 @@ impl Cluster {
 
     pub(crate) fn fuse(&self, host: Host) -> &Fuse {
         self.fuses.iter().find(|fuse| fuse.host == host).expect("the host is one of the clients")
+    }
+
+    /// A further mount of a client's host, with write-back. `name` must be new.
+    pub(crate) fn start_write_back(&self, host: Host, name: &str) -> Result<Fuse> {
+        Fuse::start(host, name, Promise::WriteBack, &self.citius, &self.logs)
     }
 
     pub(crate) fn fuses(&self) -> &[Fuse] {

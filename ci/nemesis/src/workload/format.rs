@@ -1,9 +1,11 @@
-//! The forms in which programs keep a list of entries, and the scripts that drive SQLite and git.
+//! The forms in which programs keep a list of entries, and the scripts that drive SQLite, git and the shell.
 
 use crate::history::{Entry, Outcome, Seen};
 
 /// The name of the file of [`Format::Lines`].
 pub(super) const FILE: &str = "lines";
+/// Makes all earlier changes of a mount with write-back durable.
+pub(super) const SYNC_DIRECTORY: &str = "sync .";
 /// A lock whose holder has failed is free after 20 s.
 const SQLITE: &str = "sqlite3 -bail -cmd '.timeout 30000' database";
 const GIT: &str = "git -c user.name=nemesis -c user.email=nemesis@example.com -c maintenance.auto=false";
@@ -21,6 +23,8 @@ pub(super) enum Tool {
     Sqlite,
     /// A branch with one commit for each entry.
     Git,
+    /// A file for each entry, made in order.
+    Files,
 }
 
 impl Tool {
@@ -28,6 +32,7 @@ impl Tool {
         match self {
             Self::Sqlite => "mount: a run of SQLite",
             Self::Git => "mount: a run of git",
+            Self::Files => "mount: a shell that makes or reads files",
         }
     }
 
@@ -35,6 +40,7 @@ impl Tool {
         match self {
             Self::Sqlite => format!("{SQLITE} 'create table entries (entry unique, filler)'"),
             Self::Git => format!("{GIT} init --quiet --template="),
+            Self::Files => SYNC_DIRECTORY.to_owned(),
         }
     }
 
@@ -45,6 +51,7 @@ impl Tool {
                 format!("{SQLITE} 'begin immediate; insert into entries values ({entry}, zeroblob(3000)); commit'")
             }
             Self::Git => format!("echo {entry} >{entry}; {GIT} add {entry}; {GIT} commit --quiet --message {entry}"),
+            Self::Files => format!("echo {entry} >{entry}"),
         }
     }
 
@@ -53,6 +60,10 @@ impl Tool {
         match self {
             Self::Sqlite => format!("{SQLITE} 'select entry from entries order by rowid'"),
             Self::Git => format!("{GIT} log --all --reverse --format=%s"),
+            // A file without all earlier ones, or with other content, gives a line that is no entry.
+            Self::Files => "names=$(ls -v); for name in $names; do case $name in other*) continue;; esac
+                next=$((next + 1)); content=$(cat $name); [ $name.$content = $next.$next ] || echo wrong; echo $name; done"
+                .to_owned(),
         }
     }
 
@@ -63,6 +74,7 @@ impl Tool {
                 format!("said=$({SQLITE} 'pragma integrity_check'); echo \"$said\" >&2; [ \"$said\" = ok ]")
             }
             Self::Git => format!("{GIT} fsck --strict >&2"),
+            Self::Files => return self.list(),
         };
         format!("{verify}; {}", self.list())
     }

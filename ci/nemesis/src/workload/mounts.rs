@@ -5,13 +5,15 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use citius_client::CreateOptions;
+use rustix::process::Signal;
 
-use super::format::{FILE, Format, Tool};
+use super::format::{FILE, Format, SYNC_DIRECTORY, Tool};
 use super::program::Program;
 use super::scenarios::{Scenario, Sessions, rounds};
 use crate::cue::Moment;
 use crate::interface::Interface::Mounts;
-use crate::process::{Answer, LockKind, LockMode, OpenMode};
+use crate::process::{Answer, Failure, LockKind, LockMode, OpenMode};
+use crate::random::Random;
 
 /// The lines that a program appends before it publishes them, each with a `write` of its own.
 const BURST_MAX: usize = 100;
@@ -19,15 +21,18 @@ const BURST_MAX: usize = 100;
 const ATTEMPTS_MAX: usize = 500;
 /// A program that a fault has waited for keeps its new file open for this long, so that the next server inherits it.
 const HOLD_TIME: Duration = Duration::from_millis(1200);
+/// The pauses of a server with write-back: shorter and longer than its write lease outlasts silence.
+const PAUSE_MS: std::ops::Range<usize> = 3000..9000;
 
 /// The scenarios with their weights.
-pub(super) const SCENARIOS: [(usize, Scenario); 6] = [
+pub(super) const SCENARIOS: [(usize, Scenario); 7] = [
     (14, Scenario { name: "append", interface: Mounts, run: append }),
     (12, Scenario { name: "counter", interface: Mounts, run: counter }),
     (1, HANDOVER),
     (3, LOCK_FILE),
     (3, Scenario { name: "sqlite", interface: Mounts, run: sqlite }),
     (1, Scenario { name: "git", interface: Mounts, run: git }),
+    (4, Scenario { name: "unpack", interface: Mounts, run: unpack }),
 ];
 pub(super) const HANDOVER: Scenario = Scenario { name: "handover", interface: Mounts, run: handover };
 pub(super) const LOCK_FILE: Scenario = Scenario { name: "lock-file", interface: Mounts, run: lock_file };
@@ -173,6 +178,52 @@ fn git(sessions: Sessions<'_>) {
             return;
         }
     }
+}
+
+/// A program makes files through a mount of its own, which has write-back. That is paused or restarted, and in the end
+/// loses power. The other hosts read the files meanwhile, and make their own beside them.
+fn unpack([own, second, third]: Sessions<'_>) {
+    let name = own.directory.path.rsplit('/').next().unwrap_or_default();
+    let Ok(fuse) = own.cluster.start_write_back(own.host, name) else { return };
+    let mut writer = Program::start_on(own, &fuse);
+    if writer.make_directory().and_then(|_| writer.run(Tool::Files, Tool::Files.create())).is_err() {
+        return;
+    }
+    let _ = writer.session.directory.format.set(Format::Of(Tool::Files));
+    let mut others = [second, third].map(Program::start);
+    let mut look = |random: &mut Random| {
+        let other = &mut others[random.within(0..2)];
+        other.observe(|other| other.run(Tool::Files, Tool::Files.list()));
+        let _ = other.run(Tool::Files, format!("date >other-{}", other.session.host));
+    };
+    let mut unsynced = Vec::new();
+    for _ in rounds() {
+        let count = writer.session.random.within(1..12);
+        unsynced.extend(writer.begin_additions(Tool::Files, count));
+        if unsynced.last().is_some_and(|addition| addition.written.is_err()) {
+            break;
+        }
+        match writer.session.random.within(0..8) {
+            0 if fuse.signal_server(Signal::STOP).is_ok() => {
+                let pause = writer.session.random.millis(PAUSE_MS);
+                thread::scope(|scope| {
+                    scope.spawn(|| look(&mut writer.session.random));
+                    sleep(pause);
+                    let _ = fuse.signal_server(Signal::CONT);
+                });
+            }
+            1 => drop(fuse.signal_server(Signal::KILL)),
+            2 => look(&mut writer.session.random),
+            3 | 4 => {
+                let synced = writer.run(Tool::Files, SYNC_DIRECTORY.to_owned());
+                writer.conclude(unsynced.drain(..), &synced);
+            }
+            _ => sleep(writer.session.random.millis(0..1200)),
+        }
+    }
+    drop(fuse);
+    writer.conclude(unsynced, &Err(Failure::Other("its host has lost power before an fsync".to_owned())));
+    look(&mut writer.session.random);
 }
 
 /// Starts two or three programs, and makes their directory. A third one often shares the host of the first.

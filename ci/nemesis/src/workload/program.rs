@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use citius_client::WriteType;
 use rustix::io::Errno;
 
 use super::format::{self, FILE, Tool};
 use super::session::Session;
+use crate::cluster::Fuse;
 use crate::cue::Moment;
 use crate::faults::RECOVERY_TIMEOUT;
 use crate::history::{Entry, Operation, Outcome};
@@ -19,6 +21,7 @@ pub(super) struct Program<'a> {
     pub(super) session: Session<'a>,
     /// The directory of the session, in the mount of its host.
     pub(super) directory: PathBuf,
+    write_type: WriteType,
     process: Process,
 }
 
@@ -27,13 +30,19 @@ pub(super) struct Program<'a> {
 pub(super) struct Addition {
     operation: Operation,
     began: Duration,
-    written: Answer,
+    pub(super) written: Answer,
 }
 
 impl<'a> Program<'a> {
     pub(super) fn start(session: Session<'a>) -> Self {
-        let directory = session.cluster.fuse(session.host).path_of(&session.directory.path);
-        Self { session, directory, process: Process::start(RECOVERY_TIMEOUT).expect("the nemesis can start itself") }
+        let fuse = session.cluster.fuse(session.host);
+        Self::start_on(session, fuse)
+    }
+
+    pub(super) fn start_on(session: Session<'a>, fuse: &Fuse) -> Self {
+        let directory = fuse.path_of(&session.directory.path);
+        let process = Process::start(RECOVERY_TIMEOUT).expect("the nemesis can start itself");
+        Self { session, directory, write_type: fuse.write_type, process }
     }
 
     pub(super) fn make_directory(&mut self) -> Answer {
@@ -104,6 +113,14 @@ impl<'a> Program<'a> {
         Addition { operation, began, written: self.call("mount: `write`", &SystemCall::Write(text)) }
     }
 
+    /// Has a tool add entries with one run, which promises nothing yet.
+    pub(super) fn begin_additions(&mut self, tool: Tool, count: usize) -> Vec<Addition> {
+        let (entries, operations): (Vec<_>, Vec<_>) = (0..count).map(|_| self.next_entry(None)).unzip();
+        let began = self.session.cluster.now();
+        let written = self.run(tool, entries.into_iter().map(|entry| tool.add(entry) + "\n").collect());
+        operations.into_iter().map(|operation| Addition { operation, began, written: written.clone() }).collect()
+    }
+
     /// Records lines as acknowledged if their writes and the call that publishes them have succeeded.
     pub(super) fn conclude(&self, additions: impl IntoIterator<Item = Addition>, published: &Answer) {
         for Addition { operation, began, written } in additions {
@@ -138,8 +155,7 @@ impl<'a> Program<'a> {
 
     fn next_entry(&self, position: Option<usize>) -> (Entry, Operation) {
         let entry = self.session.directory.last_entry.fetch_add(1, Ordering::Relaxed) + 1;
-        let write_type = self.session.cluster.fuse(self.session.host).write_type;
-        (entry, Operation::Add { entry, position, write_type })
+        (entry, Operation::Add { entry, position, write_type: self.write_type })
     }
 
     fn call(&mut self, label: &'static str, call: &SystemCall) -> Answer {
