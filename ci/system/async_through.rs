@@ -7,6 +7,7 @@ use crate::support::{Process, files_below, noise, poll, put, random};
 use citius_client::{Client, Config, CreateOptions, Error, Local, Operation, Outcome, Persistence, Status, WriteType};
 use citius_testbed::servers::Ports;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -403,33 +404,39 @@ fn files_become_plain_objects_and_stay_cached() {
     assert_eq!(local.json(&["stat", "/data/f"])["cached_bytes"], bytes.len());
 }
 
-/// Publishes /data/f with more bytes at its end, from the blocks that the workers have.
-fn extend(client: &Client, added: &[u8]) -> Result<(), Error> {
+/// Publishes /data/f with the content of `bytes`, from the blocks that the workers have and a range that has changed.
+fn patch(client: &Client, bytes: &[u8], changed: Range<u64>) -> Result<(), Error> {
     citius_client::wait(Box::pin(async {
         let client = client.as_async();
         let source = client.open("/data/f").await?;
         let mut writer = client.create("/data/f", options(WriteType::AsyncThrough)).await?;
-        // Its failure is final, so `close` reports it.
-        drop(writer.extend(&source, added).await);
+        while let Some(block) = writer.patchable_block(&source) {
+            let within = changed.start.clamp(block.start, block.end)..changed.end.clamp(block.start, block.end);
+            let new = bytes.get(within.start as usize..within.end as usize).unwrap_or_default().to_vec();
+            let ranges = Vec::from_iter((!within.is_empty()).then_some(within));
+            writer.append_patched(&source, block.end.min(bytes.len() as u64), &ranges, new).await?;
+        }
+        writer.append(&bytes[writer.position() as usize..]).await?;
         writer.close().await.map(drop)
     }))?
 }
 
 #[test]
-fn an_extended_file_survives_a_lost_worker_and_a_crash_of_the_others() {
+fn a_patched_file_survives_a_lost_worker_and_a_crash_of_the_others() {
     let store = Store::refusing();
     let master = store.master();
     let mut workers = vec![worker(&master), worker(&master), worker(&master)];
     let (client, mut bytes) = (master.client(), noise(LENGTH, 5));
     write(&client, "/data/f", &bytes);
-    // Within a sector, up to the end of a block, into a new one, and across an end.
-    for count in [1, BLOCK_BYTES as usize - 12_346, 5000, BLOCK_BYTES as usize] {
-        let added = noise(count, 6);
-        extend(&client, &added).unwrap();
-        bytes.extend(added);
+    let block = BLOCK_BYTES as usize;
+    // Within a sector, up to the end of a block, into a new one, across an end, and across one in the middle.
+    let ends = [LENGTH, LENGTH + 1, LENGTH.next_multiple_of(block), LENGTH + block, LENGTH + 2 * block];
+    for changed in ends.windows(2).map(|pair| pair[0]..pair[1]).chain(std::iter::once(block - 10..block + 5000)) {
+        bytes.resize(bytes.len().max(changed.end), 0);
+        bytes[changed.clone()].copy_from_slice(&noise(changed.len(), 6));
+        patch(&client, &bytes, changed.start as u64..changed.end as u64).unwrap();
         assert_reads(&master, "/data/f", &bytes);
     }
-    assert_eq!(extend(&client, &bytes).unwrap_err().status(), Status::InvalidArgument);
 
     workers.iter_mut().for_each(Process::kill);
     workers.remove(0);

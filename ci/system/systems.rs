@@ -3,6 +3,7 @@
 //! changes must be refused instead.
 
 use crate::support::{Process, flags, noise, put};
+use citius_client::{CreateOptions, WriteType};
 use citius_testbed::SuiteResult;
 use citius_testbed::open;
 use citius_testbed::servers::{SeaweedFs, ServerCertificate, TlsProxy};
@@ -104,6 +105,9 @@ impl System {
         self.check_reads(&local, &large, is_remote);
         self.check_external_changes(&local);
         self.check_writes(&local);
+        if self.store.bucket().is_some() {
+            self.check_new_objects_of_others(&local);
+        }
 
         local.kill();
         local.restart();
@@ -192,6 +196,22 @@ impl System {
         self.runtime.block_on(self.store.delete_file(&path("d/first"))).unwrap();
         local.fails(3, &["cat", "/now/d/first"]);
         local.run(&["mount", "rm", "/now"]);
+    }
+
+    /// Citius takes a directory that it has just made for empty. That must cost no other program its object, also in a
+    /// store that ignores conditions.
+    fn check_new_objects_of_others(&self, local: &Process) {
+        let client = local.client();
+        client.mkdir("/data/race", false).unwrap();
+        client.write_file("/data/race/first", b"ours", CreateOptions::default()).unwrap();
+        let names = ["race/now", "race/later", "race/directory"];
+        names.iter().for_each(|name| self.put(name, b"theirs"));
+        let later = CreateOptions { write_type: WriteType::AsyncThrough, ..CreateOptions::default() };
+        drop(client.mkdir("/data/race/directory", false));
+        drop(client.write_file("/data/race/later", b"ours", later));
+        client.write_file("/data/race/now", b"ours", CreateOptions::default()).unwrap_err();
+        drop(client.persist("/data/race"));
+        assert_eq!(names.map(|name| self.get(name)), names.map(|_| Some(b"theirs".to_vec())));
     }
 
     fn check_writes(&self, local: &Process) {

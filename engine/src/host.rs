@@ -89,7 +89,7 @@ impl HostedAgent {
 
     /// Writes a sealed block to the under-store.
     pub async fn stage(&self, right: &Arc<Right>, index: u32, length: u32) -> Result<(), Failure> {
-        self.step(right, |done| Step::Stage { index, length, done }).await
+        self.step(right, |done| Step::Stage { index, length, copied: Vec::new(), done }).await
     }
 
     /// Has the under-store copy a version of `source` into the file being written.

@@ -150,7 +150,7 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
                         count(requests, 1)
                     elif b"\r\nx-amz-copy-source:" in data[:4096].lower():
                         count(copies, 1)
-                    elif data.startswith(b"GET ") and b"?" not in data.split(b"\r")[0]:
+                    elif data.startswith(b"GET ") and not any(text in data.split(b"\r")[0] for text in (b"?", b"/.citius-attributes/")):
                         count(fetches, 1)
                 due += len(data) / bytes_per_second
                 if (pause := due - time.monotonic()) > 0.001:

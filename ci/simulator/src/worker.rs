@@ -123,7 +123,7 @@ impl Worker {
                 reply.send::<Seal>(&Done {}, &[]);
             }
             Kind::Stage => {
-                let Stage { handle, index, length } = head.read::<Stage>()?;
+                let Stage { handle, index, length, .. } = head.read::<Stage>()?;
                 let right = session.right(handle);
                 reply
                     .when_done::<Stage>(async move { self.agent.stage(&right, index, length).await.map(|()| Done {}) });

@@ -292,7 +292,7 @@ impl State {
             }
             Change::SetExtendedAttribute { mount, change } => self.set_extended_attribute(*mount, change)?,
             Change::Identify(path) => self.identify(path)?,
-            Change::Object(change) => self.change_objects(change, command.caller, now_ms)?,
+            Change::Object(change) => self.change_objects(change, command.caller, now_ms, &mut effects)?,
             Change::Access(change) => self.change_access(change, command.caller, now_ms, out)?,
             Change::SetLocks(change) => self.locks.change(change, now_ms)?,
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,

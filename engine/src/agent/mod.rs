@@ -23,7 +23,7 @@ pub(crate) use access::run_access_checks;
 pub(crate) use clock::report_wall_clock;
 pub(crate) use copy::run_copier;
 pub(crate) use persist::run_persister;
-pub(crate) use publication::CopySource;
+pub(crate) use publication::{CopiedRange, CopySource};
 pub(crate) use publish::{Publisher, Step};
 pub use storage::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
 pub(crate) use view::View;

@@ -22,6 +22,7 @@ use citius_wire::{
     Attributes, Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Properties,
     SYMLINK_MODE, Status, WriterAttributes,
 };
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,19 @@ pub(crate) struct CopySource {
     pub(crate) path: StorePath,
     pub(crate) token: VersionToken,
     pub(crate) length: u64,
+}
+
+/// A checked [`citius_wire::CopiedRange`].
+pub(crate) struct CopiedRange {
+    pub(crate) offset: u64,
+    pub(crate) source: CopySource,
+    pub(crate) range: Range<u64>,
+}
+
+impl CopiedRange {
+    pub(super) fn len(&self) -> u64 {
+        self.range.end - self.range.start
+    }
 }
 
 type StagedWrite = Box<dyn Staged>;
@@ -145,6 +159,17 @@ impl<'a> Publication<'a> {
         // Also after a failure: a store that refused the parts may refuse their removal too, and the master can retry that.
         let logged = self.log_upload().await;
         written.map_err(|error| self.store_error(WRITING, &error)).and(logged)
+    }
+
+    /// Appends a range of another file of the mount.
+    pub(super) async fn append_copy(
+        &mut self,
+        CopiedRange { source, range, .. }: &CopiedRange,
+    ) -> Result<(), StepError> {
+        let staged = self.begin_with_metadata(false).await?;
+        let copied = staged.append_copy(&source.path, &source.token, source.length, range.clone()).await;
+        let logged = self.log_upload().await;
+        copied.map_err(|error| self.copy_error(&error)).and(logged)
     }
 
     /// Writes all of a small file.

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! A copy within the under-store has one step instead of all `Stage` steps: the store copies an existing file into the
-//! staged write. A small file has only `Publish`, which stages its block first.
+//! staged write. A small file has only `Publish`, which stages its block first. A `Stage` may name ranges that the
+//! store copies, so that a change to a large object sends only what is new.
 //!
 //! Invariants:
 //! - Nothing is visible under the path before the intent is logged.
@@ -21,13 +22,14 @@
 
 use crate::agent::Node;
 use crate::agent::master::is_transient;
-use crate::agent::publication::{CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
+use crate::agent::publication::{CopiedRange, CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
 use crate::shard::keeps_blocks;
 use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
 use citius_understore::{Condition, Settled, StagedRecord, VersionToken};
 use citius_wire::{Attributes, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Right, Status, WriterAttributes};
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -57,8 +59,8 @@ const WRITE_FAILED: &str = "the write has failed: write the file again";
 
 /// A step of a publication.
 pub(crate) enum Step {
-    /// Stages a sealed block.
-    Stage { index: u32, length: u32, done: oneshot::Sender<Result<(), Failure>> },
+    /// Stages a sealed block, or what the under-store does not copy of it.
+    Stage { index: u32, length: u32, copied: Vec<CopiedRange>, done: oneshot::Sender<Result<(), Failure>> },
     /// Has the under-store copy another file.
     Copy { source: CopySource, done: oneshot::Sender<Result<(), Failure>> },
     /// Makes the file visible after all blocks are staged.
@@ -185,7 +187,7 @@ async fn run(node: &Arc<Node>, right: &Right, mut steps: mpsc::Receiver<Step>) {
             }
         };
         let (staged, done) = match step {
-            Step::Stage { index, length, done } => (file.stage(index, length).await, done),
+            Step::Stage { index, length, copied, done } => (file.stage(index, length, &copied).await, done),
             Step::Copy { source, done } => {
                 let copied = tokio::select! {
                     copied = file.copy(source) => copied,
@@ -256,6 +258,13 @@ struct WrittenFile<'a> {
     unsettled_intent: Option<StagedRecord>,
 }
 
+/// A part of a file that is staged in one step.
+enum Piece<'a> {
+    /// These bytes of its block.
+    Written(Range<usize>),
+    Copied(&'a CopiedRange),
+}
+
 /// Why a file was not published.
 enum PublishError {
     /// The file is not published, and never will be.
@@ -270,7 +279,7 @@ impl WrittenFile<'_> {
         failure.status.is_retryable() && !self.is_partly_staged
     }
 
-    async fn stage(&mut self, index: u32, length: u32) -> Result<(), Failure> {
+    async fn stage(&mut self, index: u32, length: u32, copied: &[CopiedRange]) -> Result<(), Failure> {
         if index < self.next_index {
             // A retry, because the reply was lost.
             return Ok(());
@@ -283,15 +292,49 @@ impl WrittenFile<'_> {
                 format!("block {index} cannot be staged before block {}", self.next_index),
             ));
         }
-        let bytes = self.node.read_written_block(self.right, index, length).await?;
+        let start = u64::from(index) * u64::from(self.right.block_bytes);
+        let pieces = self.pieces(start..start + u64::from(length), copied)?;
+        let bytes = match pieces.iter().any(|piece| matches!(piece, Piece::Written(_))) {
+            true => self.node.read_written_block(self.right, index, length).await?,
+            false => Bytes::new(),
+        };
         self.publication.begin().await?;
         self.is_partly_staged = true;
-        self.publication.write(bytes).await?;
+        for piece in pieces {
+            self.length += match piece {
+                Piece::Written(range) => {
+                    self.publication.write(bytes.slice(range.clone())).await.map(|()| range.len() as u64)
+                }
+                Piece::Copied(copied) => self.publication.append_copy(copied).await.map(|()| copied.len()),
+            }?;
+        }
         self.is_partly_staged = false;
         self.node.notify_staged(self.right, index).await;
         self.next_index += 1;
-        self.length += u64::from(length);
         Ok(())
+    }
+
+    /// The pieces that are left to stage of a block. A range from an earlier block may have covered its beginning.
+    fn pieces<'a>(&self, block: Range<u64>, copied: &'a [CopiedRange]) -> Result<Vec<Piece<'a>>, Failure> {
+        let invalid = |text| Err(Failure::new(Status::InvalidArgument, format!("{}: {text}", self.right.path)));
+        if self.length < block.start {
+            return invalid("only the last block may be short");
+        }
+        let written = |from: u64, to: u64| {
+            (from < to).then(|| Piece::Written((from - block.start) as usize..(to - block.start) as usize))
+        };
+        let mut pieces = Vec::new();
+        let mut position = self.length;
+        for next in copied {
+            let is_in_source = !next.range.is_empty() && next.range.end <= next.source.length;
+            if !(position..block.end).contains(&next.offset) || !is_in_source || next.source.mount != self.right.mount {
+                return invalid("a copied range must begin in its block, and lie in a file of the same mount");
+            }
+            pieces.extend(written(position, next.offset).into_iter().chain([Piece::Copied(next)]));
+            position = next.offset + next.len();
+        }
+        pieces.extend(written(position, block.end));
+        Ok(pieces)
     }
 
     /// Stages a small file of which nothing is staged yet.

@@ -1,20 +1,22 @@
 //! Writes, syncs and reads the files of the journal, whose layout is in `block_format`.
 //!
-//! A block that extends another one shares its first sectors, so that an append does not write them again:
+//! A block that was made from another one shares its unchanged sectors, so that a change does not write them again:
 //!
 //! ```text
-//!  NAME.base   | whole sectors | rest | trailer |              a hard link to a file without a base
-//!  NAME        | hole          | rest, added bytes | trailer |      the checksums cover the base's sectors too
+//!  NAME.base   | all sectors               | trailer |                  a hard link to a file without a base
+//!  NAME        | hole | own | hole | own   | trailer | map | length |   the checksums cover the base's sectors too
 //! ```
+//!
+//! The map has a bit for each sector, which is set for its own ones. A file of an earlier release has none, and shares
+//! all whole sectors of its base.
 //!
 //! Invariant: a base is linked before its block is written, and removed after it. So code that looks for the base first never takes
 //! a hole for content.
 
-use super::pieces;
 use crate::block_format::Footer;
-use crate::index::{SectorCrcs, sectors_of, verify_sectors};
+use crate::index::{sector_crcs, sectors_of, verify_sectors};
 use citius_wire::BlockId;
-use citius_wire::units::SECTOR_BYTES;
+use citius_wire::units::{PAGE_BYTES, SECTOR_BYTES};
 use rustix::fs::{OFlags, fcntl_setfl};
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -24,8 +26,8 @@ use std::path::{Path, PathBuf};
 
 /// The extension of a base.
 pub(super) const BASE_EXTENSION: &str = "base";
-/// Each extension of a block copies the bytes after its base. With more of them, it writes a file that can be the next base.
-const UNSHARED_BYTES_MAX: u32 = 2 << 20;
+/// Each patch copies the own sectors of its source. With more of them, it writes a file that can be the next base.
+const UNSHARED_BYTES_MAX: usize = 2 << 20;
 /// Shorter blocks go through the page cache, where one write to the disk takes bytes and checksums together.
 const DIRECT_BYTES_MIN: usize = 1 << 20;
 
@@ -78,26 +80,67 @@ pub(super) fn read_whole(path: &Path, block: BlockId) -> io::Result<Vec<u8>> {
     read(path, block, length, 0..length)
 }
 
-/// Writes and syncs the file of a block that is the one at `from` with bytes added. The caller syncs its folder.
-///
-/// Budget: one link, one sync, and the table of checksums, which is a thousandth of the block.
-pub(super) fn extend(path: &Path, block: BlockId, from: &Path, old: Footer, added: &[u8]) -> io::Result<()> {
-    let source = Reader::open(from, old.block, old.length)?;
-    let shared = match source.base {
-        Some((_, shared)) if old.length - shared > UNSHARED_BYTES_MAX => 0,
-        Some((_, shared)) => std::fs::hard_link(base_of(from), base_of(path)).map(|()| shared)?,
-        None => std::fs::hard_link(from, base_of(path)).map(|()| whole_sectors(old.length))?,
-    };
-    let (file, mut own_crcs) = (create(path)?, SectorCrcs::default());
-    for piece in pieces(old.length - shared) {
-        let bytes = source.read(shared + piece.start..shared + piece.end)?;
-        own_crcs.push(&bytes);
-        file.write_all_at(&bytes, (shared + piece.start).into())?;
+/// Ranges of a block, and their new content.
+#[derive(Clone, Copy)]
+pub(super) struct Changes<'a> {
+    pub(super) ranges: &'a [Range<u32>],
+    pub(super) bytes: &'a [u8],
+}
+
+impl Changes<'_> {
+    /// Copies those within `piece` over its content.
+    fn apply(mut self, piece: &Range<u32>, content: &mut [u8]) {
+        for range in self.ranges {
+            let bytes = self.bytes.split_off(..range.len()).expect("the ranges add up to the bytes");
+            let common = range.start.max(piece.start)..range.end.min(piece.end);
+            if !common.is_empty() {
+                let new = &bytes[(common.start - range.start) as usize..][..common.len()];
+                content[(common.start - piece.start) as usize..][..common.len()].copy_from_slice(new);
+            }
+        }
     }
-    own_crcs.push(added);
-    file.write_all_at(added, old.length.into())?;
-    let crcs = [&source.crcs[..shared as usize / SECTOR_BYTES], &own_crcs.finish()].concat();
-    finish(&file, block, old.length + added.len() as u32, &crcs)
+}
+
+/// Writes and syncs the file of a block that is the one at `from` with changes. The caller syncs its folder.
+///
+/// Budget: one link, one sync, the sectors that have changed since the base, and the table of checksums, which is a
+/// thousandth of the block.
+pub(super) fn patch(path: &Path, new: Footer, from: &Path, old: Footer, changes: Changes<'_>) -> io::Result<()> {
+    let source = Reader::open(from, old.block, old.length)?;
+    let mut is_own = match &source.base {
+        None => std::fs::hard_link(from, base_of(path)).map(|()| vec![false; source.is_own.len()])?,
+        Some(_) if source.own_bytes() > UNSHARED_BYTES_MAX => Vec::new(),
+        Some(_) => std::fs::hard_link(base_of(from), base_of(path)).map(|()| source.is_own.clone())?,
+    };
+    let sectors = sectors_of(&(0..new.length)).len();
+    is_own.truncate(old.length.min(new.length) as usize / SECTOR_BYTES);
+    is_own.resize(sectors, true);
+    changes.ranges.iter().for_each(|range| is_own[sectors_of(range)].fill(true));
+    let file = create(path)?;
+    let mut crcs = source.crcs.clone();
+    crcs.resize(sectors, 0);
+    for (piece, _) in runs(&is_own, 0..new.length).filter(|(_, is_own)| *is_own) {
+        let end_in_source = piece.end.next_multiple_of(SECTOR_BYTES as u32).min(old.length);
+        let mut bytes = if piece.start < old.length { source.read(piece.start..end_in_source)? } else { Vec::new() };
+        bytes.resize(piece.len(), 0);
+        changes.apply(&piece, &mut bytes);
+        crcs[sectors_of(&piece)].copy_from_slice(&sector_crcs(&bytes));
+        file.write_all_at(&bytes, piece.start.into())?;
+    }
+    let byte_of = |flags: &[bool]| flags.iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(*flag));
+    let map: Vec<u8> = is_own.chunks(8).map(byte_of).chain(new.length.to_le_bytes()).collect();
+    file.write_all_at(&map, new.trailer_range().end as u64)?;
+    finish(&file, new.block, new.length, &crcs)
+}
+
+/// Cuts whole sectors into pieces of at most a page, in each of which all are own or all shared.
+fn runs(is_own: &[bool], range: Range<u32>) -> impl Iterator<Item = (Range<u32>, bool)> {
+    let mut start = range.start;
+    let alike = is_own.get(sectors_of(&range)).unwrap_or_default().chunk_by(|one, next| one == next);
+    alike.flat_map(|run| run.chunks(PAGE_BYTES / SECTOR_BYTES)).map(move |run| {
+        let end = range.end.min(start + (run.len() * SECTOR_BYTES) as u32);
+        (std::mem::replace(&mut start, end)..end, run[0])
+    })
 }
 
 /// Removes the file of a block, if there is one.
@@ -113,29 +156,44 @@ pub(super) fn remove_base(path: &Path) -> io::Result<()> {
 /// An open block.
 struct Reader {
     file: File,
-    /// With the number of bytes that come from it.
-    base: Option<(File, u32)>,
+    base: Option<File>,
+    /// For each sector: whether it is in `file`.
+    is_own: Vec<bool>,
     crcs: Vec<u32>,
 }
 
 impl Reader {
     fn open(path: &Path, block: BlockId, length: u32) -> io::Result<Self> {
-        let with_length = |base| length_in_footer(&base).map(|shared| (base, whole_sectors(shared.min(length))));
-        let base = if_there(File::open(base_of(path)))?.map(with_length).transpose()?;
+        let base = if_there(File::open(base_of(path)))?;
         let (file, footer) = (File::open(path)?, Footer { block, length });
         let mut trailer = vec![0; footer.trailer_range().len()];
         file.read_exact_at(&mut trailer, length.into())?;
         let foreign = || io::Error::new(ErrorKind::InvalidData, "it does not hold this block");
-        Ok(Self { file, base, crcs: footer.decode_trailer(&trailer).ok_or_else(foreign)? })
+        let crcs = footer.decode_trailer(&trailer).ok_or_else(foreign)?;
+        let mut is_own = vec![true; crcs.len()];
+        let map_offset = footer.trailer_range().end as u64;
+        match &base {
+            None => {}
+            Some(_) if file.metadata()?.len() > map_offset => {
+                let mut map = vec![0; crcs.len().div_ceil(8)];
+                file.read_exact_at(&mut map, map_offset)?;
+                is_own = (0..crcs.len()).map(|sector| map[sector / 8] >> (sector % 8) & 1 == 1).collect();
+            }
+            Some(base) => is_own[..length_in_footer(base)?.min(length) as usize / SECTOR_BYTES].fill(false),
+        }
+        Ok(Self { file, base, is_own, crcs })
+    }
+
+    fn own_bytes(&self) -> usize {
+        self.is_own.iter().filter(|is_own| **is_own).count() * SECTOR_BYTES
     }
 
     fn read(&self, range: Range<u32>) -> io::Result<Vec<u8>> {
-        let (mut bytes, mut filled) = (vec![0; range.len()], 0);
-        if let Some((base, shared)) = &self.base {
-            filled = (range.start..range.end.min(*shared)).len();
-            base.read_exact_at(&mut bytes[..filled], range.start.into())?;
+        let mut bytes = vec![0; range.len()];
+        for (piece, is_own) in runs(&self.is_own, range.clone()) {
+            let file = self.base.as_ref().filter(|_| !is_own).unwrap_or(&self.file);
+            file.read_exact_at(&mut bytes[(piece.start - range.start) as usize..][..piece.len()], piece.start.into())?;
         }
-        self.file.read_exact_at(&mut bytes[filled..], u64::from(range.start) + filled as u64)?;
         verify_sectors(&bytes, self.crcs.get(sectors_of(&range)).unwrap_or_default()).map_err(|sector| {
             let sector = range.start as usize / SECTOR_BYTES + sector;
             io::Error::new(ErrorKind::InvalidData, format!("sector {sector} does not match its checksum"))
@@ -148,10 +206,6 @@ fn length_in_footer(file: &File) -> io::Result<u32> {
     let mut length = [0; size_of::<u32>()];
     file.read_exact_at(&mut length, file.metadata()?.len().saturating_sub(size_of::<u32>() as u64))?;
     Ok(u32::from_le_bytes(length))
-}
-
-fn whole_sectors(bytes: u32) -> u32 {
-    bytes - bytes % SECTOR_BYTES as u32
 }
 
 fn base_of(path: &Path) -> PathBuf {
@@ -168,7 +222,6 @@ fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::sector_crcs;
     use citius_wire::FileKey;
 
     const BLOCK: BlockId = BlockId { file: FileKey([b'k'; 16]), index: 2 };
@@ -182,24 +235,46 @@ mod tests {
     }
 
     #[test]
-    fn an_extended_block_outlives_its_source_and_shares_all_but_its_end() {
-        let (folder, mut bytes) = (tempfile::tempdir().unwrap(), vec![9; 10_000]);
+    fn a_patched_block_outlives_its_source_and_shares_what_has_not_changed() {
+        let (folder, mut bytes) = (tempfile::tempdir().unwrap(), vec![9; 50_000]);
         let path = |version: u8| folder.path().join(version.to_string());
         write(&path(0), BLOCK, &bytes, &sector_crcs(&bytes)).unwrap();
-        let long = UNSHARED_BYTES_MAX as usize;
-        let steps = [(1, 8192), (0, 8192), (2287, 8192), (long, 8192), (5, 0), (5, 12_288 + UNSHARED_BYTES_MAX)];
-        for (version, (count, shared)) in (1..).zip(steps) {
-            let (old, added) = (Footer { block: BLOCK, length: bytes.len() as u32 }, vec![version; count]);
-            extend(&path(version), BLOCK, &path(version - 1), old, &added).unwrap();
+        let long = 50_000 + UNSHARED_BYTES_MAX as u32;
+        // The new length, the changes, and the sectors that are still shared.
+        let steps: [(u32, &[Range<u32>], usize); 8] = [
+            (50_001, &[0..1, 50_000..50_001], 11),
+            (50_001, &[], 11),
+            (50_001, &[8191..8193, 20_480..24_576], 8),
+            (30_000, &[], 3),
+            (50_000, &[1..2, 40_000..40_001], 3),
+            (long, &[3..4, 50_000..long], 3),
+            (long, &[], 0),
+            (long + 5, &[5..6, long..long + 2], long as usize / SECTOR_BYTES - 1),
+        ];
+        for (version, (length, ranges, shared)) in (1..).zip(steps) {
+            let old = Footer { block: BLOCK, length: bytes.len() as u32 };
+            let new: Vec<u8> = ranges.iter().cloned().flatten().map(|at| (at % 251) as u8 ^ version).collect();
+            let changes = Changes { ranges, bytes: &new };
+            patch(&path(version), Footer { block: BLOCK, length }, &path(version - 1), old, changes).unwrap();
             remove(&path(version - 1)).unwrap();
-            bytes.extend(added);
+            bytes.resize(length as usize, 0);
+            ranges.iter().cloned().flatten().zip(new).for_each(|(at, byte)| bytes[at as usize] = byte);
             assert!(read_whole(&path(version), BLOCK).unwrap() == bytes, "version {version}");
-            let base = Reader::open(&path(version), BLOCK, bytes.len() as u32).unwrap().base;
-            assert_eq!(base.map_or(0, |(_, shared)| shared), shared);
+            let is_own = Reader::open(&path(version), BLOCK, length).unwrap().is_own;
+            assert_eq!(is_own.iter().filter(|is_own| !**is_own).count(), shared, "version {version}");
         }
-        remove_base(&path(6)).unwrap();
-        assert_eq!(read_whole(&path(6), BLOCK).unwrap_err().kind(), ErrorKind::InvalidData);
+        remove_base(&path(8)).unwrap();
+        assert_eq!(read_whole(&path(8), BLOCK).unwrap_err().kind(), ErrorKind::InvalidData);
         assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_block_that_an_earlier_release_has_extended_shares_the_whole_sectors_of_its_base() {
+        let (folder, bytes) = (tempfile::tempdir().unwrap(), [9; 10_000]);
+        let path = folder.path().join("block");
+        write(&base_of(&path), BLOCK, &bytes[..9000], &sector_crcs(&bytes[..9000])).unwrap();
+        write(&path, BLOCK, &[&[0; 8192], &bytes[8192..]].concat(), &sector_crcs(&bytes)).unwrap();
+        assert_eq!(read_whole(&path, BLOCK).unwrap(), bytes);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //!  Seal --> append: verify, write, sync (not on the shard's core) --> the block may leave memory
 //!  Commit --> fails if an append has failed; waits for the appends if there is no copy on another host, or if too many
 //!             acknowledged blocks are unsynced. An append that fails after it is retried
-//!  Extend --> extend: write and sync blocks that share the bytes of a pending version. They never are in memory
+//!  Patch --> patch: write and sync a block that shares the bytes of a pending version. It never is in memory
 //!  order of the master --> copy: verify the block here, or fetch it from its holders
 //!  persisted or deleted --> remove
 //! ```
@@ -13,7 +13,7 @@
 //! no crash leaves any behind.
 
 mod block_file;
-mod extend;
+mod patch;
 pub(crate) mod rescue;
 mod table;
 

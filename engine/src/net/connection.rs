@@ -18,10 +18,10 @@ use crate::shard::{AttachedFile, Handles};
 use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
 use citius_wire::{
-    Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, EXTEND_BYTES_MAX,
-    Extend, Failure, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapFile, MapWrite, PAYLOAD_BYTES_MAX,
-    PRELUDE_BYTES, PUT_BYTES_MAX, Publish, Put, Read, ReadAhead, Recall, Request, Resident, Seal, Stage, StageCopy,
-    Staged, Status, Write,
+    Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Detach, Done,
+    Failure, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapFile, MapWrite, PATCH_BYTES_MAX,
+    PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Patched, Publish, Put, Read, ReadAhead,
+    Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -277,20 +277,19 @@ impl Connection {
                 id,
                 head.read::<Stage>()?,
                 |request| request.handle,
-                |shard, file, request| async move {
-                    shard.stage(&file, request.index, request.length).await.map(|()| Done {})
-                },
+                |shard, file, request| async move { shard.stage(&file, request).await.map(|()| Done {}) },
             ),
-            Kind::StageCopy => self.spawn_request(
-                shard,
-                id,
-                head.read::<StageCopy>()?,
-                |request| request.handle,
-                |shard, file, request| async move {
-                    let source = AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms())?;
-                    shard.stage_copy(&file, source).await.map(|()| Done {})
-                },
-            ),
+            Kind::StageCopy => {
+                self.spawn_request(
+                    shard,
+                    id,
+                    head.read::<StageCopy>()?,
+                    |request| request.handle,
+                    |shard, file, request| async move {
+                        shard.stage_copy(&file, &request.capability).await.map(|()| Done {})
+                    },
+                )
+            }
             Kind::Staged => self.spawn_request(
                 shard,
                 id,
@@ -308,7 +307,7 @@ impl Connection {
                     shard.publish(&file, request.length, request.closing).await.map(published)
                 },
             ),
-            Kind::Extend => self.extend(shard, id, head.read()?),
+            Kind::Patch => self.patch(shard, id, head.read()?),
             Kind::Put => self.put(shard, id, head.read()?),
             Kind::Load => {
                 let request: Load = head.read()?;
@@ -367,16 +366,16 @@ impl Connection {
         });
     }
 
-    fn extend(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Extend) {
-        let held = ExpectedReply::new(self, request.added.len());
-        self.spawn_with_file::<Extend>(
+    fn patch(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Patch) {
+        let held = ExpectedReply::new(self, request.bytes.len());
+        self.spawn_with_file::<Patch>(
             shard,
             id,
             request.handle,
             async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| {
-                let result = shard.extend(&file, request).await.map(|()| Done {});
+                let result = shard.patch(&file, request).await.map(|()| Patched { is_understood: true });
                 drop(held);
-                this.answer::<Extend>(&shard, id, &result);
+                this.answer::<Patch>(&shard, id, &result);
             },
         );
     }
@@ -698,11 +697,12 @@ async fn discard(stream: &mut Stream, input: &mut FrameBuffer, length: usize) ->
     Ok(())
 }
 
-/// The bytes of a file that the header of a request may carry.
+/// The bytes of a file, or about them, that the header of a request may carry.
 fn content_bytes_max(kind: Kind) -> usize {
     match kind {
         Kind::Put => PUT_BYTES_MAX,
-        Kind::Extend => EXTEND_BYTES_MAX,
+        Kind::Patch => PATCH_BYTES_MAX + PATCH_RANGES_MAX * size_of::<[u32; 2]>(),
+        Kind::Stage => COPIED_RANGES_MAX * CAPABILITY_BYTES_MAX,
         _ => 0,
     }
 }

@@ -11,7 +11,7 @@ use crate::io_queue::{Span, SpanMut};
 use bytes::Bytes;
 use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{BlockId, Extend, Failure, Origin, ReadReply, Right, Status, WriteType};
+use citius_wire::{BlockId, Failure, Origin, Patch, PatchedBlock, ReadReply, Right, Status, WriteType};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -40,35 +40,33 @@ impl Shard {
         self.on_agent(move |_| async move { journal.commit(key, must_sync).await }).await
     }
 
-    /// Answers [`Extend`], for all shards of the worker.
+    /// Answers [`Patch`].
     ///
     /// Within one epoch no worker has restarted, so the source's blocks were written or verified by this process, and are not torn.
     ///
     /// # Errors
-    /// `InvalidArgument` if the files do not have the same holders; the failure of the journal.
-    pub(crate) async fn extend(&self, file: &AttachedFile, request: Extend) -> Result<(), Failure> {
+    /// `InvalidArgument` if the files do not have the same holders, or the changes do not fit; the failure of the journal.
+    pub(crate) async fn patch(&self, file: &AttachedFile, request: Patch) -> Result<(), Failure> {
         let source = Right::check(&request.source.capability, &self.view().keys, self.now_ms())?;
-        let target = Right { length: source.length + request.added.len() as u64, ..Right::clone(file.for_writing()?) };
-        let epoch = match (&source.origin, &target.origin) {
-            (Origin::Backlog { epoch }, Origin::Writer { write_type: WriteType::AsyncThrough, epoch: own })
-                if (epoch, source.place, source.block_bytes) == (own, target.place, target.block_bytes) =>
-            {
-                *epoch
+        let target = file.for_writing()?;
+        let has_same_holders = match (&source.origin, &target.origin) {
+            (Origin::Backlog { epoch }, Origin::Writer { write_type: WriteType::AsyncThrough, epoch: own }) => {
+                (epoch, source.place, source.block_bytes) == (own, target.place, target.block_bytes)
             }
-            _ => {
-                return Err(Failure::new(
-                    Status::InvalidArgument,
-                    format!("{} cannot reuse these blocks", target.path),
-                ));
-            }
+            _ => false,
+        };
+        let fits = |block: &PatchedBlock| {
+            (1..=target.block_bytes).contains(&block.length)
+                && block.changed.iter().all(|range| !range.is_empty() && range.end <= block.length)
+                && block.changed.iter().map(ExactSizeIterator::len).sum::<usize>() == request.bytes.len()
+        };
+        let Some(block) = request.block.filter(|block| has_same_holders && fits(block)) else {
+            return Err(Failure::new(Status::InvalidArgument, format!("{} cannot reuse this block", target.path)));
         };
         let _timer = Timer::start("journal-commit", || subject_of(&file.right));
         let journal = Arc::clone(&self.journal);
-        self.on_agent(move |node| async move {
-            let indexes = node.held_blocks(&target, epoch).await?;
-            journal.extend(&source, target.file, indexes, request.added.into()).await
-        })
-        .await
+        let key = target.file;
+        self.on_agent(move |_| async move { journal.patch(&source, key, block, request.bytes).await }).await
     }
 
     /// Fetches a range of a block from the journal or from another worker, and returns it with its checksums.

@@ -19,7 +19,7 @@ use super::cached_block::{CachedBlock, OpenWrite};
 use super::evict::key_of;
 use super::spill::{self, SpillFile};
 use super::{Shard, SharedBlock, add};
-use crate::agent::{CopySource, Step, subject_of};
+use crate::agent::{CopiedRange, CopySource, Step, subject_of};
 use crate::cache::{Arrival, FilePath, Purpose, Retention, WriterId};
 use crate::fault;
 use crate::index::{BlockState, SectorCrcs};
@@ -27,7 +27,7 @@ use crate::io_queue::SpanMut;
 use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory};
 use citius_slow_log::Timer;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES, is_packed};
-use citius_wire::{BlockId, Closing, Failure, FileKey, Origin, Right, Status, TRANSFER_BYTES_MAX, WriteType};
+use citius_wire::{BlockId, Closing, Failure, FileKey, Origin, Right, Stage, Status, TRANSFER_BYTES_MAX, WriteType};
 use std::cell::RefCell;
 use std::collections::hash_map::{Entry, HashMap};
 use std::ops::Range;
@@ -572,9 +572,14 @@ impl Shard {
     ///
     /// # Errors
     /// The failure of the under-store or the master. The write has then failed as a whole.
-    pub(crate) async fn stage(&self, file: &AttachedFile, index: u32, length: u32) -> Result<(), Failure> {
+    pub(crate) async fn stage(&self, file: &AttachedFile, request: Stage) -> Result<(), Failure> {
+        let Stage { index, length, copied, .. } = request;
+        let check = |citius_wire::CopiedRange { offset, source, range }| {
+            Ok(CopiedRange { offset, source: self.copy_source(&source.capability)?, range })
+        };
+        let copied = copied.into_iter().map(check).collect::<Result<_, Failure>>()?;
         let _timer = Timer::start("upload", || format!("{}, block {index}", subject_of(&file.right)));
-        self.publisher_step(file, |done| Step::Stage { index, length, done }).await
+        self.publisher_step(file, |done| Step::Stage { index, length, copied, done }).await
     }
 
     /// Has the under-store copy one of its files into the file being written, and waits for the copy.
@@ -582,14 +587,19 @@ impl Shard {
     /// # Errors
     /// `Unsupported` if the source is in another under-store or in none, or if the store cannot copy; otherwise as
     /// [`Shard::stage`].
-    pub(crate) async fn stage_copy(&self, file: &AttachedFile, source: AttachedFile) -> Result<(), Failure> {
+    pub(crate) async fn stage_copy(&self, file: &AttachedFile, capability: &[u8]) -> Result<(), Failure> {
+        let source = self.copy_source(capability)?;
+        let _timer = Timer::start("copy", || subject_of(&file.right));
+        self.publisher_step(file, |done| Step::Copy { source, done }).await
+    }
+
+    fn copy_source(&self, capability: &[u8]) -> Result<CopySource, Failure> {
+        let source = AttachedFile::check(capability, &self.view().keys, self.now_ms())?;
         let Some(token) = source.token else {
             let words = format!("{} is in no under-store", source.right.path);
             return Err(Failure::new(Status::Unsupported, words));
         };
-        let source = CopySource { mount: source.right.mount, path: source.path, token, length: source.right.length };
-        let _timer = Timer::start("copy", || subject_of(&file.right));
-        self.publisher_step(file, |done| Step::Copy { source, done }).await
+        Ok(CopySource { mount: source.right.mount, path: source.path, token, length: source.right.length })
     }
 
     /// Makes a written file visible in its under-store, and returns its new key.

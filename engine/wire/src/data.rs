@@ -20,6 +20,7 @@ use crate::frame::Kind;
 use crate::ids::{FileKey, Handle, Incarnation};
 use crate::writes::Closing;
 use core::fmt;
+use core::ops::Range;
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -27,13 +28,17 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub const TRANSFER_BYTES_MAX: u32 = 4 << 20;
 /// The most bytes of a small file: one that a [`Put`] writes.
 pub const PUT_BYTES_MAX: usize = 256 << 10;
-/// The most bytes that an [`Extend`] adds.
-pub const EXTEND_BYTES_MAX: usize = 2 << 20;
+/// The most changed bytes in a [`Patch`].
+pub const PATCH_BYTES_MAX: usize = 2 << 20;
+/// The most ranges that they may be in.
+pub const PATCH_RANGES_MAX: usize = 4096;
+/// The most [`Stage::copied`] ranges of one block.
+pub const COPIED_RANGES_MAX: usize = 64;
 
 const _: () = assert!(TRANSFER_BYTES_MAX as usize + crate::units::SECTOR_BYTES * 2 <= crate::frame::PAYLOAD_BYTES_MAX);
 
 /// Attaches a capability to this connection.
-#[derive(Archive, Serialize, Deserialize, Clone)]
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
 pub struct Attach {
     /// The capability from `open` or `create`.
     pub capability: Vec<u8>,
@@ -207,7 +212,7 @@ impl Request for Seal {
 
 /// Tells the publisher (the worker that owns block 0) that a block is sealed, so that it can stage the block. Blocks
 /// are staged in order.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Stage {
     /// The file.
     pub handle: Handle,
@@ -215,6 +220,21 @@ pub struct Stage {
     pub index: u32,
     /// Bytes in the block.
     pub length: u32,
+    /// Those that begin in the block, in order. They may reach into later blocks. A block that has no other bytes need
+    /// not be written at all.
+    #[rkyv(with = Added<43>)]
+    pub copied: Vec<CopiedRange>,
+}
+
+/// Bytes of a file being written that its bucket copies from another of its objects.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct CopiedRange {
+    /// Their offset in the file being written.
+    pub offset: u64,
+    /// The file that has them, in the same mount.
+    pub source: Attach,
+    /// Their place in that file.
+    pub range: Range<u64>,
 }
 
 impl Request for Stage {
@@ -315,28 +335,50 @@ impl Request for Put {
     type Reply = Published;
 }
 
-/// Writes all of an `async-through` file that is a pending one with more bytes at its end. Both must have the same epoch, place and
-/// block size, and so the same holders. Each of them gets this request, reuses the blocks in its journal, and replies when its blocks
-/// of the new file are synced. It fails with `NotFound` if the source has left the journal.
+/// Writes a block of an `async-through` file that is the same block of a pending one, with some changes. Both files
+/// must have the same epoch, place and block size, and so the same holders. Each holder of the block gets this request,
+/// and reuses the bytes in its journal. It fails with `NotFound` if the source has left the journal.
 #[derive(Archive, Serialize, Deserialize, Clone)]
-pub struct Extend {
+pub struct Patch {
     /// The file being written.
     pub handle: Handle,
     /// The pending file.
     pub source: Attach,
-    /// At most [`EXTEND_BYTES_MAX`].
-    pub added: Vec<u8>,
+    /// The content of the changed ranges; at most [`PATCH_BYTES_MAX`].
+    pub bytes: Vec<u8>,
+    /// Earlier releases lack it, and can only add bytes to a whole file.
+    #[rkyv(with = Added<44>)]
+    pub block: Option<PatchedBlock>,
 }
 
-impl fmt::Debug for Extend {
+/// The shape of the block that a [`Patch`] makes.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct PatchedBlock {
+    /// Its index in both files.
+    pub index: u32,
+    /// Its new length in bytes. What it grows by is zero, unless it is changed.
+    pub length: u32,
+    /// As offsets in the block; at most [`PATCH_RANGES_MAX`].
+    pub changed: Vec<Range<u32>>,
+}
+
+/// Answers [`Patch`]: the block is on its way to the disk, and a [`Commit`] may follow.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Patched {
+    /// False from a worker of an earlier release, which has made other content.
+    #[rkyv(with = Added<45>)]
+    pub is_understood: bool,
+}
+
+impl fmt::Debug for Patch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Extend({}, {} bytes)", self.handle, self.added.len())
+        write!(f, "Patch({}, {} bytes)", self.handle, self.bytes.len())
     }
 }
 
-impl Request for Extend {
-    const KIND: Kind = Kind::Extend;
-    type Reply = Done;
+impl Request for Patch {
+    const KIND: Kind = Kind::Patch;
+    type Reply = Patched;
 }
 
 /// Has a worker promise to keep its sealed blocks of an `async-through` file until the file is persisted. The writer

@@ -121,8 +121,8 @@ kinds! {
     Recall = 32,
     /// Has a worker commit to its blocks of an `async-through` file.
     Commit = 33,
-    /// Writes a file that is a pending one with more bytes at its end.
-    Extend = 34,
+    /// Writes a block that is one of a pending file, with some changes.
+    Patch = 34,
     /// Writes all of a small file.
     Put = 40,
     /// Reads all of a small file without attaching it.

@@ -764,6 +764,7 @@ mod tests {
         assert!(printed.contains("MountAdd(\"/data\")") && !printed.contains("hunter2"), "{printed}");
 
         let created = Created {
+            copies_within: None,
             is_upload_overdue: false,
             file: FileKey([1; 16]),
             place: Place(2),

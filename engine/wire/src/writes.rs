@@ -4,7 +4,7 @@ use crate::added::Added;
 use crate::attributes::Attributes;
 use crate::capability::{Redacted, WriteType};
 use crate::data::Published;
-use crate::ids::{ClientId, Epoch, FileKey, Place};
+use crate::ids::{ClientId, Epoch, FileKey, MountId, Place};
 use crate::objects::Properties;
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -36,6 +36,9 @@ pub struct Created {
     /// For [`Closing::metadata`]. It holds until the terms are replaced.
     #[rkyv(with = Added<31>)]
     pub metadata: Option<Properties>,
+    /// Its mount, if that takes [`Stage::copied`](crate::Stage::copied) ranges.
+    #[rkyv(with = Added<46>)]
+    pub copies_within: Option<MountId>,
 }
 
 impl fmt::Debug for Created {

@@ -30,6 +30,6 @@ pub use protocol::{Server, ServerConfig, can_die_in_recall, can_pass_through, fl
 pub use supervisor::{Supervisor, serve_supervised};
 pub use tree::{
     Accounts, Attempt, BackingFiles, BackingId, Call, Close, CloseQuestion, Config, DirEntry, Entry, Handle,
-    LOG_CHECK_INTERVAL, LeasedName, ListingCache, Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Opened,
-    StatPurpose, Vfs, Write,
+    LOG_CHECK_INTERVAL, LeasedName, ListingCache, LogKind, Metadata, MetadataChange, NewNode, NodeId, OpenFlags,
+    Opened, StatPurpose, Vfs, Write,
 };

@@ -4,16 +4,18 @@ import contextlib
 import errno
 import multiprocessing
 import os
+import random
 import shutil
 import subprocess
 import time
 from dataclasses import dataclass, field
+from pathlib import Path
 
 import pytest
 import servers
 from conftest import NUMBERS, raises, wait_until
 
-DIRECTORIES, FILES = 4, 15
+DIRECTORIES, FILES, MIB = 4, 15, 1 << 20
 
 
 def counter():
@@ -28,6 +30,7 @@ class Far:
     name: str = field(default_factory=lambda: f"far-{next(NUMBERS)}")
     requests: object = field(default_factory=counter)
     copies: object = field(default_factory=counter)
+    sent: object = field(default_factory=counter)
     refuses: object = field(default_factory=counter)
     hangs: object = field(default_factory=counter)
 
@@ -53,7 +56,7 @@ def while_set(flag):
 @pytest.fixture
 def far(cluster, bucket):
     far = Far(bucket)
-    with servers.delayed(bucket.direct, 0.002, requests=far.requests, copies=far.copies, refuses=far.refuses, hangs=far.hangs) as proxy:
+    with servers.delayed(bucket.direct, 0.002, requests=far.requests, copies=far.copies, sent=far.sent, refuses=far.refuses, hangs=far.hangs) as proxy:
         cluster.mount(f"/{far.name}", proxy, sync_interval=None)
         yield far
         cluster.run("persist", f"/{far.name}")
@@ -86,11 +89,74 @@ def test_the_default_takes_one_request_for_each_new_or_deleted_file(far, here):
         return far.requests.value - before - int(time.monotonic() - began)
 
     (here / "probe").write_bytes(b"x")
-    assert requests_of(lambda: write_tree(here)) <= DIRECTORIES * (FILES + 3)
+    assert requests_of(lambda: write_tree(here)) <= DIRECTORIES * (FILES + 2)
     assert len(far.files()) == DIRECTORIES * FILES + 1
-    files = [file for directory in range(DIRECTORIES) for file in (here / str(directory)).iterdir()]
-    assert requests_of(lambda: [file.unlink() for file in files]) <= DIRECTORIES * (FILES + 3)
-    assert far.files() == {"probe": b"x"}
+    # The directory above them counts twice.
+    assert requests_of(lambda: [shutil.rmtree(here / str(directory)) for directory in range(DIRECTORIES)]) <= DIRECTORIES * FILES + 3 * (DIRECTORIES + 2)
+    assert far.names() == {"probe"}
+
+
+@pytest.mark.parametrize("taken", ["name", "name/"])
+def test_a_mkdir_does_not_take_a_name_that_another_program_has_just_taken(far, here, taken):
+    (here / "new").mkdir()
+    far.put(f"new/{taken}", content := b"" if taken.endswith("/") else b"theirs")
+    with raises(errno.EEXIST):
+        (here / "new/name").mkdir()
+    assert far.bucket.Object(f"{far.name}/new/{taken}").get()["Body"].read() == content
+
+
+def test_the_bucket_copies_what_a_change_leaves_of_a_large_object(cluster, directory, far, here, there):
+    content = bytearray(os.urandom(80 * MIB + 5))
+    far.put("large", bytes(content))
+    assert os.listdir(here.path) == ["large"]
+
+    def sent_by_change(offset, new):
+        before = far.sent.value
+        with open(here / "large", "r+b") as file:
+            file.seek(offset)
+            file.write(new)
+        content[offset : offset + len(new)] = new
+        assert far.files() == {"large": content}
+        return far.sent.value - before
+
+    assert sent_by_change(len(content), b"appended") < MIB
+    assert cluster.json("stat", f"{directory}/large")["cached_bytes"] < 64 * MIB, "the first block was not even read"
+    assert (there / "large").read_bytes() == content
+    assert sent_by_change(30 * MIB, b"edited") < 9 * MIB
+    assert cluster.json("stat", f"{directory}/large")["cached_bytes"] == len(content), "what was cached stays so"
+    assert (there / "large").read_bytes() == content
+
+
+def test_a_change_is_not_mixed_with_an_object_that_another_program_has_replaced(far, here):
+    far.put("large", bytes(20 * MIB))
+    assert os.listdir(here.path) == ["large"] and (here / "large").read_bytes() == bytes(20 * MIB)
+    with raises(errno.ESTALE), open(here / "large", "r+b") as file:
+        file.write(b"ours")
+        far.put("large", theirs := os.urandom(20 * MIB))
+    assert far.files() == {"large": theirs}
+
+
+def test_an_fsync_of_a_large_pending_file_costs_what_has_changed(cluster, directory, far, later, there):
+    def written_by_cluster():
+        return int(Path(f"/proc/{cluster.pid}/io").read_text().split("wchar: ")[1].split()[0])
+
+    content, numbers = bytearray(os.urandom(70 * MIB)), random.Random(1)
+    with open(later / "database", "wb", buffering=0) as file, while_set(far.hangs):
+        file.write(content)
+        os.fsync(file.fileno())
+        before = written_by_cluster()
+        for step in range(20):
+            for offset in 0, numbers.randrange(len(content)), len(content):
+                os.pwrite(file.fileno(), new := numbers.randbytes(5000), offset)
+                content[offset : offset + len(new)] = new
+            if step == 10:
+                file.truncate(len(content) - 7000)
+                del content[-7000:]
+            os.fsync(file.fileno())
+        assert written_by_cluster() - before < 20 * MIB
+        assert (there / "database").read_bytes() == content
+    cluster.run("persist", directory)
+    assert far.files() == {"database": content}
 
 
 def test_a_name_that_another_program_has_just_taken_keeps_its_object(far, here):

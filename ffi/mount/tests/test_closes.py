@@ -134,14 +134,41 @@ def test_a_close_publishes_although_its_process_has_another_open_of_the_path(gat
 
 
 @on_a_folder
-def test_the_last_close_returns_the_refusal(here, there):
+@pytest.mark.parametrize("wrapper", [[], ["unshare", "--pid", "--fork"]])
+def test_the_last_close_returns_the_refusal(here, there, wrapper):
+    """After a `dup`, and in the parent of a child that keeps the file open."""
+    script = """import os, sys
+file = os.open("f", os.O_WRONLY); os.write(file, b"n")
+with open(sys.argv[1], "w") as other: other.write("other")
+os.close(os.dup(file))
+if os.fork():
+    try: os.close(file)
+    except OSError as error: print(error.errno, flush=True)
+    else: print("closed", flush=True)
+os.read(0, 1)"""
     (here / "f").write_bytes(b"old")
-    file = os.open(here / "f", os.O_WRONLY)
-    os.write(file, b"n")
-    (there / "f").write_bytes(b"other")
-    os.close(os.dup(file))
-    with raises(errno.ESTALE):
-        os.close(file)
+    command = [*wrapper, sys.executable, "-c", script, there / "f"]
+    with subprocess.Popen(command, cwd=here.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+        assert program.stdout.readline() == f"{errno.ESTALE}\n"
+    assert (there / "f").read_bytes() == b"other"
+
+
+@on_s3
+def test_a_standard_output_arrives_and_outlasts_what_other_hosts_do_to_it(gate):
+    def program(name, stream):
+        with open(gate.here / name, "wb") as file:
+            command = ["cat"] if stream == "stdout" else [sys.executable, "-c", "import os\nwhile text := os.read(0, 9): os.write(2, text)"]
+            return stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, **{stream: file})).stdin
+
+    names = ["added", "emptied", "plain", "rotated"]
+    with contextlib.ExitStack() as stack:
+        inputs = [program(name, "stderr" if name == "plain" else "stdout") for name in names]
+        [pipe.write(b"12") for pipe in inputs]
+        wait_until(lambda: time.sleep(0.5) or gate.names() == set(names) and all(gate.stored(name) == b"12" for name in names))
+        shell("mv rotated old; printf +++ >>added; : >emptied", gate.there)
+        [pipe.write(b"3") for pipe in inputs]
+    # As on a disk.
+    assert {name: gate.stored(name) for name in gate.names()} == {"added": b"123++", "emptied": b"\0\x003", "plain": b"123", "old": b"123"}
 
 
 @on_s3

@@ -321,7 +321,7 @@ impl Descriptor {
         let handle = self.opened.handle;
         let author = Some(self.owner);
         let write = kernel.call(Kind::Write, &(node, offset, text.clone()), move |vfs, call| async move {
-            vfs.write(node, handle, Write { bytes: text.as_bytes(), offset, author, call: Some(call) }).await
+            vfs.write(node, handle, Write { bytes: text.as_bytes(), offset, author, thread: 0, call: Some(call) }).await
         });
         write.await
     }

@@ -214,7 +214,9 @@ impl Intents {
         }
         // The source of a rename can be missing in the store, if the directory exists only because the state has files below it.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
-        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing };
+        let is_catch_up =
+            self.leader.state(|state| intent.action.paths().any(|path| state.deferred_at(path).is_some()));
+        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing, is_catch_up };
         let mut copied = Vec::new();
         let is_mkdir = matches!(intent.action, Action::Mkdir { parents: false, .. });
         let stamp = is_mkdir.then(|| self.begin_new_directory(&mounted, &intent.store_path)).flatten();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use citius_understore::Error as StoreError;
+use citius_understore::{Bucket, Error as StoreError};
 use citius_wire::{Attributes, EntryKind, Failure, MountId, NamespacePath, Status};
 use futures::StreamExt;
 use futures::future::join;
@@ -38,10 +38,10 @@ impl Intents {
         if !principal.is_s3_endpoint() {
             self.keep_directory(path, parents).await?;
         }
-        // No condition keeps a marker from hiding another program's object. The catch-up asks for a deferred one.
-        let assumed = match reliance {
-            Reliance::Cached => self.resolver.assume_new(path, reliance, batch_cache).await,
-            Reliance::Never | Reliance::Recent => None,
+        // Without a condition, a marker may replace another program's object. The catch-up asks for a deferred one.
+        let assumed = match reliance == Reliance::Cached || self.checks_new_directories(path) {
+            true => self.resolver.assume_new(path, reliance, batch_cache).await,
+            false => None,
         };
         self.resolver.assume_parent(path, reliance, batch_cache);
         let (resolved, directory) = match assumed {
@@ -83,6 +83,12 @@ impl Intents {
         }
         let action = Action::Mkdir { path: path.to_string(), parents, attributes: attributes.cloned().map(Box::new) };
         Ok(Some(begin_intent(resolved.mounted.id, action, PriorVersions::default())))
+    }
+
+    fn checks_new_directories(&self, path: &NamespacePath) -> bool {
+        let mount = self.leader.state(|state| Some(state.mount_of(path)?.id));
+        let mounted = mount.and_then(|mount| self.leader.stores.get(mount));
+        mounted.as_ref().and_then(|mounted| mounted.open()?.bucket()).is_some_and(Bucket::checks_new_directories)
     }
 
     /// Prepares a hard link. It fails with `Unsupported` unless the file is stored in a folder, and at rest.

@@ -31,12 +31,14 @@ pub(super) struct StoreChange<'a> {
     pub(super) to: &'a StorePath,
     /// Whether the source of a rename is a directory that may exist only in the state.
     pub(super) may_be_missing: bool,
+    /// Whether a mkdir was acknowledged already. A directory that another program has made then serves as well.
+    pub(super) is_catch_up: bool,
 }
 
 impl StoreChange<'_> {
     /// Carries out the intent for the first time, and puts the files that it has copied into `copied`.
     pub(super) async fn act(self, copied: &mut Vec<MovedFile>) -> StoreResult {
-        let Self { store, intent, at, to, may_be_missing } = self;
+        let Self { store, intent, at, to, may_be_missing, is_catch_up } = self;
         let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
         // Paths below a link to a directory may be cached too.
@@ -46,6 +48,9 @@ impl StoreChange<'_> {
         let scope = if is_one_name { ChangedScope::Name } else { ChangedScope::Tree };
         match &intent.action {
             Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
+            Action::Mkdir { .. } if is_catch_up => {
+                mkdir_all_missing(store, at, at.parent().as_ref()).await.map(|_| ChangedScope::Name)
+            }
             Action::Mkdir { parents: false, .. } => store.mkdir_missing(at).await.map(|()| ChangedScope::Name),
             Action::Link { .. } => {
                 let token = seen.source.unwrap_or_else(VersionToken::empty);
@@ -84,7 +89,7 @@ impl StoreChange<'_> {
     /// Only a rename that copies is continued, because its copies are already at the target. It moves the files that were
     /// there at `began_ms`, by the clock of the store.
     pub(super) async fn conclude(self, began_ms: u64) -> StoreResult {
-        let Self { store, intent, at, to, may_be_missing } = self;
+        let Self { store, intent, at, to, may_be_missing, .. } = self;
         let prior = &intent.versions;
         let as_seen = |stat: Stat| match stat.own.link {
             Some(_) if has_link(intent) => Stat::file(0, VersionToken::empty(), 0),
@@ -265,7 +270,10 @@ mod tests {
 
     async fn conclude(store: &dyn UnderStore, intent: &Intent) -> ChangedScope {
         let (at, to) = paths(intent);
-        StoreChange { store, intent, at: &at, to: &to, may_be_missing: false }.conclude(0).await.unwrap()
+        StoreChange { store, intent, at: &at, to: &to, may_be_missing: false, is_catch_up: false }
+            .conclude(0)
+            .await
+            .unwrap()
     }
 
     /// A rename once reported success if another program deleted the source between the check and the rename.
@@ -274,7 +282,14 @@ mod tests {
         let store = Bucket::default().mount("");
         let intent = intent(rename_action(), PriorVersions::default());
         let (at, to) = paths(&intent);
-        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false };
+        let change = StoreChange {
+            store: &*store,
+            intent: &intent,
+            at: &at,
+            to: &to,
+            may_be_missing: false,
+            is_catch_up: false,
+        };
         assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::NotFound { .. })));
         assert_eq!(
             StoreChange { may_be_missing: true, ..change }.act(&mut Vec::new()).await.unwrap(),
@@ -291,7 +306,7 @@ mod tests {
             bucket.put_object("from", "theirs");
             let store = bucket.mount("");
             let (at, to) = paths(&intent);
-            StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true }
+            StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true, is_catch_up: false }
                 .act(&mut Vec::new())
                 .await
                 .unwrap();
@@ -308,7 +323,14 @@ mod tests {
         bucket.put_object("to/f", "theirs");
         let store = bucket.mount("");
         let (at, to) = paths(&intent);
-        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false };
+        let change = StoreChange {
+            store: &*store,
+            intent: &intent,
+            at: &at,
+            to: &to,
+            may_be_missing: false,
+            is_catch_up: false,
+        };
         assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::AlreadyExists { .. })));
         assert_eq!(["from/f", "to/f"].map(|key| bucket.object(key).unwrap()), ["ours", "theirs"]);
     }

@@ -239,15 +239,17 @@ impl MetadataCache {
     }
 
     /// Call this before making a directory, and pass the result to [`MetadataCache::keep_new_directory`]. `None` unless
-    /// a stat has found nothing there, and nothing below it has changed since.
+    /// a stat or a listing has found nothing there, and nothing below it has changed since.
     pub(crate) fn begin_new_directory(
         &self,
         mount: MountId,
         path: &str,
         interval: SyncInterval,
     ) -> Option<ListingStamp> {
-        let missing_ms =
-            || self.last_with_time(mount, path).filter(|(found, _)| *found == Found::Nothing).map(|(_, ms)| ms);
+        let missing_ms = || {
+            let own = self.last_with_time(mount, path).filter(|(found, _)| *found == Found::Nothing);
+            own.map(|(_, ms)| ms).max(self.missing_since(mount, path))
+        };
         let stamp = self.begin_listing(mount, path, interval, missing_ms()?);
         missing_ms().map(|_| stamp)
     }

@@ -14,7 +14,7 @@ use crate::state::{BucketChange, State, Unstored, split};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// A directory is stored after this time without a change, or this long after its first one.
-const REST_MS: u64 = 200;
+const REST_MS: u64 = 1000;
 const DELAY_MS_MAX: u64 = 5000;
 /// Stamps alone wait this long. Most of those of a job's temporary files are gone by then.
 const STAMP_DELAY_MS: u64 = 60_000;

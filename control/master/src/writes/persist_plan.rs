@@ -2,7 +2,7 @@
 //!
 //! Each mount has its own slots on each worker, so an under-store that is down delays no other. Files go oldest first.
 //! One that failed waits for a growing time, and then goes to another worker if there is one. A `_SUCCESS` waits for
-//! the earlier files of its directory. A file that keeps growing is uploaded in proportion to time, and not at each close.
+//! the earlier files of its directory. A file that keeps changing is uploaded in proportion to time, and not at each close.
 //! Each new version cancels the upload of the last, so the writers of a file that never rests must give way now and then.
 
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId, is_temporary_path};
@@ -21,7 +21,7 @@ const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
 /// Pause after the first failure of a file; each further one doubles it, up to [`BACKOFF_MS_MAX`].
 const BACKOFF_MS_MIN: u64 = 250;
 const BACKOFF_MS_MAX: u64 = 30_000;
-/// After an upload has begun, a longer version of its file waits as if the upload went at this rate, up to [`PAUSE_MS_MAX`].
+/// After an upload has begun, a version of its file that is not shorter waits as if the upload went at this rate, up to [`PAUSE_MS_MAX`].
 const REUPLOAD_BYTES_PER_SECOND: u64 = 4 << 20;
 const PAUSE_MS_MAX: u64 = 60_000;
 /// Once pending versions of a path have replaced each other for this long, the next writer waits for an upload.
@@ -66,8 +66,9 @@ struct Streak {
     held_since_ms: Option<u64>,
 }
 
-/// Holds back the versions of a file that are longer than `length`.
+/// Holds back the later versions of a file that have at least its length.
 struct Pause {
+    file: FileKey,
     length: u64,
     until_ms: u64,
 }
@@ -112,8 +113,10 @@ impl PersistPlan {
     }
 
     fn is_paused(&self, state: &State, file: WrittenFile) -> bool {
-        file.length > REUPLOAD_BYTES_PER_SECOND
-            && self.pauses.get(&state.path_of(file)).is_some_and(|pause| file.length > pause.length)
+        let is_later = |pause: &Pause| file.key != pause.file && file.length >= pause.length;
+        file.length >= REUPLOAD_BYTES_PER_SECOND
+            && !self.hastened.contains(&file.key)
+            && self.pauses.get(&state.path_of(file)).is_some_and(is_later)
     }
 
     fn failure_count(&self, file: FileKey) -> u32 {
@@ -183,7 +186,7 @@ impl PersistPlan {
         for file in chosen.iter().filter_map(|key| state.file(*key)).filter(|it| it.length >= REUPLOAD_BYTES_PER_SECOND)
         {
             let until_ms = now_ms + (file.length / REUPLOAD_BYTES_PER_SECOND * 1000).min(PAUSE_MS_MAX);
-            self.pauses.insert(state.path_of(file), Pause { length: file.length, until_ms });
+            self.pauses.insert(state.path_of(file), Pause { file: file.key, length: file.length, until_ms });
         }
         chosen
     }

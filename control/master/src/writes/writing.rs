@@ -1,6 +1,6 @@
 //! Files being written: create, lease renewal, completion and publication.
 
-use citius_understore::VersionToken;
+use citius_understore::{Bucket, VersionToken};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
     ADMIN_USER, Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Operation, Origin,
@@ -161,10 +161,14 @@ impl Writes {
                     attributes,
                 };
                 self.claim_name(user, new, terms, batch_cache).await?;
-                let made = self
-                    .intents
-                    .ensure_parent(&resolved, path, directory, parents.then_some(reliance), batch_cache)
-                    .await?;
+                let may_lack_directory = terms.is_some_and(|terms| terms.is_tentative)
+                    && user.is_superuser()
+                    && self.leader.state(|state| state.is_bucket(resolved.mounted.id));
+                let parents = parents.then_some(reliance);
+                let made = match self.intents.ensure_parent(&resolved, path, directory, parents, batch_cache).await {
+                    Err(failure) if failure.status == Status::NotFound && may_lack_directory => Vec::new(),
+                    made => made?,
+                };
                 if !made.is_empty() {
                     self.intents.note_new_directories(principal, made).await?;
                 }
@@ -297,8 +301,11 @@ impl Writes {
         let mut created = self.write_grantor(&principal.user)?.grant(started);
         created.is_upload_overdue = write_type == WriteType::AsyncThrough && self.is_upload_overdue(path);
         created.is_new_file = self.leader.state(|state| state.is_new_file_with_terms(file));
-        if write_type.is_persisted_at_close() && self.leader.stores.find(mount)?.is_remote() {
+        let mounted = self.leader.stores.find(mount)?;
+        if write_type.is_persisted_at_close() && mounted.is_remote() {
             created.metadata = self.metadata_for_close(file);
+            let bucket = mounted.open().and_then(|store| store.bucket());
+            created.copies_within = bucket.is_some_and(Bucket::copies_ranges).then_some(mount);
         }
         Ok(Outcome::Created(created))
     }
@@ -355,6 +362,7 @@ impl WriteGrantor<'_> {
             is_upload_overdue: false,
             is_new_file: false,
             metadata: None,
+            copies_within: None,
         })
     }
 }

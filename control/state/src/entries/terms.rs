@@ -19,8 +19,17 @@ use citius_wire::{
 };
 
 const ALL_RIGHTS: u32 = 0o777;
+/// The [format](crate::LOG_FORMAT) of the log from which on a write can be tentative.
+const TENTATIVE_FORMAT: u32 = 3;
 
 impl State {
+    /// See [`WriteTerms::is_tentative`].
+    pub fn is_tentative(&self, file: WrittenFile) -> bool {
+        self.log_format >= TENTATIVE_FORMAT
+            && file.is_leased()
+            && self.objects.terms(file.key).is_some_and(|terms| terms.is_tentative)
+    }
+
     /// Compares the version at a path with the condition of a change.
     ///
     /// # Errors

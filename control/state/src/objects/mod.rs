@@ -9,7 +9,7 @@ mod keys;
 mod uploads;
 
 use super::State;
-use super::command::{Caller, Reply};
+use super::command::{Caller, Effect, Reply};
 use super::cow::CowMap;
 use super::entries::{EntryLoader, Field, PropertyEntry};
 use citius_wire::{AccessKey, Failure, FileKey, ObjectChange, Part, Properties, Status, Upload, WriteTerms};
@@ -182,13 +182,14 @@ impl State {
         change: &ObjectChange,
         caller: Option<Caller>,
         now_ms: u64,
+        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         match change {
             ObjectChange::SetTerms(file, terms) => self.set_terms(*file, terms, caller, now_ms)?,
             ObjectChange::SetProperties { path, version, changes } => self.set_properties(path, *version, changes)?,
             ObjectChange::BeginUpload(name, properties) => self.begin_upload(name, properties, now_ms)?,
             ObjectChange::AddPart(name, part) => self.add_part(name, part, now_ms)?,
-            ObjectChange::AbortUpload(name) => self.abort_upload(name, now_ms)?,
+            ObjectChange::AbortUpload(name) => self.abort_upload(name, now_ms, effects)?,
             ObjectChange::ForgetUpload(name) => self.objects.forget_upload(name),
             ObjectChange::AddKey(key) => self.objects.add_key(key)?,
             ObjectChange::RemoveKey(name) => self.objects.remove_key(name)?,

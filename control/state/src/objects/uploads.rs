@@ -3,6 +3,8 @@
 
 use super::{Objects, Weighed};
 use crate::State;
+use crate::command::Effect;
+use crate::files::{AbortReason, WrittenFile};
 use citius_wire::{
     Failure, NamespacePath, PART_NUMBER_MAX, Part, Properties, Status, UPLOADS_LISTED_MAX, Upload, UploadId,
     UploadName, UploadPhase,
@@ -89,12 +91,20 @@ impl State {
         listed(all.filter(|it| now_ms.saturating_sub(it.changed_ms) >= lifetime_ms(it)))
     }
 
-    pub(super) fn abort_upload(&mut self, name: &UploadName, now_ms: u64) -> Result<(), Failure> {
+    pub(super) fn abort_upload(
+        &mut self,
+        name: &UploadName,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Failure> {
         self.objects.check_open(name)?;
         let writer = self.resolve(&NamespacePath::parse(&name.path)?).ok().and_then(|found| found.writer);
-        let completed = writer.and_then(|file| self.objects.terms.entries.get(&file.key.to_string())?.completes);
-        if completed.is_some_and(|(id, _)| id == name.id) {
-            return Err(Failure::new(Status::FileBusy, "the upload is being completed"));
+        let completed = |file: &WrittenFile| Some(self.objects.terms(file.key)?.completes?.0);
+        if let Some(file) = writer.filter(|file| completed(file) == Some(name.id)) {
+            if !self.is_tentative(file) {
+                return Err(Failure::new(Status::FileBusy, "the upload is being completed"));
+            }
+            self.abort_write(self.find_write(file.key)?, AbortReason::Deleted, effects);
         }
         self.objects.set_phase(name, UploadPhase::Aborted, now_ms);
         Ok(())

@@ -55,7 +55,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Seal => either::<Seal>(head),
         Kind::Stage => either::<Stage>(head),
         Kind::Publish => either::<Publish>(head),
-        Kind::Extend => either::<Extend>(head),
+        Kind::Patch => either::<Patch>(head),
         Kind::Put => either::<Put>(head),
         Kind::Get => either::<Get>(head),
         Kind::Free => either::<Free>(head),
@@ -256,7 +256,7 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Write>("write", Ok(Done {}), &[]);
     s.ask("seal", &Seal { handle, index: 1, length: 5 }, &[]);
     s.answer::<Seal>("seal", Ok(Done {}), &[]);
-    s.ask("stage", &Stage { handle, index: 1, length: 5 }, &[]);
+    s.ask("stage", &Stage { handle, index: 1, length: 5, copied: Vec::new() }, &[]);
     s.answer::<Stage>("stage", Ok(Done {}), &[]);
     s.ask("stage_copy", &StageCopy { handle, capability: vec![7; 40] }, &[]);
     s.answer::<StageCopy>("stage_copy", Ok(Done {}), &[]);
@@ -266,8 +266,15 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Commit>("commit", Ok(Done {}), &[]);
     s.ask("publish", &Publish { handle, length: 5, closing: Default::default() }, &[]);
     s.answer::<Publish>("publish", Ok(Published { file, has_attributes: false }), &[]);
-    s.ask("extend", &Extend { handle, source: Attach { capability: vec![7; 40] }, added: b"more".to_vec() }, &[]);
-    s.answer::<Extend>("extend", Ok(Done {}), &[]);
+    let source = Attach { capability: vec![7; 40] };
+    let copied = vec![CopiedRange { offset: 1, source: source.clone(), range: 2..4 }];
+    s.ask("stage.copied", &Stage { handle, index: 0, length: 5, copied }, &[]);
+    let patch = Patch { handle, source, bytes: b"more".to_vec(), block: None };
+    s.ask("extend", &patch, &[]);
+    s.answer::<Patch>("extend", Ok(Patched { is_understood: false }), &[]);
+    let block = Some(PatchedBlock { index: 1, length: 9, changed: vec![0..1, 6..9] });
+    s.ask("patch", &Patch { block, ..patch }, &[]);
+    s.answer::<Patch>("patch", Ok(Patched { is_understood: true }), &[]);
     let content = b"content".to_vec();
     s.ask(
         "put",
@@ -659,6 +666,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
             read_type: ReadType::CachePromote,
         })),
         Outcome::Created(Box::new(Created {
+            copies_within: None,
             is_upload_overdue: false,
             file: FileKey([6; 16]),
             place: Place(77),

@@ -13,7 +13,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `state`, `attempts` | the decisions, as pure state machines: about changes and conflicts; about retries |
-//! | `publishing` | carries them out on a writer: streams, starts again, publishes |
+//! | `publishing` | carries them out on a writer: takes the path, starts again, publishes |
+//! | `streaming` | gives the writer the content, and reuses what has not changed |
 //! | `tracked`, `base` | the file in the cluster, which readers use too; its version |
 //! | `descriptors` | the further calls that a mount needs for POSIX descriptors |
 //! | `write_back` | a new file that is published after its close |
@@ -23,11 +24,11 @@
 //! - After a change has failed or was cancelled, nothing is published.
 //! - A publication never drops what another client has published since the base, unless the draft was emptied first.
 //!   Appended bytes go after the other's version, also if that has renamed the file; any other change fails with
-//!   `Conflict`.
+//!   `Conflict`. Only [`Draft::publish_output`] makes an exception.
 //! - A draft with a stable id never changes, or switches to, another file that has taken its path.
 //!
-//! Budget: a new file costs what it costs the client. Each further publication reads and writes the whole file, unless
-//! it adds a little to a pending version: that costs what is added. One that only adds bytes costs a log entry for its
+//! Budget: a new file costs what it costs the client. A further publication costs about what has changed, if the bucket
+//! copies the rest or the base is pending; otherwise the whole file. One that only adds bytes costs a log entry for its
 //! series.
 
 mod attempts;
@@ -38,6 +39,7 @@ mod saved;
 mod spool;
 mod spool_file;
 mod state;
+mod streaming;
 mod tracked;
 mod write_back;
 
@@ -100,6 +102,8 @@ pub struct Draft {
     owner: Owner,
     /// See [`Draft::hold_back_temporary`].
     may_hold_back: bool,
+    /// False after a writer has failed that had reused bytes of the base, until there is another base.
+    may_reuse: bool,
     /// The write of the last [`Draft::try_to_publish`], if that may have succeeded in spite of its error.
     unanswered: Option<FileKey>,
     /// See [`Draft::take_rebased`].
@@ -254,6 +258,7 @@ impl Draft {
             options,
             owner,
             may_hold_back: false,
+            may_reuse: true,
             unanswered: None,
             is_rebased: false,
         }
@@ -273,6 +278,7 @@ impl Draft {
         self.state.reset(base.as_ref().map(|base| base.version.length));
         self.file.base = base;
         self.unanswered = None;
+        self.may_reuse = true;
         self.spool.clear();
     }
 

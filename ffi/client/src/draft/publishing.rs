@@ -4,7 +4,8 @@
 use super::attempts::Attempts;
 use super::base::{Base, FileVersion, Series, lasting_metadata};
 use super::state::{Found, Phase, State, Step, Verdict};
-use super::{CHUNK_BYTES, Draft, Owner, open_if_there};
+use super::streaming::End;
+use super::{Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
 use citius_rpc::Runtime;
 use citius_wire::{ClientId, Expected};
@@ -130,7 +131,11 @@ impl Draft {
         if is_weaker {
             self.abort_writer_for_restart().await;
         }
-        let result = Box::pin(self.write_out(&before_close, &self.retries())).await;
+        let mut result = Box::pin(self.write_out(&before_close, &self.retries())).await;
+        if result.is_err() && self.end_reusing() {
+            self.abort_writer_for_restart().await;
+            result = Box::pin(self.write_out(&before_close, &self.retries())).await;
+        }
         if result.is_err() && self.can_start_over() {
             self.abort_writer_for_restart().await;
             self.state.finish();
@@ -141,6 +146,15 @@ impl Draft {
             self.state.stay_dirty();
         }
         self.prepare_appends().await
+    }
+
+    /// As [`Draft::publish_interim`], for a standard output that is written at offsets. What other clients then do to its
+    /// content causes no conflict: its next bytes go over theirs, as on a disk.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn publish_output(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
+        self.publish_interim(before_close).await.map(|()| self.state.make_output())
     }
 
     /// That of the running call.
@@ -167,9 +181,10 @@ impl Draft {
     }
 
     /// Some failures cost only the writer. A file that the journals have no room for can still go straight to its
-    /// bucket, and appended bytes can follow those that another program has just written.
+    /// bucket, appended bytes can follow those that another program has just written, and reused ones can be sent.
     fn soften(&mut self, error: Error) -> Error {
         let can_go_on = match error.status() {
+            status if status != Status::TimedOut && self.end_reusing() => true,
             Status::NoSpace | Status::Aborted => self.end_holding_back(),
             Status::Conflict => self.writer.is_some() && self.has_only_appended() && self.file.version().is_none(),
             _ => false,
@@ -178,7 +193,7 @@ impl Draft {
     }
 
     /// Whether the spool has all that another writer needs.
-    fn can_start_over(&self) -> bool {
+    pub(super) fn can_start_over(&self) -> bool {
         let is_spooled = self.state.is_spooled() && (self.spool.bytes() > 0 || self.spool.has_room(1));
         is_spooled && !self.state.has_failed() && self.is_dirty()
     }
@@ -325,6 +340,13 @@ impl Draft {
                 self.rebase(file)?;
                 self.file.identify().await
             }
+            Verdict::Overlay => {
+                let file = file.expect("another version was found");
+                self.state.overlay(file.len());
+                self.file.read_through(file);
+                self.is_rebased = true;
+                Ok(())
+            }
             Verdict::Proceed => {
                 if let (Found::Base, Some(file)) = (found, file) {
                     self.file.read_through(file);
@@ -338,35 +360,8 @@ impl Draft {
         // The end of the file moves if another client has appended.
         self.writer().await?;
         let start = offset.unwrap_or(self.length());
-        self.stream_until(start).await?;
+        self.stream_until(End::Before(start)).await?;
         Box::pin(self.writer().await?.append(bytes)).await.map(|()| start)
-    }
-
-    pub(super) async fn stream_until(&mut self, end: u64) -> Result<(), Error> {
-        let mut chunk = vec![0; (end - self.streamed()).min(CHUNK_BYTES) as usize];
-        while self.streamed() < end {
-            chunk.truncate((end - self.streamed()) as usize);
-            self.fill(&mut chunk, self.streamed()).await?;
-            Box::pin(self.writer().await?.append(&chunk)).await?;
-        }
-        Ok(())
-    }
-
-    /// Gives the writer all content by reusing the base, if bytes were only added and the cluster can do that.
-    async fn extend_base(&mut self) -> Result<(), Error> {
-        let Some(base) = self.extended_version() else { return Ok(()) };
-        let Some(file) = self.file.content().await?.cloned() else { return Ok(()) };
-        let count = self.length() - base.length;
-        if !self.writer().await?.can_extend(&file, count) {
-            return Ok(());
-        }
-        let mut added = vec![0; count as usize];
-        self.spool.overlay(base.length, &mut added)?;
-        if self.writer().await?.extend(&file, &added).await.is_err() {
-            // Writing all bytes either works, or finds the reason.
-            self.rewind().await?;
-        }
-        Ok(())
     }
 
     pub(super) async fn write_out(
@@ -374,11 +369,10 @@ impl Draft {
         before_close: impl Fn(FileKey, u64),
         retries: &Retries,
     ) -> Result<(), Error> {
-        if self.writer().await?.position() == 0 && self.is_dirty() {
-            Box::pin(self.extend_base()).await?;
-        }
+        // Another client may have changed the file.
+        self.writer().await?;
         if self.is_dirty() {
-            self.stream_until(self.length()).await?;
+            self.stream_until(End::OfFile).await?;
             let write = self.writer().await?.key();
             Box::pin(self.name_series(write)).await;
             before_close(write, self.length());

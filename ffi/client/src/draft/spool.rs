@@ -123,6 +123,14 @@ impl Spool {
         if range.is_empty() { Vec::new() } else { self.ranges.gaps(&range).collect() }
     }
 
+    /// The parts of a range that it has.
+    pub(super) fn written(&self, range: Range<u64>) -> Vec<Range<u64>> {
+        let gaps = self.gaps(range.clone());
+        let starts = [range.start].into_iter().chain(gaps.iter().map(|gap| gap.end));
+        let ends = gaps.iter().map(|gap| gap.start).chain([range.end]);
+        starts.zip(ends).map(|(start, end)| start..end).filter(|part| !part.is_empty()).collect()
+    }
+
     /// After a failure, the range of `bytes` has unspecified content.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8], need: Need) -> Result<(), Error> {
         let range = offset..offset + bytes.len() as u64;

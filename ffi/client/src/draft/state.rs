@@ -48,6 +48,9 @@ pub(super) enum Origin {
     Joined,
     /// It is a later version of its base.
     Existing,
+    /// The same, but its program has not asked to show that base to others. So it is not hurt by what they do: as on a
+    /// disk, its writes go to their offsets in whatever version is there.
+    Output,
 }
 
 /// How the written bytes reach the cluster.
@@ -125,6 +128,8 @@ pub(super) enum Verdict {
     Proceed,
     /// The found file becomes the base, and the appended bytes move to its end.
     Rebase,
+    /// The found file becomes the base, and the written bytes stay where they are.
+    Overlay,
     Conflict,
 }
 
@@ -313,6 +318,9 @@ impl State {
             self.order = Order::Ascending { end: 0 };
         }
         let must_rewind = self.must_rewind(length, streamed)?;
+        if self.origin == Origin::Output {
+            self.origin = Origin::Existing;
+        }
         self.advance(if length == 0 { Phase::Replacing } else { Phase::Editing });
         if let Order::Ascending { end } | Order::Unspooled { end } = &mut self.order {
             *end = length.min(*end);
@@ -329,7 +337,7 @@ impl State {
     }
 
     /// Decides whether the draft may replace what its writer has found. A publication must never drop another client's
-    /// changes, unless the draft was emptied first.
+    /// changes, unless the draft was emptied first, or is an output that has written at the same offsets.
     pub(super) fn meet(&self, found: Found, has_stable_id: bool) -> Verdict {
         let can_move = self.phase <= Phase::Appending;
         match found {
@@ -338,6 +346,7 @@ impl State {
             Found::Nothing if !self.has_base() => Verdict::Proceed,
             Found::Nothing if can_move && self.origin == Origin::Joined && !has_stable_id => Verdict::Rebase,
             Found::OtherVersion { .. } if can_move => Verdict::Rebase,
+            Found::OtherVersion { .. } if self.origin == Origin::Output => Verdict::Overlay,
             // Several hosts have created it.
             Found::OtherVersion { length: 0 } if self.kept == 0 => Verdict::Proceed,
             Found::Nothing | Found::OtherVersion { .. } => Verdict::Conflict,
@@ -358,6 +367,20 @@ impl State {
             self.written(self.length..self.length + (appended.end - appended.start));
         }
         appended
+    }
+
+    /// Goes on with another base under the written bytes.
+    pub(super) fn overlay(&mut self, base_length: u64) {
+        self.intact = self.intact.min(base_length);
+        self.kept = base_length;
+        self.length = self.length.max(base_length);
+    }
+
+    /// See [`Origin::Output`]. It lasts until the next publication, or a new length.
+    pub(super) fn make_output(&mut self) {
+        if self.has_base() {
+            self.origin = Origin::Output;
+        }
     }
 
     /// Lets appended bytes go to whatever has the path at their publication.
@@ -392,7 +415,7 @@ impl State {
     }
 
     fn has_base(&self) -> bool {
-        matches!(self.origin, Origin::Joined | Origin::Existing)
+        matches!(self.origin, Origin::Joined | Origin::Existing | Origin::Output)
     }
 
     fn advance(&mut self, phase: Phase) {

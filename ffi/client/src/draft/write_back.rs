@@ -3,6 +3,7 @@
 
 use super::spool::Need;
 use super::state::{Progress, State, Step};
+use super::streaming::End;
 use super::{Draft, Error, FileKey, Status};
 
 impl Draft {
@@ -37,7 +38,7 @@ impl Draft {
     pub async fn prepare_publication(&mut self) {
         let prepare = async {
             self.writer().await?;
-            self.stream_until(self.length()).await?;
+            self.stream_until(End::OfFile).await?;
             self.writer().await?.prepare_close().await
         };
         if Box::pin(prepare).await.is_err() {

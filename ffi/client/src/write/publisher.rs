@@ -10,7 +10,7 @@ use crate::config::STAGES_OUTSTANDING_MAX;
 use crate::error::Error;
 use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file};
 use citius_rpc::{Channel, Checkout, Deadline, Fault, STOP_CHECK_INTERVAL, Usage, race};
-use citius_wire::{Closing, Failure, Handle, Owner, Publish, Published, Stage, StageCopy, Status};
+use citius_wire::{Closing, CopiedRange, Failure, Handle, Owner, Publish, Published, Stage, StageCopy, Status};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ pub(super) struct Publisher {
 struct StagingBlock {
     index: u32,
     length: u32,
+    copied: Vec<CopiedRange>,
     id: Option<u64>,
 }
 
@@ -70,8 +71,14 @@ impl<'a> Attempts<'a> {
 
 impl Publisher {
     /// Reports a sealed block. Waits while too many blocks are being staged.
-    pub(super) async fn stage(&mut self, target: Target<'_>, index: u32, length: u32) -> Result<(), Error> {
-        self.staging.push_back(StagingBlock { index, length, id: None });
+    pub(super) async fn stage(
+        &mut self,
+        target: Target<'_>,
+        index: u32,
+        length: u32,
+        copied: Vec<CopiedRange>,
+    ) -> Result<(), Error> {
+        self.staging.push_back(StagingBlock { index, length, copied, id: None });
         // With many open files, none keeps a connection for this.
         let (is_crowded, mut attempts) = (target.is_crowded(), Attempts::new(target)?);
         let unstaged_max = if is_crowded { 0 } else { STAGES_OUTSTANDING_MAX };
@@ -179,7 +186,12 @@ async fn exchange_stages(
     unstaged_max: usize,
 ) -> Result<(), Fault> {
     for block in staging.iter_mut().filter(|block| block.id.is_none()) {
-        block.id = Some(channel.queue(&Stage { handle, index: block.index, length: block.length }));
+        block.id = Some(channel.queue(&Stage {
+            handle,
+            index: block.index,
+            length: block.length,
+            copied: block.copied.clone(),
+        }));
     }
     channel.flush().await?;
     while staging.len() > unstaged_max {

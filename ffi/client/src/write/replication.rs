@@ -5,7 +5,9 @@ use crate::cluster::routes::Routes;
 use crate::error::Error;
 use crate::write::block_writer::{Target, no_worker_for_file};
 use citius_rpc::Usage;
-use citius_wire::{Attach, Commit, Created, Extend, Handle, Owner, Place, Request, Ring, WriteType};
+use citius_wire::{
+    Attach, Commit, Created, Handle, Owner, Patch, PatchedBlock, Place, Request, Ring, Status, WriteType,
+};
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
 
@@ -28,28 +30,43 @@ pub(super) async fn commit(target: Target<'_>, blocks: u32) -> Result<(), Error>
     Ok(())
 }
 
-/// Has all holders of a file of `blocks` blocks make it from a pending one, whose capability is `source`.
-pub(super) async fn extend(target: Target<'_>, blocks: u32, source: &[u8], added: &[u8]) -> Result<(), Error> {
-    let request = |handle| Extend { handle, source: Attach { capability: source.to_vec() }, added: added.to_vec() };
-    let mut calls = Vec::new();
-    for (holder, _) in commits(target.routes.ring(), target.created.place, blocks) {
-        calls.push(call(target, holder, request));
-    }
-    try_join_all(calls).await.map(drop)
+/// The content of a [`Patch`].
+pub(super) struct BlockPatch {
+    pub(super) source: Attach,
+    pub(super) block: PatchedBlock,
+    pub(super) bytes: Vec<u8>,
 }
 
-async fn call<R: Request>(target: Target<'_>, holder: Owner, request: impl Fn(Handle) -> R) -> Result<(), Error> {
+/// Has all holders of these blocks make them from those of a pending file.
+pub(super) async fn patch(target: Target<'_>, patches: &[BlockPatch]) -> Result<(), Error> {
+    let mut calls = Vec::new();
+    for BlockPatch { source, block, bytes } in patches {
+        let request =
+            |handle| Patch { handle, source: source.clone(), bytes: bytes.clone(), block: Some(block.clone()) };
+        for holder in holders(target.routes, target.created, block.index)? {
+            calls.push(call(target, holder, request));
+        }
+    }
+    match try_join_all(calls).await?.iter().all(|reply| reply.is_understood) {
+        true => Ok(()),
+        false => Err(Error::new(Status::Unsupported, "a worker of an earlier release cannot reuse changed blocks")),
+    }
+}
+
+async fn call<R: Request>(target: Target<'_>, holder: Owner, request: impl Fn(Handle) -> R) -> Result<R::Reply, Error> {
     let deadline = target.client.transfer_deadline();
     let mut retry = Retry::new(deadline, target.client);
     let attempt = || async {
         let (mut channel, handle) = target.attach(holder, Usage::Bulk, deadline).await?;
         let called = deadline.limit(channel.call(&request(handle))).await;
-        called.map(drop).map_err(|fault| (fault, channel.was_idle()))
+        called.map_err(|fault| (fault, channel.was_idle()))
     };
-    while let Err(failed) = attempt().await {
-        target.before_retry(&mut retry, holder, failed).await?;
+    loop {
+        match attempt().await {
+            Ok(reply) => return Ok(reply),
+            Err(failed) => target.before_retry(&mut retry, holder, failed).await?,
+        }
     }
-    Ok(())
 }
 
 /// One shard of each worker that holds blocks, and whether it owns one that has no copy on another host.

@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A search of more descriptors for a duplicate would cost more than most publications.
 const DESCRIPTORS_MAX: usize = 256;
+/// Standard output and standard error.
+const OUTPUTS: [&str; 2] = ["fdinfo/1", "fdinfo/2"];
 
 /// The process of a thread, which cannot be seen if it is in another namespace of processes, or is another user's.
 struct Process(PathBuf);
@@ -31,10 +33,20 @@ pub(super) async fn classify_close(node: NodeId, question: CloseQuestion, closer
         CloseQuestion::IsLastOfOpener(opener) => Process::of(closer).close_of_unwritten(node, opener),
         CloseQuestion::IsOfDuplicate => Process::of(closer).writes_to(node, &mount?).then_some(Close::OfDuplicate),
     };
-    match tokio::time::timeout(INSPECTION_TIMEOUT, tokio::task::spawn_blocking(classify)).await {
-        Ok(Ok(Some(close))) => close,
-        _ => Close::Unknown,
-    }
+    inspect(classify).await.unwrap_or(Close::Unknown)
+}
+
+/// Whether a file is the standard output or the standard error of any of these threads. False in doubt.
+pub(super) async fn is_output(node: NodeId, threads: Vec<u32>, mount: Option<String>) -> bool {
+    let has_output = move |process: Process| {
+        let entries = OUTPUTS.map(|output| process.0.join(output));
+        process.has_writer(&entries, node, mount.as_deref()?).then_some(())
+    };
+    inspect(move || threads.into_iter().map(Process::of).find_map(has_output)).await.is_some()
+}
+
+async fn inspect<T: Send + 'static>(look: impl FnOnce() -> Option<T> + Send + 'static) -> Option<T> {
+    tokio::time::timeout(INSPECTION_TIMEOUT, tokio::task::spawn_blocking(look)).await.ok()?.ok()?
 }
 
 impl Process {
@@ -61,15 +73,20 @@ impl Process {
         Some(Close::Last)
     }
 
-    /// False in doubt. Two mounts give one path the same inode number, so that alone proves nothing.
+    /// False in doubt.
     fn writes_to(&self, node: NodeId, mount: &str) -> bool {
         let entries: Vec<_> = self.entries().into_iter().flatten().take(DESCRIPTORS_MAX + 1).collect();
+        entries.len() <= DESCRIPTORS_MAX && self.has_writer(&entries, node, mount)
+    }
+
+    /// Two mounts give one path the same inode number, so that alone proves nothing.
+    fn has_writer(&self, entries: &[PathBuf], node: NodeId, mount: &str) -> bool {
         let is_on_mount = |descriptor: &Descriptor| {
             let mounts = std::fs::read(self.0.join("mountinfo")).unwrap_or_default();
             number_of_mount(&String::from_utf8_lossy(&mounts), descriptor.mount_id) == Some(mount)
         };
         let mut descriptors = entries.iter().filter_map(|entry| Descriptor::read(entry));
-        entries.len() <= DESCRIPTORS_MAX && descriptors.any(|found| found.writes_to(node) && is_on_mount(&found))
+        descriptors.any(|found| found.writes_to(node) && is_on_mount(&found))
     }
 }
 

@@ -1,7 +1,8 @@
 //! Publishes the logs that stay open. `tree/logs` has the rules.
 
+use super::descriptors::is_output;
 use super::server::Server;
-use crate::tree::{LOG_CHECK_INTERVAL, NodeId};
+use crate::tree::{LOG_CHECK_INTERVAL, LogKind, NodeId};
 use std::sync::Arc;
 
 impl Server {
@@ -9,15 +10,20 @@ impl Server {
     pub(super) async fn publish_logs(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(LOG_CHECK_INTERVAL).await;
-            for node in self.vfs.due_logs() {
-                tokio::spawn(Arc::clone(self).publish_log(node));
+            for (node, kind) in self.vfs.due_logs() {
+                tokio::spawn(Arc::clone(self).publish_log(node, kind));
             }
         }
     }
 
-    async fn publish_log(self: Arc<Self>, node: NodeId) {
+    async fn publish_log(self: Arc<Self>, node: NodeId, kind: LogKind) {
+        if let LogKind::Output(threads) = &kind
+            && !is_output(node, threads.clone(), self.number.clone()).await
+        {
+            return;
+        }
         let Some(_work) = self.begin_own_work() else { return };
-        if let Err(error) = self.vfs.publish_log(node).await {
+        if let Err(error) = self.vfs.publish_log(node, &kind).await {
             let inode = node.inode_number();
             tracing::warn!(inode, %error, "cannot publish a log yet; its bytes are kept unless its writer gets an error");
         }

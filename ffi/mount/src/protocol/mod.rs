@@ -9,7 +9,7 @@
 //! | `recalls` | empties the kernel's caches when their leases end |
 //! | `interrupts` | which signals end a call |
 //! | `retries` | recognizes the opens that the kernel repeats after `ESTALE` |
-//! | `descriptors` | whether a process closes its last descriptor of a file |
+//! | `descriptors` | whether a process closes its last descriptor of a file, or has it as its output |
 //! | `logs` | publishes the logs that stay open |
 //!
 //! The protocol is our own code because no library can take over a live mount and also pass files through: fuser

@@ -294,7 +294,12 @@ impl Server {
         let call = (kind & WRITE_OF_PAGE_CACHE == 0).then(|| request.call());
         let appends = flags & OFlags::APPEND.bits() != 0 && call.is_some();
         let (offset, author) = ((!appends).then_some(offset), (kind & WRITE_HAS_OWNER != 0).then_some(owner));
-        vfs.write(request.node, Handle(handle), Write { bytes: arguments.0, offset, author, call }).await?;
+        vfs.write(
+            request.node,
+            Handle(handle),
+            Write { bytes: arguments.0, offset, author, thread: request.thread, call },
+        )
+        .await?;
         self.meter.count_written(arguments.0.len());
         // `RWF_DSYNC`, or a mount with `sync`. After a write through its cache, the kernel sends an fsync by itself.
         if flags & SYNCHRONOUS != 0 && call.is_some() && Handle(handle).is_direct() {

@@ -51,6 +51,8 @@ pub(super) enum Publication {
     Requested,
     /// The time that a log has waited.
     Interim,
+    /// The same, for a standard output that is not appended to.
+    OfOutput,
 }
 
 impl Vfs {
@@ -255,6 +257,7 @@ impl Editor<'_> {
         let published = match publication {
             Publication::Requested => draft.publish_with(note).await,
             Publication::Interim => Box::pin(draft.publish_interim(note)).await,
+            Publication::OfOutput => Box::pin(draft.publish_output(note)).await,
         };
         if is_dirty {
             // The call may go on to give up locks. The next process must not find a failed draft then, and try it

@@ -27,6 +27,8 @@ pub struct Write<'a> {
     /// The process whose close publishes them, as an owner of locks. If it is unknown, any close of a writable handle
     /// does.
     pub author: Option<u64>,
+    /// The thread that writes.
+    pub thread: u32,
     /// A file has one such call at a time. `None` for the pages of a mapping, which can be written twice.
     pub call: Option<Call>,
 }
@@ -132,7 +134,7 @@ impl Vfs {
             }
             node.record.metadata.touch();
             node.authors.insert(write.author);
-            node.log.note_write(write.offset);
+            node.log.note_write(&write);
             node.written_by = write.call.map_or(node.written_by, |call| call.id);
             if !handle.has_truncated() && node.record.version.is_some_and(|version| version.length > 0) {
                 node.record.make_mutable();

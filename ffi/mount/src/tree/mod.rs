@@ -55,7 +55,7 @@ pub use directories::{DirEntry, ListingCache};
 pub use files::Write;
 pub use handle::{Attempt, Handle, OpenFlags, Opened};
 pub use leases::LeasedName;
-pub use logs::LOG_CHECK_INTERVAL;
+pub use logs::{LOG_CHECK_INTERVAL, LogKind};
 pub use metadata::{Accounts, Metadata, MetadataChange};
 pub use nodes::NodeId;
 pub use passthrough::{BackingFiles, BackingId};

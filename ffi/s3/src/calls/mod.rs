@@ -9,9 +9,11 @@
 //! | `writes` | put and copy |
 //! | `deletes` | delete, and the directories that vanish then |
 //! | `uploads` | multipart uploads, and their expiry |
+//! | `head_starts` | passes the parts of an upload on to the under-store, before its completion |
 
 mod buckets;
 mod deletes;
+mod head_starts;
 mod listings;
 mod reads;
 mod settings;
@@ -23,6 +25,7 @@ use crate::error::{Error, Result, refusal};
 use crate::limits::PIECES_MAX;
 use crate::objects::MetadataCache;
 use citius_client::{AsyncClient, TrafficMeter};
+use head_starts::HeadStarts;
 use http::StatusCode;
 use s3s::{S3Request, S3Response, S3Result, dto};
 use std::borrow::Cow;
@@ -39,6 +42,7 @@ pub(crate) struct Calls {
     /// The budget of the copied pieces of downloads.
     pieces: Arc<Semaphore>,
     metadata: Arc<MetadataCache>,
+    head_starts: Arc<HeadStarts>,
 }
 
 impl Calls {
@@ -49,6 +53,7 @@ impl Calls {
             meter: Arc::new(meter),
             pieces: Arc::new(Semaphore::new(PIECES_MAX)),
             metadata: Arc::default(),
+            head_starts: Arc::default(),
         }
     }
 

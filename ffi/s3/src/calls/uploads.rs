@@ -1,21 +1,24 @@
 //! Multipart uploads. The log has each upload and its list of parts, so any worker takes any request.
 //!
 //! A part does not tell its offset, so it is a hidden `async-through` file: safe in the journals, and deleted before it would be
-//! persisted, unless the upload is slow. The completion copies the parts into the object, within the cache.
+//! persisted, unless the upload is slow. The completion copies the parts into the object, within the cache; `head_starts`
+//! begins that early. A part that is copied within a bucket is a hidden object, and the bucket copies it again.
 
 use super::Calls;
 use super::deletes::DELETES_IN_FLIGHT_MAX;
 use super::listings::{LAST_UPLOAD, STORAGE_CLASS, entries_max};
-use super::writes::{Target, append, close, open_source};
+use super::writes::{Shortcuts, Target, append, append_file, close, open_source, retry_if_changed};
 use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
+use crate::limits::PIECE_BYTES;
 use crate::names::{Key, etag, now_ms, owner, timestamp};
 use crate::objects::RangeReader;
 use crate::payload::{ALGORITHMS, Algorithm, Payload};
 use crate::properties::{PARTS, encode_parts, properties_of};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use citius_client::{AsyncWriter, CreateOptions, FileKey, Status, WriteType};
+use citius_client::{AsyncFile, AsyncWriter, CreateOptions, FileKey, Status, WriteType};
 use citius_wire::{ObjectChange, PART_NUMBER_MAX, Part, UPLOAD_FILE_PREFIX, Upload, UploadId, UploadName, UploadPhase};
+use core::ops::Range;
 use core::time::Duration;
 use futures::{StreamExt as _, stream};
 use http::HeaderMap;
@@ -56,15 +59,13 @@ impl Calls {
     ) -> Result<S3Response<dto::UploadPartOutput>> {
         let (mut payload, input) = (Payload::receive(request.input.body.take(), &request).await?, &request.input);
         let stored = async {
-            let (upload, part, writer) =
-                self.begin_part(name_of(&input.bucket, &input.key, &input.upload_id)?, input.part_number).await?;
+            let (upload, _) = self.open_upload(name_of(&input.bucket, &input.key, &input.upload_id)?, false).await?;
+            let (part, writer) = self.begin_part(&upload, input.part_number, WriteType::AsyncThrough).await?;
             let mut crc = Crc64Nvme::new();
             self.receive(writer, &mut payload, |bytes| crc.update(bytes)).await?;
-            self.add_part(
-                upload,
-                Part { length: payload.length, digest: crc.finalize(), checksum: payload.verified.1.clone(), ..part },
-            )
-            .await
+            let checksum = payload.verified.1.clone();
+            let part = Part { length: payload.length, digest: crc.finalize(), checksum, ..part };
+            self.add_part(&upload, part.clone()).await.inspect(|_| self.pass_on(&upload, part))
         };
         let etag = Box::pin(stored).await;
         payload.discard_rest().await;
@@ -91,37 +92,57 @@ impl Calls {
             }
             Some(_) => return Err(refusal!(InvalidArgument, "the range of the source must be bytes=FIRST-LAST")),
         };
-        let (upload, part, mut writer) =
-            self.begin_part(name_of(&input.bucket, &input.key, &input.upload_id)?, input.part_number).await?;
+        let (upload, _) = self.open_upload(name_of(&input.bucket, &input.key, &input.upload_id)?, false).await?;
         Exchange::of(&request.extensions).allow_padding();
-        let (length, mut crc) = (range.end - range.start, Crc64Nvme::new());
-        close(append(&mut writer, RangeReader::new(file, range), |bytes| crc.update(bytes)).await, writer).await?;
-        let part = Part { length, digest: crc.finalize(), ..part };
-        let (last_modified, e_tag) = (Some(timestamp(part.modified_ms)), Some(self.add_part(upload, part).await?));
+        let part = match Box::pin(self.copy_part_in_store(&upload, input.part_number, &file, range.clone())).await {
+            Some(part) => part,
+            None => {
+                let (part, mut writer) = self.begin_part(&upload, input.part_number, WriteType::AsyncThrough).await?;
+                let (length, mut crc) = (range.end - range.start, Crc64Nvme::new());
+                close(append(&mut writer, RangeReader::new(file, range), |bytes| crc.update(bytes)).await, writer)
+                    .await?;
+                Part { length, digest: crc.finalize(), ..part }
+            }
+        };
+        let (last_modified, e_tag) = (Some(timestamp(part.modified_ms)), Some(self.add_part(&upload, part).await?));
         let copy_part_result = Some(dto::CopyPartResult { e_tag, last_modified, ..Default::default() });
         Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result, ..Default::default() }))
     }
 
+    /// `None` if the bytes must be read and written instead, which also finds the reason of a failure.
+    async fn copy_part_in_store(
+        &self,
+        upload: &Upload,
+        number: i32,
+        file: &AsyncFile,
+        range: Range<u64>,
+    ) -> Option<Part> {
+        if !file.is_in_bucket() {
+            return None;
+        }
+        let (part, mut writer) = self.begin_part(upload, number, WriteType::Through).await.ok()?;
+        close(writer.append_copy(file, range.clone()).await.map_err(Error::from), writer).await.ok()?;
+        let mut crc = Crc64Nvme::new();
+        crc.update(format!("{} from {}", file.info().version, range.start).as_bytes());
+        Some(Part { length: range.end - range.start, digest: crc.finalize(), ..part })
+    }
+
     /// Each attempt has a file of its own, so a retry never waits for the request that its client has given up.
-    async fn begin_part(&self, name: UploadName, number: i32) -> Result<(Upload, Part, AsyncWriter)> {
+    async fn begin_part(&self, upload: &Upload, number: i32, write_type: WriteType) -> Result<(Part, AsyncWriter)> {
         let Ok(number @ 1..=PART_NUMBER_MAX) = u16::try_from(number) else {
             return Err(refusal!(InvalidArgument, "parts have the numbers 1 to {PART_NUMBER_MAX}"));
         };
-        let ((upload, _), attempt) = (self.open_upload(name, false).await?, new_id()?);
-        let options = CreateOptions { write_type: WriteType::AsyncThrough, ..CreateOptions::default() };
+        let attempt = new_id()?;
+        let options = CreateOptions { write_type, ..CreateOptions::default() };
         let writer = Box::pin(self.parts.create(&upload.path_of_part(attempt), options)).await?;
-        Ok((
-            upload,
-            Part { number, attempt, length: 0, digest: [0; 8], modified_ms: now_ms(), checksum: Vec::new() },
-            writer,
-        ))
+        Ok((Part { number, attempt, length: 0, digest: [0; 8], modified_ms: now_ms(), checksum: Vec::new() }, writer))
     }
 
-    async fn add_part(&self, upload: Upload, part: Part) -> Result<ETag> {
+    async fn add_part(&self, upload: &Upload, part: Part) -> Result<ETag> {
         let added = self.client.change_objects(ObjectChange::AddPart(upload.name.clone(), part.clone())).await;
         let etag = etag_of(&part);
         if added.as_ref().is_err_and(|error| error.status() == Status::Aborted) {
-            self.delete_parts(&upload, vec![part]).await;
+            self.delete_parts(upload, vec![part]).await;
         }
         added.map(|()| etag).map_err(unless_ended)
     }
@@ -196,24 +217,61 @@ impl Calls {
         target: &Target,
         request: &S3Request<T>,
     ) -> Result<FileKey> {
-        let (mut writer, check) = (self.create(target).await?, checksum_of_content(&request.headers, parts));
-        Exchange::of(&request.extensions).allow_padding();
-        let filled = async {
-            let mut hasher = check.map(|(algorithm, _)| (algorithm.start)());
-            for part in parts {
-                let file = match self.parts.open(&upload.path_of_part(part.attempt)).await {
-                    Ok(file) if file.len() == part.length => file,
-                    Err(error) if !matches!(error.status(), Status::NotFound | Status::DataLost) => {
-                        return Err(error.into());
-                    }
-                    _ => return Err(refusal!(InvalidPart, "part {} is lost: upload it again", part.number)),
-                };
-                let hash = |bytes: &[u8]| hasher.iter_mut().for_each(|hasher| hasher.add(bytes));
-                append(&mut writer, RangeReader::new(file, 0..part.length), hash).await?;
+        let mut head_start = self.take_head_start(upload.name.id, parts, target).await;
+        let mut shortcuts = Shortcuts::Allowed;
+        loop {
+            let (mut writer, passed_on) = match head_start.take() {
+                Some(head_start) => head_start,
+                None => (self.create(target).await?, 0),
+            };
+            Exchange::of(&request.extensions).allow_padding();
+            let filled = async {
+                self.check_content(upload, parts, &request.headers).await?;
+                for part in &parts[passed_on..] {
+                    self.append_part(&mut writer, upload, part, shortcuts).await?;
+                }
+                Ok(())
+            };
+            let filled = Box::pin(filled).await;
+            let took_shortcut = passed_on > 0 || writer.has_reused();
+            match close(filled, writer).await {
+                Err(error) if took_shortcut && error.status() != Some(Status::TimedOut) => shortcuts = Shortcuts::None,
+                closed => return closed,
             }
-            check.zip(hasher).map_or(Ok(()), |((algorithm, given), hasher)| algorithm.verify(given, &hasher.finish()))
-        };
-        close(Box::pin(filled).await, writer).await
+        }
+    }
+
+    pub(super) async fn append_part(
+        &self,
+        writer: &mut AsyncWriter,
+        upload: &Upload,
+        part: &Part,
+        shortcuts: Shortcuts,
+    ) -> Result<()> {
+        append_file(writer, self.open_part(upload, part).await?, shortcuts).await
+    }
+
+    /// Verifies the checksum of a completion, if it has one that those of its parts do not prove.
+    async fn check_content(&self, upload: &Upload, parts: &[&Part], headers: &HeaderMap) -> Result<()> {
+        let Some((algorithm, given)) = checksum_of_content(headers, parts) else { return Ok(()) };
+        let mut hasher = (algorithm.start)();
+        for part in parts {
+            let mut reader = RangeReader::new(self.open_part(upload, part).await?, 0..part.length);
+            while reader.remaining() > 0 {
+                hasher.add(
+                    reader.next(false, PIECE_BYTES).await.map_err(|error| retry_if_changed(error.into()))?.as_ref(),
+                );
+            }
+        }
+        algorithm.verify(given, &hasher.finish())
+    }
+
+    async fn open_part(&self, upload: &Upload, part: &Part) -> Result<AsyncFile> {
+        match self.parts.open(&upload.path_of_part(part.attempt)).await {
+            Ok(file) if file.len() == part.length => Ok(file),
+            Err(error) if !matches!(error.status(), Status::NotFound | Status::DataLost) => Err(error.into()),
+            _ => Err(refusal!(InvalidPart, "part {} is lost: upload it again", part.number)),
+        }
     }
 
     pub(super) async fn abort_multipart_upload(
@@ -237,6 +295,7 @@ impl Calls {
         if upload.phase != UploadPhase::Aborted {
             let abort = || self.client.change_objects(ObjectChange::AbortUpload(name.clone()));
             self.client.in_turn(abort).await.map_err(unless_ended)?;
+            self.end_head_start(name.id);
             self.delete_parts(&upload, parts).await;
         }
         Ok(())

@@ -23,7 +23,14 @@ use s3s::{S3Request, S3Response};
 pub(super) struct Target {
     pub(super) key: Key,
     pub(super) terms: WriteTerms,
-    options: CreateOptions,
+    pub(super) options: CreateOptions,
+}
+
+/// Whether a write may take ways that can fail where sending all of its bytes would not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shortcuts {
+    Allowed,
+    None,
 }
 
 /// Opens the source that the input of a copy names, and checks its conditions.
@@ -234,14 +241,28 @@ impl Calls {
                 copied => return Ok(copied?.version),
             }
         }
-        let mut writer = self.create(target).await?;
-        exchange.allow_padding();
-        let filled = match source {
-            Some(file) => append(&mut writer, RangeReader::new(file, 0..u64::MAX), |_| ()).await,
-            None => Ok(()),
-        };
-        close(filled, writer).await
+        let mut shortcuts = Shortcuts::Allowed;
+        loop {
+            let mut writer = self.create(target).await?;
+            exchange.allow_padding();
+            let filled = match &source {
+                Some(file) => append_file(&mut writer, file.clone(), shortcuts).await,
+                None => Ok(()),
+            };
+            let has_reused = writer.has_reused();
+            match close(filled, writer).await {
+                Err(error) if has_reused && error.status() != Some(Status::TimedOut) => shortcuts = Shortcuts::None,
+                closed => return closed,
+            }
+        }
     }
+}
+
+pub(super) async fn append_file(writer: &mut AsyncWriter, file: AsyncFile, shortcuts: Shortcuts) -> Result<()> {
+    if shortcuts == Shortcuts::Allowed && writer.can_copy(&file, file.len()) {
+        return Ok(Box::pin(writer.append_copy(&file, 0..file.len())).await?);
+    }
+    append(writer, RangeReader::new(file, 0..u64::MAX), |_| ()).await
 }
 
 pub(super) async fn append(

@@ -111,6 +111,7 @@ impl State {
                     PendingFile { path: path.clone(), block_bytes, write_type: *write_type, ..PendingFile::default() };
                 self.writing.lock().unwrap().insert(file, writing);
                 Ok(Outcome::Created(Box::new(Created {
+                    copies_within: None,
                     is_upload_overdue: false,
                     file,
                     place,

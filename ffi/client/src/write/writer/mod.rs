@@ -8,9 +8,12 @@
 //! ```
 //!
 //! A small file stays in the buffer until it is closed. Then one request does all that is asked of a worker (`put`).
+//! Bytes that another file has already need not be sent (`reuse`).
 //!
 //! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it, the
 //! master discards the file, and no reader ever sees a part of it.
+
+mod reuse;
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::retry::Retry;
@@ -28,13 +31,14 @@ use crate::write::put::put;
 use crate::write::replication;
 use crate::write::unfinished::{self, Unfinished};
 use citius_rpc::{Deadline, yield_now};
-use citius_wire::units::{block_count, is_block_bytes};
+use citius_wire::units::is_block_bytes;
 use citius_wire::{
-    Attributes, ClientId, Closing, Created, EXTEND_BYTES_MAX, FileKey, MountId, NamespacePath, ObjectChange, Operation,
-    Outcome, PUT_BYTES_MAX, Persistence, Properties, ReservedCreate, Status, WriteTerms, WriteType,
+    Attributes, ClientId, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation, Outcome,
+    PUT_BYTES_MAX, Persistence, Properties, ReservedCreate, Status, WriteTerms, WriteType,
 };
 use core::fmt;
 use parking_lot::Mutex;
+use reuse::Reused;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,6 +90,7 @@ pub struct AsyncWriter {
     block_filled: u32,
     buffer: Vec<u8>,
     length: u64,
+    reused: Reused,
     /// Whether all of its content is with the workers, so that only the master is left to tell.
     is_with_workers: bool,
     failed: Option<Error>,
@@ -201,6 +206,7 @@ impl AsyncClient {
             block_filled: 0,
             buffer: Vec::new(),
             length: 0,
+            reused: Reused::default(),
             is_with_workers: false,
             failed: None,
             is_interrupted: false,
@@ -349,43 +355,16 @@ impl AsyncWriter {
             let room = (self.created.block_bytes - self.block_filled) as usize;
             let (part, rest) = bytes.split_at(bytes.len().min(room));
             self.is_interrupted = true;
+            if self.reused.has_unread() {
+                let result = Box::pin(self.send_unread()).await;
+                self.record_failure(result).await?;
+                self.is_interrupted = true;
+            }
             let result = self.fill_block(part).await;
             self.record_failure(result).await?;
             bytes = rest;
         }
         Ok(())
-    }
-
-    /// Whether [`AsyncWriter::extend`] is worth a try: this is an empty `async-through` file, `source` is a pending version of it that
-    /// is not small, and at most 2 MiB are added.
-    pub fn can_extend(&self, source: &AsyncFile, added_bytes: u64) -> bool {
-        let (info, created) = (source.info(), &self.created);
-        (self.length, created.write_type, info.persistence) == (0, WriteType::AsyncThrough, Persistence::Pending)
-            && (source.0.current().place(), info.block_bytes) == (created.place, created.block_bytes)
-            && info.length > PUT_BYTES_MAX as u64
-            && added_bytes <= EXTEND_BYTES_MAX as u64
-    }
-
-    /// Gives the file all of its content: that of `source`, and then `added`. The workers reuse the blocks that they have, so only
-    /// `added` is sent. The file is cached when it is read.
-    ///
-    /// # Errors
-    /// `InvalidArgument` unless [`AsyncWriter::can_extend`], or if workers have come or gone since `source` was written; `NotFound`
-    /// if it has been persisted meanwhile. As every failure, these end the writer: write all bytes with a new one.
-    pub async fn extend(&mut self, source: &AsyncFile, added: &[u8]) -> Result<(), Error> {
-        self.check_failure()?;
-        self.is_interrupted = true;
-        let length = source.len() + added.len() as u64;
-        let result = if self.can_extend(source, added.len() as u64) {
-            let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
-            let blocks = block_count(length, self.created.block_bytes) as u32;
-            replication::extend(target, blocks, &source.0.current().access().capability, added).await
-        } else {
-            Err(Error::new(Status::InvalidArgument, "the file cannot reuse these blocks: write all of its bytes"))
-        };
-        self.length = length;
-        self.is_with_workers = true;
-        self.record_failure(result).await
     }
 
     /// Completes the file. When this returns, the data is where the write type requires it, and readers see the file.
@@ -407,15 +386,22 @@ impl AsyncWriter {
     }
 
     /// For a write with terms: whether its path has no file.
-    pub(crate) fn is_new_file(&self) -> bool {
+    pub fn is_new_file(&self) -> bool {
         self.created.is_new_file
+    }
+
+    /// Replaces the terms of the write. Its object keeps the metadata of the old ones if it has got bytes already.
+    ///
+    /// # Errors
+    /// As [`WriteTerms`] says; `Aborted` if the write has ended.
+    pub async fn set_terms(&mut self, terms: WriteTerms) -> Result<(), Error> {
+        self.created.metadata = None;
+        AsyncClient(Arc::clone(&self.client)).change_objects(ObjectChange::SetTerms(self.key(), terms)).await
     }
 
     /// Replaces the terms of the write by these properties.
     pub(crate) async fn set_properties(&mut self, properties: Properties) -> Result<(), Error> {
-        self.created.metadata = None;
-        let terms = WriteTerms { properties, ..WriteTerms::default() };
-        AsyncClient(Arc::clone(&self.client)).change_objects(ObjectChange::SetTerms(self.key(), terms)).await
+        self.set_terms(WriteTerms { properties, ..WriteTerms::default() }).await
     }
 
     /// Discards the file, and waits briefly until its path is free. Dropping the writer does the same in the background.
@@ -479,7 +465,7 @@ impl AsyncWriter {
 
     /// Writes bytes that fit into the current block, and ends the block when it is full.
     async fn fill_block(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
-        if self.is_with_workers {
+        if self.is_with_workers || self.length < u64::from(self.index) * u64::from(self.created.block_bytes) {
             return Err(Error::new(Status::InvalidArgument, "the file has all of its content: close it"));
         }
         // The worker may have no room before other writers' blocks have reached their under-store.
@@ -559,7 +545,7 @@ impl AsyncWriter {
         // The last writes of a block may have to wait for their turn, like all others.
         let deadline = self.client.transfer_deadline();
         self.flush_buffer(false, deadline).await?;
-        if self.copies.is_empty() {
+        if !self.reused.forget_unread() && self.copies.is_empty() {
             return Err(Error::new(Status::Internal, "tried to seal a block without data"));
         }
         for copy in self.copies.drain(..) {
@@ -568,7 +554,7 @@ impl AsyncWriter {
         }
         if self.created.write_type.is_persisted_at_close() {
             let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
-            self.publisher.stage(target, self.index, self.block_filled).await?;
+            self.publisher.stage(target, self.index, self.block_filled, self.reused.take_ranges()).await?;
         }
         self.block_filled = 0;
         self.index = self.index.checked_add(1).ok_or_else(|| {
@@ -626,6 +612,7 @@ impl AsyncWriter {
         if core::mem::replace(&mut self.is_with_workers, true) {
             return Ok(());
         }
+        Box::pin(self.send_patches()).await?;
         let content = self.end_content().await?;
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
         match content {

@@ -1,0 +1,92 @@
+//! Gives the writer of a draft its content in order. Long unchanged parts of the base are reused if the writer can.
+
+use super::{CHUNK_BYTES, Draft};
+use crate::{AsyncFile, Error};
+use citius_wire::{PATCH_BYTES_MAX, PATCH_RANGES_MAX};
+use core::ops::Range;
+
+/// The usual part of an upload. A copied range that begins elsewhere would be read up to the next one.
+const PART_BYTES: u64 = 8 << 20;
+/// Bytes that are searched for the next change at once.
+const SEARCH_BYTES_MAX: u64 = 1 << 30;
+
+/// How far the content is streamed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    /// More follows from this offset on.
+    Before(u64),
+    OfFile,
+}
+
+impl Draft {
+    pub(super) async fn stream_until(&mut self, end: End) -> Result<(), Error> {
+        let mut chunk = Vec::new();
+        while self.streamed() < self.offset_of(end) {
+            let start = self.streamed();
+            if self.may_reuse && start < self.state.kept() && Box::pin(self.reuse_base(end)).await? {
+                continue;
+            }
+            let chunk_end = (start + 1).next_multiple_of(CHUNK_BYTES).min(self.offset_of(end));
+            chunk.resize((chunk_end - start) as usize, 0);
+            self.fill(&mut chunk, start).await?;
+            Box::pin(self.writer().await?.append(&chunk)).await?;
+        }
+        self.writer().await?.flush_patches().await
+    }
+
+    /// Makes the next writer get all bytes. Returns whether the present one has not.
+    pub(super) fn end_reusing(&mut self) -> bool {
+        self.writer.as_ref().is_some_and(|writer| writer.has_reused()) && core::mem::take(&mut self.may_reuse)
+    }
+
+    fn offset_of(&self, end: End) -> u64 {
+        match end {
+            End::Before(offset) => offset,
+            End::OfFile => self.length(),
+        }
+    }
+
+    /// Returns whether the writer has advanced.
+    async fn reuse_base(&mut self, end: End) -> Result<bool, Error> {
+        let Some(base) = self.file.content().await?.filter(|_| self.can_start_over()).cloned() else {
+            return Ok(false);
+        };
+        let block = self.writer().await?.patchable_block(&base);
+        if let Some(block) = block.filter(|block| end == End::OfFile || block.end <= self.offset_of(end)) {
+            return self.patch_block(&base, block.start..block.end.min(self.length())).await;
+        }
+        let Some(range) = self.unchanged_parts(self.offset_of(end)) else { return Ok(false) };
+        let writer = self.writer().await?;
+        if !writer.can_copy(&base, range.end - range.start) {
+            return Ok(false);
+        }
+        writer.append_copy(&base, range).await.map(|()| true)
+    }
+
+    /// The bytes of the base from the writer's position to the next change, if they make a part.
+    fn unchanged_parts(&self, end: u64) -> Option<Range<u64>> {
+        let start = self.streamed();
+        let gaps = self.spool.gaps(start..end.min(self.state.kept()).min(start + SEARCH_BYTES_MAX));
+        let gap = gaps.into_iter().next().filter(|gap| gap.start == start && start.is_multiple_of(PART_BYTES))?;
+        // No copy follows the end of the base, so the parts behind it may begin anywhere.
+        let end = if gap.end == self.state.kept() { gap.end } else { gap.end - gap.end % PART_BYTES };
+        (end - start >= PART_BYTES).then_some(start..end)
+    }
+
+    /// Returns false if too much of the block has changed.
+    async fn patch_block(&mut self, base: &AsyncFile, block: Range<u64>) -> Result<bool, Error> {
+        let changed = self.spool.written(block.clone());
+        let count = changed.iter().map(|range| range.end - range.start).sum::<u64>() as usize;
+        let was_cut = self.state.kept() < base.len().min(block.end);
+        if was_cut || count > PATCH_BYTES_MAX || changed.len() > PATCH_RANGES_MAX {
+            return Ok(false);
+        }
+        let mut bytes = Vec::with_capacity(count);
+        for range in &changed {
+            let filled = bytes.len();
+            bytes.resize(filled + (range.end - range.start) as usize, 0);
+            self.spool.overlay(range.start, &mut bytes[filled..])?;
+        }
+        self.writer().await?.append_patched(base, block.end, &changed, bytes).await.map(|()| true)
+    }
+}

@@ -1,0 +1,213 @@
+//! Gives a file bytes that another one has, without sending them to where they are already.
+//!
+//! | the other file | this one | who reuses them | unit |
+//! |---|---|---|---|
+//! | is in the same bucket | is persisted by its close | the bucket copies them | any long range |
+//! | is the pending version before it | is `async-through` | the workers' journals share them | a block, with its changes |
+//!
+//! Both are shortcuts that a store or a worker may refuse. That ends the writer like any failure, and the next one
+//! should get all bytes.
+
+use super::AsyncWriter;
+use crate::error::Error;
+use crate::read::file::AsyncFile;
+use crate::write::block_writer::Target;
+use crate::write::replication::{self, BlockPatch};
+use citius_wire::{
+    Attach, COPIED_RANGES_MAX, CopiedRange, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PUT_BYTES_MAX, PatchedBlock,
+    Persistence, Status, WriteType,
+};
+use core::ops::Range;
+
+/// Fewer bytes are sent faster than a store copies them.
+const COPIED_BYTES_MIN: u64 = 1 << 20;
+/// The publisher answers for a range only when most of it is copied, and must do so in time.
+const COPIED_BYTES_MAX: u64 = 1 << 30;
+const READ_BYTES_MAX: u64 = 4 << 20;
+const PATCHES_IN_FLIGHT_MAX: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Reused {
+    /// The copied ranges that begin in the current block.
+    ranges: Vec<CopiedRange>,
+    /// The content of the current block, as long as all of it is copied. Such a block is not written.
+    unread: Vec<(AsyncFile, Range<u64>)>,
+    /// Blocks that their holders have not got yet.
+    patches: Vec<BlockPatch>,
+    has_any: bool,
+}
+
+impl Reused {
+    pub(super) fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
+    /// Returns whether there were any.
+    pub(super) fn forget_unread(&mut self) -> bool {
+        !core::mem::take(&mut self.unread).is_empty()
+    }
+
+    pub(super) fn take_ranges(&mut self) -> Vec<CopiedRange> {
+        core::mem::take(&mut self.ranges)
+    }
+}
+
+impl AsyncWriter {
+    /// Whether it has got bytes by [`AsyncWriter::append_copy`] or [`AsyncWriter::append_patched`]. If it has failed, a
+    /// writer without them may succeed.
+    pub fn has_reused(&self) -> bool {
+        self.reused.has_any
+    }
+
+    /// Whether its bucket can copy this many bytes of a file by itself.
+    pub fn can_copy(&self, source: &AsyncFile, bytes: u64) -> bool {
+        let info = source.info();
+        (Some(info.mount), info.persistence) == (self.created.copies_within, Persistence::Persisted)
+            && (bytes > COPIED_BYTES_MIN || bytes > 0 && self.reused.has_unread())
+            && self.reused.ranges.len() < COPIED_RANGES_MAX
+    }
+
+    /// Appends a range of a file, which the bucket copies. The bytes are read only for a block that has others too, or
+    /// if the whole source is cached: the new file is then cached as well.
+    ///
+    /// # Errors
+    /// `InvalidArgument` unless [`AsyncWriter::can_copy`]. Otherwise as [`AsyncFile::read_at`] and [`AsyncWriter::append`].
+    pub async fn append_copy(&mut self, source: &AsyncFile, range: Range<u64>) -> Result<(), Error> {
+        self.check_failure()?;
+        self.is_interrupted = true;
+        let result = Box::pin(self.copy_range(source, range)).await;
+        self.record_failure(result).await
+    }
+
+    /// The range in the file of the block that [`AsyncWriter::append_patched`] could make from `source` now. That must be
+    /// the pending version before this `async-through` file, and not small.
+    pub fn patchable_block(&self, source: &AsyncFile) -> Option<Range<u64>> {
+        let (info, created) = (source.info(), &self.created);
+        let is_patchable = (created.write_type, info.persistence) == (WriteType::AsyncThrough, Persistence::Pending)
+            && (source.0.current().place(), info.block_bytes) == (created.place, created.block_bytes)
+            && self.length.is_multiple_of(created.block_bytes.into())
+            && info.length > self.length.max(PUT_BYTES_MAX as u64);
+        is_patchable.then(|| self.length..self.length + u64::from(created.block_bytes))
+    }
+
+    /// Appends the same block of `source` with changes, of which `bytes` is the content: at most 2 MiB in 4,096 ranges. Only
+    /// the file's last block may `end` early. All offsets are those of the file. The block is cached when it is read.
+    ///
+    /// # Errors
+    /// `InvalidArgument` unless that is an [`AsyncWriter::patchable_block`], or if workers have come or gone since `source`
+    /// was written; `NotFound` if it has been persisted meanwhile. A later call may be the one that returns these two.
+    pub async fn append_patched(
+        &mut self,
+        source: &AsyncFile,
+        end: u64,
+        changed: &[Range<u64>],
+        bytes: Vec<u8>,
+    ) -> Result<(), Error> {
+        self.check_failure()?;
+        self.is_interrupted = true;
+        let start = self.length;
+        let is_valid = self.patchable_block(source).is_some_and(|block| start < end && end <= block.end)
+            && changed.iter().all(|range| start <= range.start && range.end <= end)
+            && changed.len() <= PATCH_RANGES_MAX
+            && bytes.len() <= PATCH_BYTES_MAX;
+        if !is_valid {
+            return self.record_failure(Err(cannot_reuse())).await;
+        }
+        let changed = changed.iter().map(|range| (range.start - start) as u32..(range.end - start) as u32).collect();
+        let block = PatchedBlock { index: self.index, length: (end - start) as u32, changed };
+        self.reused.patches.push(BlockPatch { source: capability_of(source), block, bytes });
+        self.reused.has_any = true;
+        self.length = end;
+        self.index += 1;
+        let is_due = self.reused.patches.len() >= PATCHES_IN_FLIGHT_MAX;
+        let result = if is_due { Box::pin(self.send_patches()).await } else { Ok(()) };
+        self.record_failure(result).await
+    }
+
+    /// Waits until the workers have all patched blocks, so that none can fail later.
+    pub(crate) async fn flush_patches(&mut self) -> Result<(), Error> {
+        if self.reused.patches.is_empty() {
+            return Ok(());
+        }
+        self.check_failure()?;
+        self.is_interrupted = true;
+        let result = Box::pin(self.send_patches()).await;
+        self.record_failure(result).await
+    }
+
+    pub(super) async fn send_patches(&mut self) -> Result<(), Error> {
+        let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
+        replication::patch(target, &core::mem::take(&mut self.reused.patches)).await
+    }
+
+    async fn copy_range(&mut self, source: &AsyncFile, mut rest: Range<u64>) -> Result<(), Error> {
+        if rest.is_empty() || rest.end > source.len() || !self.can_copy(source, rest.end - rest.start) {
+            return Err(cannot_reuse());
+        }
+        self.reused.has_any = true;
+        let stays_cached = self.created.write_type == WriteType::CacheThrough && is_cached(source).await;
+        let mut announced = rest.start;
+        while !rest.is_empty() {
+            if rest.start == announced {
+                announced = rest.end.min(rest.start + COPIED_BYTES_MAX);
+                let range = rest.start..announced;
+                self.reused.ranges.push(CopiedRange { offset: self.length, source: capability_of(source), range });
+            }
+            let room = u64::from(self.created.block_bytes - self.block_filled);
+            let piece = rest.start..announced.min(rest.start + room);
+            rest.start = piece.end;
+            if stays_cached || self.block_filled > 0 && !self.reused.has_unread() {
+                self.send_unread().await?;
+                self.send_range(source, piece).await?;
+                continue;
+            }
+            self.block_filled += (piece.end - piece.start) as u32;
+            self.length += piece.end - piece.start;
+            self.reused.unread.push((source.clone(), piece));
+            if self.block_filled == self.created.block_bytes {
+                self.end_block().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the beginning of the current block after all, because other bytes follow.
+    pub(super) async fn send_unread(&mut self) -> Result<(), Error> {
+        let unread = core::mem::take(&mut self.reused.unread);
+        if !unread.is_empty() {
+            self.length -= u64::from(core::mem::take(&mut self.block_filled));
+        }
+        for (source, range) in unread {
+            self.send_range(&source, range).await?;
+        }
+        Ok(())
+    }
+
+    /// The range must fit into the current block.
+    async fn send_range(&mut self, source: &AsyncFile, range: Range<u64>) -> Result<(), Error> {
+        source.read_ahead(range.clone());
+        let mut chunk = vec![0; (range.end - range.start).min(READ_BYTES_MAX) as usize];
+        for offset in range.clone().step_by(READ_BYTES_MAX as usize) {
+            chunk.truncate((range.end - offset) as usize);
+            source.read_exact_at(&mut chunk, offset).await?;
+            self.fill_block(&chunk).await?;
+        }
+        Ok(())
+    }
+}
+
+fn capability_of(file: &AsyncFile) -> Attach {
+    Attach { capability: file.0.pinned().access().capability.to_vec() }
+}
+
+/// False in doubt.
+async fn is_cached(file: &AsyncFile) -> bool {
+    let mut blocks = file.resident().await.unwrap_or_default();
+    blocks.retain(|residence| residence.block.complete);
+    blocks.dedup_by_key(|residence| residence.block.index);
+    blocks.len() == file.0.pinned().block_count() as usize
+}
+
+fn cannot_reuse() -> Error {
+    Error::new(Status::InvalidArgument, "the file cannot reuse these bytes: write them")
+}
