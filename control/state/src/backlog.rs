@@ -171,6 +171,7 @@ impl State {
         self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none())
             && !self.is_changing(file)
             && !self.is_recoverable(file)
+            && !self.hides_source(file)
             && (self.deferred.is_empty() || !self.waits_for_deferred(&self.path_of(file), self.named_ms(file)))
     }
 
@@ -266,6 +267,7 @@ impl State {
         effects.push(Effect::Rekey { from: key, to, ring: self.ring_at(file.epoch) });
         self.backlog.remove(file);
         self.conditions.remove(&key);
+        self.sources.remove(key);
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to));
@@ -280,7 +282,8 @@ impl State {
         } else {
             self.cancel_attempt(file, effects);
         }
-        self.backlog.entry_mut(file).is_lost = is_lost;
+        let is_on_workers = self.source_of(file).is_none();
+        self.backlog.entry_mut(file).is_lost = is_lost && is_on_workers;
         Reply::Done
     }
 

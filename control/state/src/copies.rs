@@ -147,7 +147,7 @@ impl State {
 
     /// The dependence of a complete file on its workers. Places each of its blocks, and allocates.
     pub fn exposure(&self, file: WrittenFile) -> Exposure {
-        let all_holders = || (0..block_count(file)).flat_map(|index| self.holders(file, index));
+        let all_holders = || (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(file, index));
         if self.is_lost(file) {
             let took_it = |it: &Holder<'_>| !is_pending(file) && it.is_same_incarnation() && !it.is_running();
             let needed = all_holders().filter(took_it).map(|holder| holder.member.worker).collect();
@@ -157,7 +157,7 @@ impl State {
         let mut draining = BTreeSet::new();
         let mut spread = Spread::TwoHosts;
         let mut running = usize::MAX;
-        for index in 0..block_count(file) {
+        for index in 0..self.blocks_on_workers(file) {
             let holders: Vec<Holder<'_>> = self.holders(file, index).collect();
             let serving = || holders.iter().filter(|holder| holder.is_serving()).map(|holder| holder.member);
             spread = spread.min(Spread::of(serving()));
@@ -186,7 +186,7 @@ impl State {
         let epoch = if is_in_place { file.epoch } else { self.ring().epoch };
         let copied = WrittenFile { epoch, write_type: WriteType::AsyncThrough, ..file };
         let mut workers = Vec::new();
-        for holder in (0..block_count(file)).flat_map(|index| self.holders(copied, index)) {
+        for holder in (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(copied, index)) {
             if is_in_place && holder.can_serve() {
                 // It is down, and would count as a copy if it returned.
                 return None;
@@ -202,13 +202,18 @@ impl State {
     /// Whether all holders of a block of a complete file were removed.
     pub(super) fn has_removed_block(&self, file: WrittenFile) -> bool {
         let is_removed = |index| self.holders(file, index).all(|holder| holder.now.is_none());
-        self.workers.has_removed_member(file.epoch) && (0..block_count(file)).any(is_removed)
+        self.workers.has_removed_member(file.epoch) && (0..self.blocks_on_workers(file)).any(is_removed)
     }
 
     /// Whether a complete file has a block on a draining worker, and is not lost.
     pub(super) fn is_on_draining_worker(&self, file: WrittenFile) -> bool {
         let is_there = |index| self.holders(file, index).any(|holder| holder.is_draining);
-        self.workers.is_any_draining() && (0..block_count(file)).any(is_there) && !self.is_lost(file)
+        self.workers.is_any_draining() && (0..self.blocks_on_workers(file)).any(is_there) && !self.is_lost(file)
+    }
+
+    fn blocks_on_workers(&self, file: WrittenFile) -> u32 {
+        let length = if self.source_of(file.key).is_some() { 0 } else { file.length };
+        file.block_count(length).expect("the length was checked when the file was completed")
     }
 
     fn holders(&self, file: WrittenFile, index: u32) -> impl Iterator<Item = Holder<'_>> {
@@ -283,8 +288,4 @@ impl State {
 
 fn is_pending(file: WrittenFile) -> bool {
     file.write_type == WriteType::AsyncThrough
-}
-
-fn block_count(file: WrittenFile) -> u32 {
-    file.block_count(file.length).expect("the length was checked when the file was completed")
 }

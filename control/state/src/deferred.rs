@@ -20,11 +20,12 @@
 use crate::State;
 use crate::command::{Action, Effect, PriorVersions, Reply};
 use crate::conditions::PersistCondition;
-use crate::intents::Intent;
+use crate::intents::{Intent, IntentId};
+use crate::moves::Move;
 use crate::name_changes::Begun;
 use crate::read::Overlay;
 use crate::write::claimed_failure;
-use citius_wire::{Failure, MountId, NamespacePath, SUCCESS_MARKER, Status, WriteType};
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, SUCCESS_MARKER, Status, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::iter::successors;
@@ -68,6 +69,10 @@ pub enum DeferredChange {
     CatchUp(String),
     /// Ends a removal whose object is gone, or that would take another program's data.
     Forget(String),
+    /// A rename of what is in the bucket already.
+    Move(Move),
+    /// Ends a moved file whose source is gone.
+    ForgetMoved(FileKey),
 }
 
 /// The effect of a change on the table.
@@ -195,7 +200,11 @@ impl DeferredTable {
 
     /// For a recovered state, which must not continue its deletes.
     pub(crate) fn forget_removals(&mut self) -> impl Iterator<Item = String> {
-        self.take_below("/", Deferred::is_removal).into_iter().map(|(path, _)| path)
+        self.take_removals_below("/").into_iter().map(|(path, _)| path)
+    }
+
+    pub(crate) fn take_removals_below(&mut self, top: &str) -> Vec<(String, Deferred)> {
+        self.take_below(top, Deferred::is_removal)
     }
 }
 
@@ -229,7 +238,7 @@ impl State {
         let is_next = match self.deferred.get(path.as_str()) {
             None => false,
             Some(Deferred { lack: Lack::Directory, .. }) => self.deferred.above(path.as_str()).is_none(),
-            Some(_) => !self.deferred.has_any_below(path.as_str()),
+            Some(_) => !self.deferred.has_any_below(path.as_str()) && self.moved_from(path.as_str()).is_none(),
         };
         is_next && self.resolve(path).is_ok_and(|found| !found.is_changing)
     }
@@ -266,6 +275,9 @@ impl State {
 
     /// Refuses an intent that must wait for deferred changes.
     pub(crate) fn check_intent_caught_up(&self, action: &Action) -> Result<(), Failure> {
+        if let Some(path) = action.paths().find(|path| self.sources.is_at_or_below(path)) {
+            return Err(lagging_failure(&NamespacePath::parse(path)?));
+        }
         if self.deferred.is_empty() {
             return Ok(());
         }
@@ -285,6 +297,7 @@ impl State {
         let is_allowed = self.deferred.is_empty() || self.fits_unpersisted_file(path.as_str(), write_type);
         match write_type.is_persisted_at_close() {
             _ if !is_allowed => Err(lagging_failure(path)),
+            true if self.moved_from(path.as_str()).is_some() => Err(lagging_failure(path)),
             true => self.check_caught_up(path),
             false => Ok(()),
         }
@@ -359,6 +372,8 @@ impl State {
                 }
                 self.deferred.remove(path.as_str());
             }
+            DeferredChange::Move(change) => self.defer_move(change, now_ms, effects)?,
+            DeferredChange::ForgetMoved(file) => self.forget_moved(*file, effects)?,
         }
         Ok(Reply::Done)
     }
@@ -367,13 +382,7 @@ impl State {
         let paths: Vec<_> = action.paths().map(NamespacePath::parse).collect::<Result<_, _>>()?;
         let plan = self.plan(begun.mount, action, begun.versions).ok_or_else(|| lagging_failure(&paths[0]))?;
         let id = self.begin_change(begun, action, effects)?;
-        let mut intent = self.intents.by_id.remove(&id).expect("it has just begun");
-        if let [_, to] = &paths[..]
-            && let Some(token) = self.take_removed_version(to.as_str())
-        {
-            intent.versions.target = Some(token);
-        }
-        self.end_change(&intent, &Ok(()), begun.now_ms, effects);
+        self.end_deferred_intent(id, begun.now_ms, effects);
         let path = paths[0].as_str();
         match plan {
             Plan::Keep => {}
@@ -383,6 +392,21 @@ impl State {
             Plan::Undo => drop(self.deferred.remove(path)),
         }
         Ok(())
+    }
+
+    /// Lets an intent succeed that has just begun.
+    pub(crate) fn end_deferred_intent(&mut self, id: IntentId, now_ms: u64, effects: &mut Vec<Effect>) {
+        let mut intent = self.intents.by_id.remove(&id).expect("it has just begun");
+        if let Action::Rename { to, .. } = &intent.action
+            && let Some(token) = self.take_removed_version(to)
+        {
+            intent.versions.target = Some(token);
+        }
+        self.end_change(&intent, &Ok(()), now_ms, effects);
+    }
+
+    pub(crate) fn has_room_for_deferred(&self, count: usize) -> bool {
+        self.deferred.count + count <= DEFERRED_MAX
     }
 
     /// `None` if the change needs its bucket now.
@@ -398,7 +422,7 @@ impl State {
         };
         let is_allowed = match &plan {
             Plan::Keep | Plan::Undo => true,
-            Plan::Add(_) if self.deferred.count >= DEFERRED_MAX => false,
+            Plan::Add(_) if !self.has_room_for_deferred(1) => false,
             Plan::Add(Lack::Directory) => true,
             Plan::Add(_) => !self.must_see_removal(&path),
         };
@@ -440,14 +464,24 @@ impl State {
 
     fn plan_rename(&self, from: &NamespacePath, to: &NamespacePath, versions: &PriorVersions) -> Option<Plan> {
         if let Some(file) = self.file_at(from) {
-            let is_only_in_log = versions.target.is_none() || !self.deferred.is_at_or_above(to.as_str());
-            let fits = is_only_in_log && self.fits_unpersisted_file(to.as_str(), file.write_type);
-            return self.plan_departure(from).filter(|_| fits);
+            return self.plan_departure(from).filter(|_| self.can_arrive(to, file.write_type, versions));
         }
-        let is_free = self.deferred.get(to.as_str()).is_none()
+        (self.is_deferred_directory(from) && self.is_free_for_directory(to)).then_some(Plan::Keep)
+    }
+
+    /// Whether the log alone can give an unpersisted file a new path.
+    pub(crate) fn can_arrive(&self, to: &NamespacePath, write_type: WriteType, versions: &PriorVersions) -> bool {
+        let is_only_in_log = versions.target.is_none() || !self.deferred.is_at_or_above(to.as_str());
+        is_only_in_log && self.fits_unpersisted_file(to.as_str(), write_type)
+    }
+
+    /// The same for a directory.
+    pub(crate) fn is_free_for_directory(&self, to: &NamespacePath) -> bool {
+        self.deferred.get(to.as_str()).is_none()
             && !self.deferred.has_any_below(to.as_str())
-            && !self.deferred.above(to.as_str()).is_some_and(Deferred::is_removal);
-        (self.is_deferred_directory(from) && is_free && self.file_at(to).is_none()).then_some(Plan::Keep)
+            && !self.deferred.above(to.as_str()).is_some_and(Deferred::is_removal)
+            && self.file_at(to).is_none()
+            && !self.sources.is_at_or_below(to.as_str())
     }
 
     /// An unpersisted file leaves its path. The version that it hides must not come back.
@@ -487,8 +521,9 @@ impl State {
     }
 }
 
-fn lagging_failure(path: &NamespacePath) -> Failure {
-    let text =
-        format!("{path} waits until its bucket has an earlier mkdir or delete: `citius cluster` shows the backlog");
+pub(crate) fn lagging_failure(path: &NamespacePath) -> Failure {
+    let text = format!(
+        "{path} waits until its bucket has an earlier mkdir, rename or delete: `citius cluster` shows the backlog"
+    );
     Failure::new(Status::Unavailable, text)
 }

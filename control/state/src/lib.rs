@@ -13,6 +13,7 @@
 //! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `deferred` | those of them that are acknowledged before their bucket has them |
+//! | `moves` | the same for renames of what is in the bucket already |
 //! | `exchanges` | the three renames that swap two paths |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
 //! | `locks` | advisory locks on files |
@@ -63,6 +64,7 @@ mod lineage;
 mod locks;
 mod markers;
 mod mounts;
+mod moves;
 mod name_changes;
 mod names;
 mod namespace;
@@ -104,6 +106,7 @@ pub use intents::{INTENTS_MAX, Intent, IntentId};
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
 pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
 pub use mounts::{MOUNTS_MAX, Mount};
+pub use moves::{Move, MovedObject, Source};
 pub use namespace::{INODES_MAX, Inode};
 pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
 pub use read::{Overlay, Presence, Resolution};
@@ -154,6 +157,7 @@ pub struct State {
     write_outcomes: WriteOutcomes,
     intents: Intents,
     deferred: deferred::DeferredTable,
+    sources: moves::Sources,
     write_leases: write_leases::WriteLeases,
     entries: Entries,
     locks: locks::LockTable,
@@ -190,6 +194,7 @@ impl State {
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
             deferred: deferred::DeferredTable::default(),
+            sources: moves::Sources::default(),
             write_leases: write_leases::WriteLeases::default(),
             entries: Entries::default(),
             locks: locks::LockTable::default(),
@@ -342,6 +347,7 @@ impl State {
         self.validate_backlog();
         self.validate_conditions();
         self.validate_deferred();
+        self.validate_moves();
         self.validate_write_leases();
 
         for (ring, files) in self.workers.rings() {

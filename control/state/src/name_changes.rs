@@ -112,6 +112,7 @@ impl State {
                 let from = NamespacePath::parse(from)?;
                 let to = NamespacePath::parse(to)?;
                 let (writers, moves_overlay_file) = self.check_rename(&from, &to, mount, *overwrite)?;
+                self.check_rename_of_moved(&from, &to)?;
                 if !overwrite {
                     self.check_not_reserved(&to, begun.now_ms)?;
                 }

@@ -28,6 +28,7 @@ use super::jobs::JobRecord;
 use super::lineage::Record;
 use super::locks::{HeldLocks, LockKey, LockTable};
 use super::mounts::{Mount, Mounts};
+use super::moves::{Source, Sources};
 use super::objects::{ObjectRecord, Objects};
 use super::recovery::Recovery;
 use super::reservations::{KeptName, Reservations};
@@ -114,6 +115,7 @@ enum Section {
     Exchanges(Vec<Exchange>),
     Deferred(Vec<(String, Deferred)>),
     WriteLeases(Vec<(String, WriteLease)>),
+    Sources(Vec<(FileKey, Source)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -223,6 +225,9 @@ impl State {
             let changes = deferred.below("/").map(|(path, change)| (path, change.clone()));
             write_all(to, changes, |(path, _)| path.len() + ITEM_BYTES, Section::Deferred)
         });
+        let sources = self.sources.clone();
+        let source_bytes = |(_, source): &(FileKey, Source)| source.path.len() + source.token.len() + ITEM_BYTES;
+        to.defer(move |to| write_all(to, sources.into_records(), source_bytes, Section::Sources));
         let jobs = self.jobs.clone();
         to.defer(move |to| write_all(to, jobs.records(), JobRecord::bytes, Section::Jobs));
         if self.lineage.last != LineageId(0) {
@@ -337,6 +342,7 @@ struct Contents {
     intents: Vec<Intent>,
     exchanges: Vec<Exchange>,
     deferred: DeferredTable,
+    sources: Sources,
     write_leases: WriteLeases,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     entries: EntryLoader,
@@ -377,6 +383,7 @@ impl Contents {
             Section::Intents(items) => self.intents.extend(items),
             Section::Exchanges(items) => self.exchanges.extend(items),
             Section::WriteLeases(items) => items.into_iter().for_each(|(top, it)| self.write_leases.insert(top, it)),
+            Section::Sources(items) => items.into_iter().for_each(|(file, source)| self.sources.insert(file, source)),
             Section::Deferred(items) => {
                 for (path, change) in items {
                     let path = NamespacePath::parse(&path).map_err(|_| invalid("a deferred change has no path"))?;
@@ -432,6 +439,7 @@ impl Contents {
         state.reservations = self.reservations;
         state.locks = self.locks;
         state.deferred = self.deferred;
+        state.sources = self.sources;
         state.write_leases = self.write_leases;
         state.objects = self.objects;
         (state.recovery, state.users) = (self.recovery, self.users);

@@ -432,6 +432,7 @@ impl State {
         assert!(file.is_complete());
         self.backlog.remove(file);
         self.conditions.remove(&file.key);
+        self.sources.remove(file.key);
         effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);

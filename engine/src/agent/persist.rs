@@ -6,12 +6,12 @@
 //! ```
 //! An attempt is made once. The master decides about retries, and settles a publication whose outcome is unknown.
 
-use super::publication::{MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
+use super::publication::{CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
 use super::{Node, subject_of};
 use citius_slow_log::Timer;
-use citius_understore::{Condition, StagedRecord};
+use citius_understore::{Condition, StagedRecord, StorePath, VersionToken};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Failure, Operation, Outcome, PUT_BYTES_MAX, PersistJob, PersistReport, Status};
+use citius_wire::{Failure, Operation, Outcome, PUT_BYTES_MAX, PersistJob, PersistReport, Right, Status};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,7 +91,7 @@ impl Attempt {
     }
 
     async fn persist(&self) -> Result<(), Failure> {
-        let PersistJob { attempt, source } = &self.job;
+        let PersistJob { attempt, source, .. } = &self.job;
         let _timer = Timer::start("persist", || format!("{}, {} bytes", subject_of(source), source.length));
         self.node.store_to_write(source.mount).await?;
         let mut publication = Publication::new(&self.node, source.mount, &source.path, *attempt, Some(source.length));
@@ -124,6 +124,25 @@ impl Attempt {
     /// Stages the whole file, and logs the intent to publish it.
     async fn stage(&self, publication: &mut Publication<'_>) -> Result<StagedRecord, Failure> {
         let source = &self.job.source;
+        match &self.job.copy_of {
+            Some((path, token)) => self.copy(publication, path, token).await?,
+            None => self.write(publication).await?,
+        }
+        let mut record = publication.seal().await.map_err(failure_of)?;
+        publication.log_intent(&mut record, source.length, None).await.map_err(failure_of)?;
+        Ok(record)
+    }
+
+    async fn copy(&self, publication: &mut Publication<'_>, path: &str, token: &[u8]) -> Result<(), Failure> {
+        let invalid = |error| publication.failure(PUBLISHING, &error);
+        let path = StorePath::parse(path).map_err(invalid)?;
+        let token = VersionToken::new(token).map_err(invalid)?;
+        let Right { mount, length, .. } = self.job.source;
+        publication.copy(&CopySource { mount, path, token, length }).await.map_err(failure_of)
+    }
+
+    async fn write(&self, publication: &mut Publication<'_>) -> Result<(), Failure> {
+        let source = &self.job.source;
         for start in (0..source.length).step_by(PIECE_BYTES) {
             if self.is_cancelled.load(Ordering::Relaxed) {
                 return Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed"));
@@ -134,9 +153,7 @@ impl Attempt {
             let written = if is_small { publication.write_whole(bytes).await } else { publication.write(bytes).await };
             written.map_err(failure_of)?;
         }
-        let mut record = publication.seal().await.map_err(failure_of)?;
-        publication.log_intent(&mut record, source.length, None).await.map_err(failure_of)?;
-        Ok(record)
+        Ok(())
     }
 }
 

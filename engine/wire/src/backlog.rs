@@ -1,5 +1,6 @@
 //! The backlog: complete files that workers persist in the background.
 
+use crate::added::Added;
 use crate::capability::Right;
 use crate::ids::{FileKey, Incarnation, WorkerId};
 use crate::path::NAME_BYTES_MAX;
@@ -55,6 +56,9 @@ pub struct PersistJob {
     pub attempt: FileKey,
     /// The right to read the file. Its path is the target in the under-store.
     pub source: Right,
+    /// For a file that was renamed: the path in the under-store and the version token of the object to copy.
+    #[rkyv(with = Added<48>)]
+    pub copy_of: Option<(String, Vec<u8>)>,
 }
 
 /// The name for a file in conflict, at most `room_bytes` longer than its `name` if that is possible. It begins with an

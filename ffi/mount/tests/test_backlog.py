@@ -278,3 +278,57 @@ def test_a_name_that_the_bucket_would_refuse_is_refused_below_a_deferred_directo
     for make in (later / "new/a\nb").mkdir, (later / "new/a\nb").touch:
         with raises(errno.EINVAL):
             make()
+
+
+def test_async_through_renames_what_is_in_the_bucket_without_waiting_for_it(cluster, directory, far, later, there):
+    old = {name: name.encode() for name in ["log", "log.1", "tree/a", "tree/sub/b", "tree/gone", "back"]} | {"large": os.urandom(9 * MIB)}
+    for name, content in old.items():
+        far.bucket.put_object(Key=f"{far.name}/{name}~", Body=content, Metadata={"of": name})
+    assert sum(len(files) for _, _, files in os.walk(later.path)) == len(old)
+    # The rename of an object that another program has just made asks whether it is private.
+    [os.rename(later / f"{name}~", later / name) for name in old]
+    (later / "tree/empty").mkdir()
+    os.symlink("a", later / "tree/link")
+    os.chmod(later / "tree/a", 0o755)
+    os.utime(later / "tree/sub/b", ns=(5, 7))
+    cluster.run("persist", directory)
+    assert all((later / name).read_bytes() == content for name, content in old.items() if name != "large")
+    times = [(later / name).stat().st_mtime_ns for name in ["log", "tree/a", "tree/sub/b"]]
+
+    def check(top):
+        assert sorted(os.listdir(top)) == ["back", "big", "log", "log.1", "log.2", "moved"]
+        assert sorted(os.listdir(top / "moved")) == ["a", "empty", "link", "new", "sub"]
+        assert [(top / name).stat().st_mtime_ns for name in ["log.1", "moved/a", "moved/sub/b"]] == times
+        assert (top / "moved/a").stat().st_mode & 0o777 == 0o755 and os.readlink(top / "moved/link") == "a"
+
+    with open(there / "large", "rb") as reader:
+        with while_set(far.hangs):
+            for source, target in ("log.1", "log.2"), ("log", "log.1"), ("large", "big"), ("back", "away"), ("away", "back"):
+                os.rename(later / source, later / target)
+            (later / "log").write_bytes(b"new")
+            (later / "tree/gone").unlink()
+            (later / "tree/new").write_bytes(b"new")
+            os.rename(later / "tree", later / "moved")
+            check(later.path)
+            assert (later / "log.1").read_bytes() == b"log"
+        before = far.sent.value
+        cluster.run("persist", directory)
+        assert far.sent.value - before < MIB and reader.read() == old["large"]
+    sources = {"log.1": "log", "log.2": "log.1", "moved/a": "tree/a", "moved/sub/b": "tree/sub/b", "big": "large", "back": "back"}
+    assert far.files() == {name: old[source] for name, source in sources.items()} | {"log": b"new", "moved/new": b"new", "moved/link": b"a"}
+    assert {name: far.bucket.Object(f"{far.name}/{name}").metadata["of"] for name in sources} == sources
+    assert "moved/empty/" in far.names() and not any(name.startswith("tree") for name in far.names())
+    check(there.path)
+
+
+def test_a_rename_is_undone_if_another_program_has_replaced_its_source(cluster, directory, far, later):
+    (later / "source").write_bytes(b"old")
+    (later / "target").write_bytes(b"kept")
+    cluster.run("persist", directory)
+    assert sorted(os.listdir(later.path)) == ["source", "target"]
+    with while_set(far.hangs):
+        os.rename(later / "source", later / "target")
+        far.put("source", b"theirs")
+    wait_until(lambda: time.sleep(0.2) or cluster.json("cluster")["backlog"]["files"] == 0)
+    assert far.files() == {"source": b"theirs", "target": b"kept"}
+    assert [cluster.json("stat", f"{directory}/{name}")["length"] for name in ["source", "target"]] == [6, 4]

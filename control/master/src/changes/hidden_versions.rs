@@ -54,12 +54,10 @@ impl Intents {
         self.leader.propose(None, Change::Condition(Box::new(change))).await.map(drop)
     }
 
-    /// Prepares the unpersisted files below a directory for its rename. Refuses paths that they could not be persisted
-    /// under, and drops the conditions that no longer hold, so that [`Self::follow_hidden_versions`] cannot adopt
-    /// another program's file.
-    pub(super) async fn prepare_files_for_rename(
+    /// Refuses to rename a directory if its unpersisted files could not be persisted under their new paths.
+    pub(super) fn check_room_below(
         &self,
-        mounted: &Arc<Mounted>,
+        mounted: &Mounted,
         from: &NamespacePath,
         to: &NamespacePath,
     ) -> Result<(), Failure> {
@@ -71,6 +69,16 @@ impl Intents {
             );
             return Err(Failure::new(Status::InvalidName, message));
         }
+        Ok(())
+    }
+
+    /// Drops the conditions that no longer hold below a directory that its store is about to rename, so that
+    /// [`Self::follow_hidden_versions`] cannot adopt another program's file.
+    pub(super) async fn drop_outdated_conditions(
+        &self,
+        mounted: &Arc<Mounted>,
+        from: &NamespacePath,
+    ) -> Result<(), Failure> {
         for (file, path) in self.leader.state(|state| state.files_hiding_versions(from)) {
             if self.hidden_version(mounted, &path).await?.is_none() {
                 self.log_condition(ConditionChange::Set { file, replaces: None }).await?;

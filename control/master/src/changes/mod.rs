@@ -21,6 +21,7 @@ mod exchanges;
 pub(crate) mod hidden_versions;
 mod implied;
 mod intents;
+mod moves;
 mod objects;
 pub(crate) mod on_files;
 mod prepare;

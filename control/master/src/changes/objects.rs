@@ -1,6 +1,6 @@
 //! Operations on objects: their checks against the under-store, and their queries.
 
-use citius_understore::Error as StoreError;
+use citius_understore::{Error as StoreError, StorePath, VersionToken};
 use citius_wire::{
     Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome, Status,
     TAGS_PROPERTY, TagLookup,
@@ -132,15 +132,17 @@ impl Intents {
     ) -> Result<Outcome, Failure> {
         let resolved = self.resolver.resolve(path, self.leader.now_ms()).await?;
         let changed = || Failure::new(Status::VersionChanged, format!("{path} has just been replaced: open it again"));
-        let (PathEntry::StoredFile(file), Some(bucket)) = (&resolved.entry, resolved.mounted.store()?.bucket()) else {
-            return Err(changed());
+        let is_same = version_of(&resolved.entry, path).is_ok_and(|found| found == Some(version));
+        let Some(bucket) = resolved.mounted.store()?.bucket().filter(|_| is_same) else { return Err(changed()) };
+        let (store_path, token) = match (&resolved.entry, self.reader.source_of(&resolved.entry)) {
+            (PathEntry::StoredFile(file), _) => (parse_store_path(&resolved.mounted, path)?, file.token.clone()),
+            (_, Some((source, token))) => {
+                StorePath::parse(&source).ok().zip(VersionToken::new(&token).ok()).ok_or_else(changed)?
+            }
+            _ => return Err(changed()),
         };
-        if file.version != version {
-            return Err(changed());
-        }
-        let store_path = parse_store_path(&resolved.mounted, path)?;
         let failed = |error| failure::of_store("reading the metadata of", &error, path);
-        let mut metadata = match bucket.metadata(&store_path, &file.token).await {
+        let mut metadata = match bucket.metadata(&store_path, &token).await {
             Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. }) => {
                 // The next open must find what is there now.
                 self.resolver.stat_uncached(&resolved.mounted, path).await?;

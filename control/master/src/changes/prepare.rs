@@ -162,16 +162,24 @@ impl Intents {
         reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
-        // A stored source is asked for anyway, and its target at the same time.
+        // Unless the rename may be deferred, a stored source is asked for anyway, and its target at the same time.
         let is_in_log = |state: &State| state.condition_at(from).is_some() || state.is_deferred_directory(from);
-        let reliance = if self.leader.state(is_in_log) { reliance } else { Reliance::Never };
+        let is_in_bucket = |state: &State| state.mount_of(from).is_some_and(|mount| state.is_bucket(mount.id));
+        let is_deferrable = reliance == Reliance::Cached && self.leader.state(is_in_bucket);
+        let reliance = if is_deferrable || self.leader.state(is_in_log) { reliance } else { Reliance::Never };
+        let source = async {
+            match self.resolver.assume_existing(from, reliance).await {
+                Some(assumed) => Ok(assumed),
+                None => self.resolver.resolve_uncached(from).await,
+            }
+        };
         let target = async {
             match self.resolver.assume_new(to, reliance, batch_cache).await {
                 Some(assumed) if assumed.entry.may_be_taken(overwrite && reliance == Reliance::Cached) => Ok(assumed),
                 _ => self.resolver.resolve_likely(to, Likely::DirectoryOrNothing).await,
             }
         };
-        let (source, target) = Box::pin(join(self.resolver.resolve_uncached(from), target)).await;
+        let (source, target) = Box::pin(join(source, target)).await;
         let source = source?.seen_with(links);
         let is_directory = match source.entry {
             PathEntry::Missing => return Err(not_found(from)),
@@ -207,12 +215,15 @@ impl Intents {
         if target.mounted.id == source.mounted.id {
             if is_directory {
                 // A rename would drop for good what another cluster has stored since the last listing.
-                if !self.leader.state(is_in_log) {
+                if !is_deferrable && !self.leader.state(is_in_log) {
                     Box::pin(self.resolver.stored.list_afresh(from)).await?;
                 }
                 self.resolver.stored.load(&[from.as_str()], Use::Contents).await?;
                 Box::pin(self.resolver.stored.load_tree(from)).await?;
-                self.prepare_files_for_rename(&source.mounted, from, to).await?;
+                self.check_room_below(&source.mounted, from, to)?;
+                if !is_deferrable {
+                    self.drop_outdated_conditions(&source.mounted, from).await?;
+                }
                 // A user has chosen its new name.
                 self.set_implied(std::slice::from_ref(from), false).await?;
             } else if matches!(source.entry, PathEntry::MemoryFile(_)) && versions.target.is_some() {

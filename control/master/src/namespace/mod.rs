@@ -38,7 +38,7 @@ pub(crate) mod renamed;
 pub(crate) mod resolve;
 pub(crate) mod revalidation;
 mod staging;
-mod store_listing;
+pub(crate) mod store_listing;
 mod waits;
 mod walks;
 

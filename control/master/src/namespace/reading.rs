@@ -227,6 +227,12 @@ impl Reader {
         })
     }
 
+    /// As [`stored_source`].
+    pub(crate) fn source_of(&self, entry: &PathEntry) -> Option<(String, Vec<u8>)> {
+        let PathEntry::MemoryFile(file) = entry else { return None };
+        self.leader.state(|state| stored_source(state, file.key))
+    }
+
     /// Issues a capability to read a resolved file.
     pub(super) fn grant_read(
         &self,
@@ -240,7 +246,12 @@ impl Reader {
         if let PathEntry::MemoryFile(file) = &resolved.entry {
             self.open_output(file, path)?;
         }
+        let source = self.source_of(&resolved.entry);
         let (origin, Blocks { key, place }, epoch) = match &resolved.entry {
+            _ if let Some((path, token)) = &source => {
+                let blocks = self.blocks_of(mount, path, FileKey::of_version(mount, path, token));
+                (Origin::UnderStore { token: token.clone() }, blocks, self.leader.state(|state| state.ring().epoch))
+            }
             PathEntry::StoredFile(file) => {
                 check_followed(&info)?;
                 self.note_earlier_versions(&resolved.mounted, store_path, file);
@@ -277,7 +288,7 @@ impl Reader {
             file: key,
             place,
             mount,
-            path: store_path.to_owned(),
+            path: source.as_ref().map_or(store_path, |(path, _)| path).to_owned(),
             origin,
             length: info.length,
             block_bytes: info.block_bytes,
@@ -293,7 +304,7 @@ impl Reader {
             epoch,
             capability: self.leader.sign(&right)?,
             expires_ms,
-            is_in_bucket: matches!(resolved.entry, PathEntry::StoredFile(_))
+            is_in_bucket: (source.is_some() || matches!(resolved.entry, PathEntry::StoredFile(_)))
                 && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),
             read_type: resolved.mounted.read_type,
             may_prefetch: resolved.mounted.may_prefetch && resolved.mounted.is_remote(),
@@ -382,4 +393,11 @@ fn directory_info(mount: MountId, modified_ms: u64) -> FileInfo {
 /// The source of the blocks of a complete file that is in no under-store.
 pub(crate) fn unpersisted_origin(write_type: WriteType, epoch: Epoch) -> Origin {
     if write_type == WriteType::AsyncThrough { Origin::Backlog { epoch } } else { Origin::Memory { epoch } }
+}
+
+/// The path in its bucket and the token of the object that has the content of a moved file.
+pub(crate) fn stored_source(state: &State, file: FileKey) -> Option<(String, Vec<u8>)> {
+    let source = state.source_of(file)?;
+    let path = NamespacePath::parse(&source.path).ok()?;
+    Some((path.relative_to(&state.mount(state.file(file)?.mount)?.path)?.to_owned(), source.token.clone()))
 }

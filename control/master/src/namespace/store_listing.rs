@@ -13,7 +13,7 @@ use crate::failure;
 use crate::metadata_cache::{ListedPage, ListingStamp, SyncInterval, Trust, found_entries};
 use crate::stores::table::Mounted;
 
-pub(super) struct StoreListing {
+pub(crate) struct StoreListing {
     mounted: Arc<Mounted>,
     path: NamespacePath,
     after: String,
@@ -23,7 +23,7 @@ pub(super) struct StoreListing {
     /// `None` until the cache has missed.
     request: Option<Request>,
     /// Names so far that Citius cannot represent.
-    pub(super) unnameable: u64,
+    pub(crate) unnameable: u64,
 }
 
 struct Request {
@@ -34,7 +34,7 @@ struct Request {
 }
 
 impl StoreListing {
-    pub(super) fn new(
+    pub(crate) fn new(
         mounted: &Arc<Mounted>,
         path: &NamespacePath,
         after: &str,
@@ -48,7 +48,7 @@ impl StoreListing {
     }
 
     /// The next page. It has no entries only at the end.
-    pub(super) async fn next(&mut self, resolver: &Resolver) -> Result<ListedPage, Failure> {
+    pub(crate) async fn next(&mut self, resolver: &Resolver) -> Result<ListedPage, Failure> {
         let page = match self.cached_page(resolver).await {
             Some(page) => page,
             None => self.fetch_page(resolver).await?,
@@ -66,7 +66,8 @@ impl StoreListing {
         let directory = (self.mounted.id, relative_to_mount(&self.mounted, &self.path));
         let look_up = || {
             let now_ms = resolver.leader.now_ms();
-            let is_listed = resolver.cache.is_listed_for_readers(directory, self.age_max, now_ms);
+            let is_listed =
+                self.trust == Trust::Assumes || resolver.cache.is_listed_for_readers(directory, self.age_max, now_ms);
             is_listed.then(|| resolver.cache.page(directory, &self.after, self.age_max, now_ms))?
         };
         let page = match self.trust {

@@ -28,7 +28,7 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
-use crate::state::{Action, Caller, Change, Command, IntentId, Reply};
+use crate::state::{Caller, Change, Command, IntentId, Reply};
 use crate::writes::Writes;
 use crate::writes::writing::CreateOptions;
 
@@ -367,15 +367,16 @@ impl Service {
     /// Prepares an operation for the log; `None` if there is nothing to do.
     async fn prepare(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
         let reliance = item.reliance();
-        match self.prepare_relying(item, reliance, batch_cache).await? {
-            // It cannot be deferred, so no catch-up will ask the bucket for it.
-            Some(Change::IntentBegin { mount, action: Action::Mkdir { .. } | Action::Delete { .. }, .. })
-                if reliance == Reliance::Cached && self.leader.state(|state| state.is_bucket(mount)) =>
-            {
-                Box::pin(self.prepare_relying(item, Reliance::Recent, batch_cache)).await
-            }
-            prepared => Ok(prepared),
+        let prepared = self.prepare_relying(item, reliance, batch_cache).await?;
+        let Some(intent @ Change::IntentBegin { mount, .. }) = &prepared else { return Ok(prepared) };
+        if reliance != Reliance::Cached || !self.leader.state(|state| state.is_bucket(*mount)) {
+            return Ok(prepared);
         }
+        if let Some(deferred) = Box::pin(self.intents.prepare_move(intent.clone(), batch_cache)).await? {
+            return Ok(Some(deferred));
+        }
+        // It cannot be deferred, so no catch-up will ask the bucket for it.
+        Box::pin(self.prepare_relying(item, Reliance::Recent, batch_cache)).await
     }
 
     async fn prepare_relying(

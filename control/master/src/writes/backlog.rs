@@ -25,7 +25,7 @@ use crate::callers::Viewer;
 use crate::failure;
 use crate::metadata_cache::Found;
 use crate::namespace::batch_cache::BatchCache;
-use crate::namespace::reading::{CAPABILITY_USER, unpersisted_origin};
+use crate::namespace::reading::{CAPABILITY_USER, stored_source, unpersisted_origin};
 use crate::namespace::resolve::{PathEntry, not_found, parse_store_path};
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Change, Command, Overlay, Reply, State, WorkerIncarnation, WriteOutcome, WrittenFile};
@@ -219,7 +219,15 @@ impl Writes {
         for (file, failure) in ended.into_iter().filter_map(|(file, id)| Some((file, failure_of(id)?))) {
             tracing::warn!(%file, %failure, "cannot persist a file yet; retrying");
             self.persisting.plan.lock().record_failure(file, failure.clone(), self.leader.now_ms());
-            if failure.status == Status::NotFound {
+            if failure.status == Status::VersionChanged {
+                let writes = Arc::clone(self);
+                self.leader.runtime.spawn(async move {
+                    let Ok(Some(_guard)) = writes.lock_file(file, Turn::InLine).await else { return };
+                    if let Err(failure) = writes.intents.check_source(file).await {
+                        tracing::warn!(%file, %failure, "cannot look at the source of a renamed file; retrying");
+                    }
+                });
+            } else if failure.status == Status::NotFound {
                 let writes = Arc::clone(self);
                 self.leader.runtime.spawn(async move {
                     if let Err(failure) = writes.restore_parent(file).await {
@@ -438,7 +446,8 @@ fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
     if state.files_awaited_by(file).next().is_some() {
         return None;
     }
-    Some(PersistJob { attempt, source: source_of(state, file, now_ms)? })
+    let copy_of = stored_source(state, file.key);
+    Some(PersistJob { attempt, source: source_of(state, file, now_ms)?, copy_of })
 }
 
 /// The right of a worker to read a complete file that is in no under-store.

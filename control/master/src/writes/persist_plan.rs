@@ -196,7 +196,10 @@ impl PersistPlan {
 pub(super) fn first_pause_ms(state: &State, file: WrittenFile) -> u64 {
     let path = state.path_of(file);
     let store_path = state.mount(file.mount).and_then(|mount| path.relative_to(&mount.path)).unwrap_or_default();
-    if state.is_upload_file(file) {
+    if state.source_of(file.key).is_some() {
+        // Other changes wait for it.
+        REST_MS
+    } else if state.is_upload_file(file) {
         PART_PAUSE_MS
     } else if state.is_uncommitted(file) {
         UNCOMMITTED_PAUSE_MS

@@ -116,6 +116,10 @@ impl State {
         // The master has compared the version under the lock of the path, which the close of an unpersisted file does not take.
         if let crate::Overlay::File(file) = found.overlay {
             self.check_expected(Expected::Version(file.key), version)?;
+            // Its copy gets the metadata of its source.
+            if self.source_of(file.key).is_some() {
+                return Err(crate::deferred::lagging_failure(&path));
+            }
         }
         let mount = found.mount.id;
         let mut properties = self.properties(&path, version, 0).to_vec();

@@ -5,12 +5,13 @@
 //! goes. The stamp of a file names the version that it describes, so it also shows when another program has replaced
 //! the object.
 
-use super::AttributeEntry;
 use super::CLOCK_SKEW_MS_MAX;
+use super::{AttributeEntry, PropertyEntry};
 use crate::State;
 use crate::command::Action;
 use crate::intents::Intent;
-use citius_wire::{EntryKind, FileInfo, FileKey, MountId};
+use crate::moves::MovedObject;
+use citius_wire::{EntryKind, FileInfo, FileKey, MountId, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// When a mount has this many paths with attributes or stamps, further files keep the times of their objects.
@@ -161,8 +162,38 @@ impl State {
         }
     }
 
+    /// Lets the entry of an object describe the moved file that it becomes. Returns the true time of its content.
+    pub(crate) fn adopt_entry(
+        &mut self,
+        mount: MountId,
+        path: &NamespacePath,
+        object: &MovedObject,
+        now_ms: u64,
+    ) -> u64 {
+        let store_path = self.store_path(mount, path);
+        let version = FileKey::of_version(mount, store_path, &object.source.token);
+        let properties = self.properties(path, Some(version), object.stored_ms).to_vec();
+        if self.stamp(mount, store_path).is_some() && !self.is_stamped(mount, store_path, version) {
+            self.forget_content(mount, store_path);
+        }
+        let stamp = self.stamp(mount, store_path).filter(|stamp| stamp.covers(object.stored_ms));
+        let stamped_ms = stamp.map(|stamp| stamp.modified_ms);
+        let modified_ms = stamped_ms.unwrap_or(object.stored_ms);
+        let stored_ms = self.remote_time_ms(mount, now_ms);
+        self.entries.change(mount, store_path, |entry| {
+            entry.stamp = None;
+            entry.properties = PropertyEntry::of_version(object.key, properties);
+            let Some(attributes) = &mut entry.attributes else { return };
+            match stamped_ms.and(attributes.attributes.modified).or(attributes.modified(object.stored_ms)) {
+                Some(_) => attributes.date_content(modified_ms, stored_ms),
+                None => attributes.end_set_time(),
+            }
+        });
+        modified_ms
+    }
+
     /// Ends all that described an object which another program has replaced.
-    pub(super) fn forget_content(&mut self, mount: MountId, store_path: &str) {
+    pub(crate) fn forget_content(&mut self, mount: MountId, store_path: &str) {
         self.entries.change(mount, store_path, |entry| {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
             entry.stamp = None;

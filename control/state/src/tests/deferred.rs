@@ -1,7 +1,7 @@
 //! Changes that are acknowledged before their bucket has them.
 
 use super::*;
-use crate::{BucketChange, DeferredChange, LOG_FORMAT, Lack, PersistCondition};
+use crate::{BucketChange, DeferredChange, LOG_FORMAT, Lack, Move, MovedObject, PersistCondition, Source};
 
 const TOKEN: &[u8] = b"stored";
 
@@ -186,4 +186,77 @@ fn commands_in_any_order_keep_the_invariants_and_the_bucket_can_always_catch_up(
         }
         assert_eq!(fixture.lacks(), [], "seed {seed}");
     }
+}
+
+/// The deferred rename of stored files, each with its key, and of these directories.
+fn moved(from: &str, to: &str, files: &[(&str, FileKey)], directories: &[&str]) -> Change {
+    let Change::IntentBegin { mount, action, .. } = rename(from, to, true) else { unreachable!() };
+    let object = |&(path, key): &(&str, FileKey)| MovedObject {
+        key,
+        source: Source { path: path.to_owned(), token: TOKEN.to_vec() },
+        length: 5,
+        stored_ms: 7,
+    };
+    let change = Move {
+        mount,
+        action,
+        versions: PriorVersions { source: directories.is_empty().then(|| TOKEN.to_vec()), target: None },
+        files: files.iter().map(object).collect(),
+        directories: directories.iter().map(|path| (*path).to_owned()).collect(),
+    };
+    Change::Deferred(Box::new(DeferredChange::Move(change)))
+}
+
+#[test]
+fn the_source_of_a_moved_file_stays_in_the_bucket_until_that_file_ends() {
+    let mut fixture = with_bucket();
+    fixture.done(moved("/data/d/log", "/data/log.1", &[("/data/d/log", key(1))], &[]));
+    fixture.restart();
+    assert_eq!([fixture.seen("/data/d/log"), fixture.seen("/data/log.1")], [Seen::Hidden, Seen::File(key(1))]);
+    assert_eq!(fixture.state.file(key(1)).unwrap().modified_ms, 7);
+    assert!(fixture.begin_catch_up("/data/d/log").is_none() && fixture.can_persist(key(1)));
+    fixture.pending_file(key(2), "/data/d/log");
+    assert!(!fixture.can_persist(key(2)));
+    let through = Change::Create(overwrite(key(3), "/data/d/log", WriteType::CacheThrough, Some(TOKEN)));
+    for change in [through, delete("/data/d", true), rename("/data/d", "/data/e", false)] {
+        assert_eq!(fixture.refused(change), Status::Unavailable);
+    }
+    fixture.done(deferred(delete("/data/log.1", false), None));
+    assert!(fixture.can_persist(key(2)));
+}
+
+#[test]
+fn moved_files_never_wait_for_each_other() {
+    let mut fixture = with_bucket();
+    fixture.done(moved("/data/a", "/data/t", &[("/data/a", key(1))], &[]));
+    fixture.done(moved("/data/b", "/data/a", &[("/data/b", key(2))], &[]));
+    assert!(fixture.can_persist(key(1)) && !fixture.can_persist(key(2)));
+    for to in ["/data/b", "/data/_SUCCESS"] {
+        assert_eq!(fixture.refused(deferred(rename("/data/t", to, false), None)), Status::Unavailable);
+    }
+    fixture.done(deferred(rename("/data/a", "/data/b", false), None));
+    assert!(fixture.can_persist(key(2)), "it is back at its source");
+}
+
+#[test]
+fn a_moved_directory_leaves_removals_behind_and_takes_its_pending_files_along() {
+    let mut fixture = with_bucket();
+    fixture.done(deferred(delete("/data/a/gone", false), Some(TOKEN)));
+    fixture.done(deferred(mkdir("/data/a/new", false), None));
+    fixture.pending_file(key(1), "/data/a/new/f");
+    fixture.done(moved("/data/a", "/data/b", &[("/data/a/old", key(2))], &["/data/a"]));
+    let removal = || Lack::RemovalOfFile(TOKEN.to_vec());
+    let lacks = [
+        ("/data/a", Lack::RemovalOfDirectory),
+        ("/data/b", Lack::Directory),
+        ("/data/a/gone", removal()),
+        ("/data/a/old", removal()),
+        ("/data/b/new", Lack::Directory),
+    ];
+    assert_eq!(fixture.lacks(), lacks.map(|(path, lack)| (path.to_owned(), lack)));
+    assert_eq!(fixture.listed("/data/b", ""), [("new", Seen::Implied), ("old", Seen::File(key(2)))]);
+    assert_eq!(*fixture.state.persist_condition(key(2)), PersistCondition::Absent);
+    fixture.done(Change::Deferred(Box::new(DeferredChange::ForgetMoved(key(2)))));
+    assert_eq!(fixture.listed("/data/b", ""), [("new", Seen::Implied)]);
+    fixture.catch_up("/data/a/old");
 }

@@ -688,7 +688,11 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         Outcome::Checkup(Box::new(checkup())),
         Outcome::Backlog(Box::new(backlog())),
         Outcome::PersistOrders(Box::new(PersistOrders {
-            start: vec![PersistJob { attempt: FileKey([2; 16]), source: right(Origin::Backlog { epoch: Epoch(9) }) }],
+            start: vec![PersistJob {
+                attempt: FileKey([2; 16]),
+                source: right(Origin::Backlog { epoch: Epoch(9) }),
+                copy_of: None,
+            }],
             cancel: vec![FileKey([3; 16])],
         })),
         Outcome::CacheRules(vec![CacheRuleInfo {

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::Leader;
 use crate::metadata_cache::{MetadataCache, SyncInterval};
-use crate::state::{AccessChange, Action, Change, ConditionChange, DeferredChange, Mount, State};
+use crate::state::{AccessChange, Action, Change, ConditionChange, DeferredChange, Mount, Move, State};
 use table::{LeaseTable, PendingRecall};
 
 /// The longest lease, for mounts with a longer sync interval.
@@ -230,7 +230,10 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::IntentBegin { action: Action::Link { from, to }, .. } => [named(from), named(to)].concat(),
         Change::IntentBegin { action, .. } => action.paths().flat_map(NamespacePath::parse).collect(),
         Change::Deferred(change) => match &**change {
-            DeferredChange::Begin(_, action, _) => action.paths().flat_map(NamespacePath::parse).collect(),
+            DeferredChange::ForgetMoved(file) => of_file(*file),
+            DeferredChange::Begin(_, action, _) | DeferredChange::Move(Move { action, .. }) => {
+                action.paths().flat_map(NamespacePath::parse).collect()
+            }
             DeferredChange::CatchUp(path) | DeferredChange::Forget(path) => named(path),
         },
         Change::WriteLease(change) => change.1.path().map_or_else(Vec::new, named),

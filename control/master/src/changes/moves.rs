@@ -1,0 +1,178 @@
+//! Defers the rename of what is in a bucket already. `moves` in the state has the rules.
+//!
+//! Budget: a listing of each directory that was not listed within the sync interval. Later each object costs the
+//! requests of a copy and of a deferred removal.
+
+use std::sync::Arc;
+
+use citius_wire::{Failure, FileKey, NamespacePath, Status};
+
+use super::Intents;
+use crate::callers::ESCAPE;
+use crate::metadata_cache::{Found, FoundFile, Trust};
+use crate::namespace::assumptions::Reliance;
+use crate::namespace::batch_cache::BatchCache;
+use crate::namespace::resolve::{PathEntry, is_valid_name, relative_to_mount};
+use crate::namespace::revalidation::is_listed_object_store;
+use crate::namespace::store_listing::StoreListing;
+use crate::state::{Action, Change, DeferredChange, Move, MovedObject, Overlay, Source};
+use crate::stored_attributes::SeenFile;
+use crate::stores::table::Mounted;
+
+/// The bucket renames a larger tree with far fewer requests.
+const PATHS_MAX: usize = 2048;
+/// All of them are in one command.
+const PATH_BYTES_MAX: usize = 512 << 10;
+/// Where the bucket copies no files, a worker reads and sends them.
+const SENT_BYTES_MAX: u64 = 256 << 20;
+
+/// The objects and directories at and below a path.
+#[derive(Default)]
+struct Tree {
+    files: Vec<(NamespacePath, FoundFile)>,
+    directories: Vec<NamespacePath>,
+}
+
+impl Tree {
+    fn paths(&self) -> impl Iterator<Item = &NamespacePath> {
+        self.files.iter().map(|(path, _)| path).chain(&self.directories)
+    }
+}
+
+impl Intents {
+    /// The deferred form of a prepared rename; `None` if it must wait for its bucket.
+    pub(crate) async fn prepare_move(
+        &self,
+        rename: Change,
+        batch_cache: &BatchCache,
+    ) -> Result<Option<Change>, Failure> {
+        let Change::IntentBegin { mount, action, versions } = rename else { return Ok(None) };
+        let Action::Rename { from, to, .. } = &action else { return Ok(None) };
+        let from = NamespacePath::parse(from)?;
+        let mounted = self.leader.stores.find(mount)?;
+        let mut change = Move { mount, action: action.clone(), versions, files: Vec::new(), directories: Vec::new() };
+        if !is_listed_object_store(&mounted) || !self.leader.state(|state| state.can_move(&change)) {
+            return Ok(None);
+        }
+        let Some(tree) = self.stored_tree(&mounted, &from, change.versions.source.as_deref()).await? else {
+            return Ok(None);
+        };
+        if !self.can_copy(&mounted, &tree, (&from, to))? {
+            return Ok(None);
+        }
+        change.directories = tree.directories.into_iter().map(NamespacePath::into_string).collect();
+        for (path, file) in tree.files {
+            // Another cluster may just have made it, and have kept it private.
+            let FoundFile { version, length, modified_ms, .. } = file;
+            Box::pin(self.resolver.stored.load_file(SeenFile {
+                mount,
+                path: path.as_str(),
+                version,
+                length,
+                modified_ms,
+            }))
+            .await?;
+            let source = Source { path: path.into_string(), token: file.token.as_bytes().to_vec() };
+            let key = batch_cache.new_file_key()?;
+            change.files.push(MovedObject { key, source, length, stored_ms: modified_ms });
+        }
+        let can_move = self.leader.state(|state| state.can_move(&change));
+        Ok(can_move.then(|| Change::Deferred(Box::new(DeferredChange::Move(change)))))
+    }
+
+    /// Gives a moved file up if its source is no longer in the bucket.
+    pub(crate) async fn check_source(&self, file: FileKey) -> Result<(), Failure> {
+        let find = || self.leader.state(|state| Some((state.file(file)?.mount, state.source_of(file)?.clone())));
+        let Some((mount, Source { path, token })) = find() else { return Ok(()) };
+        let found =
+            self.resolver.stat_uncached(&self.leader.stores.find(mount)?, &NamespacePath::parse(&path)?).await?;
+        if found.file().is_some_and(|found| found.token.as_bytes() == token) {
+            return Ok(());
+        }
+        tracing::warn!(path, "a rename is undone, because another program has replaced or deleted its source");
+        self.leader.propose(None, Change::Deferred(Box::new(DeferredChange::ForgetMoved(file)))).await.map(drop)
+    }
+
+    /// `token` is that of a file at `top`. `None` if the tree is too large, or has keys that are no paths.
+    async fn stored_tree(
+        &self,
+        mounted: &Arc<Mounted>,
+        top: &NamespacePath,
+        token: Option<&[u8]>,
+    ) -> Result<Option<Tree>, Failure> {
+        let mut tree = Tree::default();
+        if token.is_some() {
+            let PathEntry::StoredFile(file) =
+                self.resolver.resolve_existing_or_written(top, Reliance::Cached).await?.entry
+            else {
+                return Ok(None);
+            };
+            let is_same = Some(file.token.as_bytes()) == token;
+            tree.files.push((top.clone(), file));
+            return Ok(is_same.then_some(tree));
+        }
+        let mut unlisted = vec![top.clone()];
+        while let Some(directory) = unlisted.pop() {
+            let Some(entries) = self.stored_entries(mounted, &directory).await? else { return Ok(None) };
+            for (path, found) in entries {
+                let is_directory = matches!(found, Found::Directory { .. });
+                let is_shown = self.leader.state(|state| match state.resolve(&path).map(|found| found.overlay) {
+                    Ok(Overlay::None) => true,
+                    Ok(Overlay::Implied) => is_directory && !state.is_deferred_directory(&path),
+                    _ => false,
+                });
+                match found {
+                    Found::File(file) if is_shown => tree.files.push((path, file)),
+                    Found::Directory { .. } if is_shown => unlisted.push(path),
+                    _ => {}
+                }
+            }
+            tree.directories.push(directory);
+            if tree.files.len() + tree.directories.len() + unlisted.len() > PATHS_MAX {
+                return Ok(None);
+            }
+        }
+        Ok(Some(tree))
+    }
+
+    async fn stored_entries(
+        &self,
+        mounted: &Arc<Mounted>,
+        directory: &NamespacePath,
+    ) -> Result<Option<Vec<(NamespacePath, Found)>>, Failure> {
+        let mut listing = StoreListing::new(mounted, directory, "", mounted.interval, Trust::Assumes);
+        let mut entries = Vec::new();
+        while listing.unnameable == 0 && entries.len() <= PATHS_MAX {
+            let page = match listing.next(&self.resolver).await {
+                Err(failure) if failure.status == Status::NotFound => break,
+                page => page?,
+            };
+            if page.entries.is_empty() {
+                return Ok((listing.unnameable == 0).then_some(entries));
+            }
+            for (name, found) in page.entries {
+                entries.push((directory.join(&name)?, found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the backlog has room for a tree, and its bucket will take it under the new name.
+    fn can_copy(&self, mounted: &Mounted, tree: &Tree, (from, to): (&NamespacePath, &str)) -> Result<bool, Failure> {
+        let store = mounted.store()?;
+        let is_valid = |path: &NamespacePath| {
+            let moved = NamespacePath::parse(&format!("{to}{}", &path.as_str()[from.as_str().len()..]));
+            let moved = moved.ok().filter(|moved| moved.is_under(&mounted.path));
+            // An escaped name is valid only where it is listed.
+            moved.is_some_and(|moved| {
+                !moved.as_str().contains(ESCAPE) && is_valid_name(&**store, relative_to_mount(mounted, &moved))
+            }) && !path.as_str().contains(ESCAPE)
+        };
+        let bytes: u64 = tree.files.iter().map(|(_, file)| file.length).sum();
+        let (_, pending_bytes) = self.leader.state(|state| state.backlog().size_of(mounted.id));
+        Ok(tree.paths().all(is_valid)
+            && tree.paths().map(|path| path.as_str().len()).sum::<usize>() <= PATH_BYTES_MAX
+            && (store.capabilities().native_copy || bytes <= SENT_BYTES_MAX)
+            && pending_bytes.saturating_add(bytes) <= self.leader.config.backlog_bytes_max / 2)
+    }
+}

@@ -1,0 +1,215 @@
+//! Deferred renames of files and directories that are in their bucket already.
+//!
+//! Each object becomes a file of the backlog at its new path, and a deferred removal at its old one. Such a *moved* file
+//! has no blocks on workers: readers get its *source*, and the bucket persists it by copying that.
+//!
+//! Invariants:
+//! - Citius does not change a source in the bucket. Its removal waits, and so does a file that has taken its path.
+//! - No moved file waits for itself that way, or as a marker: a rename that could cause this waits for the bucket.
+//! - Neither name is private. So nothing opens up if another program takes the source, and the target comes back.
+
+use crate::State;
+use crate::command::{Action, Effect, PriorVersions};
+use crate::conditions::PersistCondition;
+use crate::deferred::{Deferred, Lack, lagging_failure};
+use crate::files::{Progress, WrittenFile};
+use crate::name_changes::Begun;
+use crate::write::{check_token, claimed_failure};
+use citius_wire::units::BLOCK_BYTES_DEFAULT;
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, Place, SUCCESS_MARKER, WriteType};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A rename, with all that its bucket has at and below the old path and that the log does not hide.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// The mount of both paths.
+    pub mount: MountId,
+    /// An [`Action::Rename`].
+    pub action: Action,
+    /// As for its intent.
+    pub versions: PriorVersions,
+    /// The objects.
+    pub files: Vec<MovedObject>,
+    /// The paths of the directories that are not deferred.
+    pub directories: Vec<String>,
+}
+
+/// An object that becomes a moved file.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct MovedObject {
+    /// A new key.
+    pub key: FileKey,
+    /// Its old path, and its version.
+    pub source: Source,
+    /// In bytes.
+    pub length: u64,
+    /// Its time in the bucket, in milliseconds since 1970.
+    pub stored_ms: u64,
+}
+
+/// The object that has the content of a moved file.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Its path in the namespace.
+    pub path: String,
+    /// Its version token.
+    pub token: Vec<u8>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Sources {
+    by_file: BTreeMap<FileKey, Source>,
+    by_path: BTreeMap<String, FileKey>,
+}
+
+impl Sources {
+    pub(crate) fn insert(&mut self, file: FileKey, source: Source) {
+        self.by_path.insert(source.path.clone(), file);
+        self.by_file.insert(file, source);
+    }
+
+    pub(crate) fn remove(&mut self, file: FileKey) {
+        if let Some(source) = self.by_file.remove(&file) {
+            self.by_path.remove(&source.path);
+        }
+    }
+
+    pub(crate) fn into_records(self) -> impl Iterator<Item = (FileKey, Source)> {
+        self.by_file.into_iter()
+    }
+
+    pub(crate) fn is_at_or_below(&self, top: &str) -> bool {
+        let below = || self.by_path.range(format!("{top}/")..format!("{top}0"));
+        !self.by_path.is_empty() && (self.by_path.contains_key(top) || below().next().is_some())
+    }
+}
+
+impl State {
+    /// The source of a file, if it is a moved one.
+    pub fn source_of(&self, file: FileKey) -> Option<&Source> {
+        self.sources.by_file.get(&file)
+    }
+
+    /// The moved file whose source is at a path.
+    pub fn moved_from(&self, path: &str) -> Option<WrittenFile> {
+        self.file(*self.sources.by_path.get(path)?)
+    }
+
+    /// Whether a complete file would replace the source of another one.
+    pub(crate) fn hides_source(&self, file: WrittenFile) -> bool {
+        let other = || self.moved_from(self.path_of(file).as_str());
+        !self.sources.by_file.is_empty() && other().is_some_and(|other| other.key != file.key)
+    }
+
+    /// Refuses a rename after which moved files might wait for each other.
+    pub(crate) fn check_rename_of_moved(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
+        let Some(file) = self.file_at(from).filter(|file| self.source_of(file.key).is_some()) else { return Ok(()) };
+        let hides_source = self.moved_from(to.as_str()).is_some_and(|other| other.key != file.key);
+        let may_wait = hides_source || to.name() == Some(SUCCESS_MARKER);
+        if may_wait { Err(lagging_failure(to)) } else { Ok(()) }
+    }
+
+    /// Whether [`DeferredChange::Move`](crate::DeferredChange::Move) would do now.
+    pub fn can_move(&self, change: &Move) -> bool {
+        let Action::Rename { from, to, .. } = &change.action else { return false };
+        let (Ok(from), Ok(to)) = (NamespacePath::parse(from), NamespacePath::parse(to)) else { return false };
+        let is_only_in_bucket = |path: &str| {
+            let path = NamespacePath::parse(path).ok().filter(|path| path.is_under(&from));
+            path.is_some_and(|path| self.file_at(&path).is_none() && self.check_caught_up(&path).is_ok())
+        };
+        let is_movable = |object: &MovedObject| {
+            is_only_in_bucket(&object.source.path)
+                && self.moved_from(&object.source.path).is_none()
+                && check_token(&object.source.token).is_ok()
+                && self.check_room(object.key, false).is_ok()
+                && u32::try_from(object.length.div_ceil(BLOCK_BYTES_DEFAULT.into())).is_ok()
+        };
+        let has_target = match change.versions.source {
+            Some(_) => self.can_arrive(&to, WriteType::AsyncThrough, &change.versions),
+            None => self.is_free_for_directory(&to),
+        };
+        let conditions: Vec<_> = self.files_below(&from).map(|file| self.persist_condition(file.key)).collect();
+        self.takes_deferred(change.mount)
+            && has_target
+            && is_only_in_bucket(from.as_str())
+            && change.files.iter().all(is_movable)
+            && change.directories.iter().all(|directory| is_only_in_bucket(directory))
+            && !conditions.contains(&&PersistCondition::Any)
+            && self.has_room_for_deferred(change.files.len() + conditions.len() + 2 * change.directories.len())
+            && !self.must_see_removal(&from)
+            && !self.must_see_removal(&to)
+            && self.check_create(BLOCK_BYTES_DEFAULT, &to).is_ok()
+    }
+
+    pub(crate) fn defer_move(&mut self, change: &Move, now_ms: u64, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+        let Move { mount, ref action, ref versions, .. } = *change;
+        let paths: Vec<_> = action.paths().map(NamespacePath::parse).collect::<Result<_, _>>()?;
+        let ([from, to], true) = (&paths[..], self.can_move(change)) else { return Err(lagging_failure(&paths[0])) };
+        let id = self.begin_change(&Begun { mount, caller: None, versions, now_ms }, action, effects)?;
+        change.files.iter().for_each(|object| self.adopt(mount, object, now_ms));
+        let mut lacks = Vec::new();
+        for (file, path) in self.files_hiding_versions(from) {
+            let Some(PersistCondition::Version(token)) = self.conditions.remove(&file) else { continue };
+            lacks.push((path.into_string(), Lack::RemovalOfFile(token)));
+        }
+        for directory in &change.directories {
+            lacks.push((format!("{to}{}", &directory[from.as_str().len()..]), Lack::Directory));
+            lacks.push((directory.clone(), Lack::RemovalOfDirectory));
+        }
+        let earlier_removals = self.deferred.take_removals_below(from.as_str());
+        self.end_deferred_intent(id, now_ms, effects);
+        let new = lacks.into_iter().map(|(path, lack)| (path, Deferred { mount, lack, since_ms: now_ms }));
+        new.chain(earlier_removals).for_each(|(path, deferred)| self.deferred.insert(&path, deferred));
+        Ok(())
+    }
+
+    /// Makes an object a file of the backlog, which hides it.
+    fn adopt(&mut self, mount: MountId, object: &MovedObject, now_ms: u64) {
+        let MovedObject { key, ref source, length, .. } = *object;
+        let path = NamespacePath::parse(&source.path).expect("the move was checked");
+        let inode = self.namespace.ensure(&path);
+        let file = WrittenFile {
+            key,
+            inode,
+            mount,
+            place: Place::of_path(mount, self.store_path(mount, &path)),
+            write_type: WriteType::AsyncThrough,
+            block_bytes: BLOCK_BYTES_DEFAULT,
+            length,
+            epoch: self.workers.pin_current_ring(),
+            modified_ms: self.adopt_entry(mount, &path, object, now_ms),
+            progress: Progress::Complete,
+        };
+        let slot = self.files.insert_complete(file);
+        self.namespace.relink(inode, |links| links.file = Some(slot));
+        self.put_condition(key, PersistCondition::replacing(Some(&source.token)));
+        self.sources.insert(key, source.clone());
+        self.backlog.add(file, now_ms);
+    }
+
+    /// Ends a moved file whose source another program has replaced or deleted. The version that it hides comes back.
+    pub(crate) fn forget_moved(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+        let Some(slot) = self.files.find(key).filter(|_| self.source_of(key).is_some()) else { return Ok(()) };
+        let file = self.files.get(slot);
+        let path = self.path_of(file);
+        if self.is_changing(file) {
+            return Err(claimed_failure(&path));
+        }
+        self.check_not_persisting(file.inode)?;
+        self.forget_content(file.mount, self.store_path(file.mount, &path));
+        self.remove_complete_file(slot, effects);
+        Ok(())
+    }
+
+    pub(crate) fn validate_moves(&self) {
+        assert_eq!(self.sources.by_file.len(), self.sources.by_path.len());
+        for (key, source) in &self.sources.by_file {
+            assert!(self.backlog.get(*key).is_some(), "a source ends with its file");
+            let hiding = self.file_at(&NamespacePath::parse(&source.path).expect("it was checked"));
+            let attempt =
+                hiding.filter(|file| file.key != *key).and_then(|file| self.backlog.get(file.key)?.attempt.as_ref());
+            assert!(attempt.is_none(), "nothing replaces a source");
+        }
+    }
+}
