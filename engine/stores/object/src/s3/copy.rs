@@ -27,6 +27,8 @@ use citius_understore::{
 
 /// Length of a part, unless the object would have too many.
 const PART_BYTES: u64 = 128 << 20;
+/// Amazon copies a range only from a longer object than this; see the API reference of UploadPartCopy.
+const UNRANGED_BYTES_MAX: u64 = 5 << 20;
 const PARTS_IN_FLIGHT_MAX: usize = 4;
 /// The header with the encryption of an object.
 const ENCRYPTION: &str = "x-amz-server-side-encryption";
@@ -229,11 +231,13 @@ impl S3 {
         let dialect = self.client.dialect;
         let (source, number_text) = (self.source(from), number.to_string());
         let bytes = format!("bytes={}-{}", range.start, range.end - 1);
-        let headers = [
-            (dialect.copy_source, source.as_str()),
-            (dialect.copy_condition, object.version.as_str()),
-            (dialect.copy_range, bytes.as_str()),
-        ];
+        let mut headers =
+            vec![(dialect.copy_source, source.as_str()), (dialect.copy_condition, object.version.as_str())];
+        if object.len > UNRANGED_BYTES_MAX {
+            headers.push((dialect.copy_range, bytes.as_str()));
+        } else if range != (0..object.len) {
+            return Err(Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY });
+        }
         let query = [("partNumber", number_text.as_str()), ("uploadId", upload_id)];
         let request = Request { query: &query, headers: &headers, ..Request::new(Operation::Change, Method::PUT, to) };
         let answer = self.client.send(&request).await?;
