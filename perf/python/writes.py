@@ -105,17 +105,35 @@ def on_mount(step: Callable, top: Path, sources: Sources, large_mib: int) -> Non
     (top / "checkpoint").unlink()
 
 
-def on_boto3(step: Callable, bucket: Bucket, sources: Sources, large_mib: int) -> None:
+def on_boto3(step: Callable, bucket: Bucket, prefix: str, sources: Sources, large_mib: int) -> None:
     boto3 = client(bucket, 2 * THREADS)
 
     def put(name: str, content: bytes) -> None:
-        boto3.put_object(Bucket=bucket.name, Key=f"boto3/{name}", Body=content)
+        boto3.put_object(Bucket=bucket.name, Key=f"{prefix}/{name}", Body=content)
 
     step("the files of the archive, in a row", lambda: [put(*file) for file in sources.files.items()], len(sources.files))
     write_files(step, put, lambda name: None)
     with tempfile.NamedTemporaryFile(dir="/dev/shm") as checkpoint:
         write_in_order(open, checkpoint.name, large_mib)
-        step("a checkpoint, until `close`", partial(boto3.upload_file, checkpoint.name, bucket.name, "boto3/checkpoint"), large_mib, "MiB")
+        step("a checkpoint, until `close`", partial(boto3.upload_file, checkpoint.name, bucket.name, f"{prefix}/checkpoint"), large_mib, "MiB")
+
+
+def on_other_interfaces(requests, folder: Path, bucket: Bucket, sources: Sources, large_mib: int) -> None:
+    # The other users of this module need no client.
+    import citius
+
+    with citius_local(folder, 3072, "--hugepage-pool=false") as cluster:
+        cluster.mount("/far", bucket, sync_interval=None)
+        python = citius.connect()
+        variables = cluster.json("s3", "env")
+        endpoint = Bucket(*(variables[f"AWS_{name}"] for name in ["ENDPOINT_URL", "ACCESS_KEY_ID", "SECRET_ACCESS_KEY"]), "far")
+        on_boto3(partial(measure, requests, "boto3 through the endpoint"), endpoint, "endpoint", sources, large_mib)
+
+        def write(name: str, content: bytes) -> None:
+            with python.open(f"/far/python/{name}", "wb") as file:
+                file.write(content)
+
+        write_files(partial(measure, requests, "Python"), write, lambda name: None)
 
 
 def compare(bucket: Bucket, requests, options) -> None:
@@ -125,7 +143,8 @@ def compare(bucket: Bucket, requests, options) -> None:
     sides |= {"rclone mount": partial(by_rclone, options.rclone)} if options.rclone else {}
     with tempfile.TemporaryDirectory() as folder:
         sources = Sources(Path(folder), options.source_files)
-        on_boto3(partial(measure, requests, "boto3"), bucket, sources, options.large_mib)
+        on_boto3(partial(measure, requests, "boto3"), bucket, "boto3", sources, options.large_mib)
+        on_other_interfaces(requests, Path(folder), bucket, sources, options.large_mib)
         with tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
             on_mount(partial(measure, requests, "tmpfs"), Path(memory) / "top", sources, options.large_mib)
         for number, (side, mount) in enumerate(sides.items()):
