@@ -71,7 +71,7 @@ pub enum DeferredChange {
     Forget(String),
     /// A rename of what is in the bucket already.
     Move(Move),
-    /// Ends a moved file whose source is gone.
+    /// Undoes the rename of a moved file whose source is gone, or cannot be copied.
     ForgetMoved(FileKey),
 }
 
@@ -270,7 +270,7 @@ impl State {
     pub(crate) fn check_tree_caught_up(&self, top: &NamespacePath) -> Result<(), Failure> {
         self.check_caught_up(top)?;
         let has_removal = self.deferred.below(top.as_str()).any(|(_, deferred)| deferred.is_removal());
-        if has_removal { Err(lagging_failure(top)) } else { Ok(()) }
+        if has_removal || self.sources.is_at_or_below(top.as_str()) { Err(lagging_failure(top)) } else { Ok(()) }
     }
 
     /// Refuses an intent that must wait for deferred changes.

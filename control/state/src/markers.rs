@@ -34,7 +34,8 @@ impl State {
         let directory = marker.parent().filter(|_| self.backlog.files() > 0);
         directory.into_iter().flat_map(|directory| self.files_below(&directory)).filter(move |file| {
             // An entry is older than its file if that has replaced another, and younger if it is `must-cache`.
-            let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(file.modified_ms));
+            let written_ms = if self.source_of(file.key).is_some() { u64::MAX } else { file.modified_ms };
+            let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(written_ms));
             Some(file.inode) != own
                 && Some(file.mount) == mount
                 && closed_ms.is_some_and(|ms| ms <= named_ms)

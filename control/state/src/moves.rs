@@ -12,7 +12,7 @@ use crate::State;
 use crate::command::{Action, Effect, PriorVersions};
 use crate::conditions::PersistCondition;
 use crate::deferred::{Deferred, Lack, lagging_failure};
-use crate::files::{Progress, WrittenFile};
+use crate::files::{Progress, WriteOutcome, WrittenFile};
 use crate::name_changes::Begun;
 use crate::write::{check_token, claimed_failure};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
@@ -102,12 +102,11 @@ impl State {
         !self.sources.by_file.is_empty() && other().is_some_and(|other| other.key != file.key)
     }
 
-    /// Refuses a rename after which moved files might wait for each other.
+    /// Refuses a rename after which moved files might wait for each other, or a private version come back.
     pub(crate) fn check_rename_of_moved(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         let Some(file) = self.file_at(from).filter(|file| self.source_of(file.key).is_some()) else { return Ok(()) };
         let hides_source = self.moved_from(to.as_str()).is_some_and(|other| other.key != file.key);
-        let may_wait = hides_source || to.name() == Some(SUCCESS_MARKER);
-        if may_wait { Err(lagging_failure(to)) } else { Ok(()) }
+        if hides_source || self.must_see_removal(to) { Err(lagging_failure(to)) } else { Ok(()) }
     }
 
     /// Whether [`DeferredChange::Move`](crate::DeferredChange::Move) would do now.
@@ -116,6 +115,7 @@ impl State {
         let (Ok(from), Ok(to)) = (NamespacePath::parse(from), NamespacePath::parse(to)) else { return false };
         let is_only_in_bucket = |path: &str| {
             let path = NamespacePath::parse(path).ok().filter(|path| path.is_under(&from));
+            let path = path.filter(|path| path.name() != Some(SUCCESS_MARKER));
             path.is_some_and(|path| self.file_at(&path).is_none() && self.check_caught_up(&path).is_ok())
         };
         let is_movable = |object: &MovedObject| {
@@ -138,6 +138,7 @@ impl State {
             && !conditions.contains(&&PersistCondition::Any)
             && self.has_room_for_deferred(change.files.len() + conditions.len() + 2 * change.directories.len())
             && !self.must_see_removal(&from)
+            && !self.files_hiding_versions(&from).iter().any(|(_, path)| path.name() == Some(SUCCESS_MARKER))
             && !self.must_see_removal(&to)
             && self.check_create(BLOCK_BYTES_DEFAULT, &to).is_ok()
     }
@@ -188,18 +189,40 @@ impl State {
         self.backlog.add(file, now_ms);
     }
 
-    /// Ends a moved file whose source another program has replaced or deleted. The version that it hides comes back.
+    /// Undoes the rename of a moved file that cannot be copied. The version that it hides comes back, and so does its
+    /// source if that is still there.
     pub(crate) fn forget_moved(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<(), Failure> {
-        let Some(slot) = self.files.find(key).filter(|_| self.source_of(key).is_some()) else { return Ok(()) };
+        let Some((slot, source)) = self.files.find(key).zip(self.source_of(key).cloned()) else { return Ok(()) };
         let file = self.files.get(slot);
         let path = self.path_of(file);
         if self.is_changing(file) {
             return Err(claimed_failure(&path));
         }
         self.check_not_persisting(file.inode)?;
+        self.take_removed_version(&source.path);
+        if let Some(hiding) = self.file_at(&NamespacePath::parse(&source.path)?) {
+            self.put_condition(hiding.key, PersistCondition::Absent);
+        }
         self.forget_content(file.mount, self.store_path(file.mount, &path));
         self.remove_complete_file(slot, effects);
         Ok(())
+    }
+
+    /// Ends the moved file at a path if that is its source's again. It needs no copy then.
+    pub(crate) fn end_if_moved_back(&mut self, path: &NamespacePath, now_ms: u64, effects: &mut Vec<Effect>) {
+        let Some(file) = self.moved_from(path.as_str()).filter(|file| self.file_at(path) == Some(*file)) else {
+            return;
+        };
+        let token = self.sources.by_file[&file.key].token.clone();
+        if !self.persist_condition(file.key).allows(&token) {
+            return;
+        }
+        let store_path = self.store_path(file.mount, path);
+        let version = FileKey::of_version(file.mount, store_path, &token);
+        self.content_stored(file.mount, store_path, version, now_ms);
+        self.stamp_file(file.mount, store_path, &token, file.modified_ms, now_ms);
+        self.remove_complete_file(self.files.find(file.key).expect("it was just found"), effects);
+        self.write_outcomes.record(file.key, WriteOutcome::Persisted(version));
     }
 
     pub(crate) fn validate_moves(&self) {

@@ -346,6 +346,7 @@ impl State {
             self.locks.names_changed(&intent.action);
             self.deferred.names_changed(&intent.action);
             self.advance_exchange(&intent.action);
+            paths.iter().skip(1).for_each(|to| self.end_if_moved_back(to, now_ms, effects));
         }
         self.answer_intent(intent.caller, result);
     }

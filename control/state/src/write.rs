@@ -48,7 +48,7 @@ impl State {
                 if writer.key == create.file && write.client == caller.client {
                     return Ok(Reply::Created { file: writer.key, epoch: writer.epoch });
                 }
-                if !writer.is_leased() || now_ms < write.lease_until_ms && !self.is_tentative(writer) {
+                if !writer.is_leased() || now_ms < write.lease_until_ms {
                     return Err(self.busy_failure(slot, &path, now_ms));
                 }
                 expired = Some(slot);

@@ -765,6 +765,7 @@ mod tests {
 
         let created = Created {
             copies_within: None,
+            is_tentative: false,
             is_upload_overdue: false,
             file: FileKey([1; 16]),
             place: Place(2),

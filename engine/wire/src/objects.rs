@@ -147,8 +147,8 @@ pub struct WriteTerms {
     /// Whether a program has the file open for writing. Its owner can then replace it, whatever mode it has got since.
     #[rkyv(with = Added<25>)]
     pub is_open: bool,
-    /// Whether the write is only a head start for the upload that it `completes`, until it gets other terms. Another
-    /// writer of its path ends it, and so does the upload's abort. A superuser's may lack its directory in a bucket.
+    /// Whether the write is only a head start for the upload that it `completes`, until it gets other terms. Any
+    /// change that it is in the way of ends it, and so does the upload's abort. A superuser's may lack its directory in a bucket.
     #[rkyv(with = Added<47>)]
     pub is_tentative: bool,
 }

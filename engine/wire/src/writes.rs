@@ -39,6 +39,9 @@ pub struct Created {
     /// Its mount, if that takes [`Stage::copied`](crate::Stage::copied) ranges.
     #[rkyv(with = Added<46>)]
     pub copies_within: Option<MountId>,
+    /// Whether the masters take it for [tentative](crate::WriteTerms::is_tentative). Earlier releases do not.
+    #[rkyv(with = Added<49>)]
+    pub is_tentative: bool,
 }
 
 impl fmt::Debug for Created {

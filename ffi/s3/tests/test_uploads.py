@@ -64,6 +64,14 @@ def test_a_head_start_that_does_not_fit_changes_nothing(far, direct, event):
     wait_until(lambda: time.sleep(0.2) or not unfinished(direct))
 
 
+def test_a_head_start_is_in_the_way_of_nobody(far, cluster):
+    upload, parts, content = passed_on(far, "new/f")
+    cluster.run("mkdir", "-p", far.here.path)
+    cluster.run("mkdir", far.here.path + "new")
+    complete(far.here, upload, parts)
+    assert far.there.get("new/f") == content
+
+
 def test_an_abort_ends_the_head_start(far, direct):
     upload, _, _ = passed_on(far, "new/f")
     assert unfinished(direct)

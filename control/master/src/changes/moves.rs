@@ -1,9 +1,11 @@
 //! Defers the rename of what is in a bucket already. `moves` in the state has the rules.
 //!
-//! Budget: a listing of each directory that was not listed within the sync interval. Later each object costs the
+//! Budget: for a tree, a listing of the attribute objects, and of each directory that was not listed within the sync
+//! interval. Later each object costs the
 //! requests of a copy and of a deferred removal.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use citius_wire::{Failure, FileKey, NamespacePath, Status};
 
@@ -25,6 +27,9 @@ const PATHS_MAX: usize = 2048;
 const PATH_BYTES_MAX: usize = 512 << 10;
 /// Where the bucket copies no files, a worker reads and sends them.
 const SENT_BYTES_MAX: u64 = 256 << 20;
+
+/// A slower bucket leaves a directory with the attributes of its sync interval, as a renamed file has them.
+const AFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The objects and directories at and below a path.
 #[derive(Default)]
@@ -54,6 +59,11 @@ impl Intents {
         if !is_listed_object_store(&mounted) || !self.leader.state(|state| state.can_move(&change)) {
             return Ok(None);
         }
+        if change.versions.source.is_none() {
+            // The rename would drop for good what another cluster has stored since the last listing.
+            drop(tokio::time::timeout(AFRESH_TIMEOUT, Box::pin(self.resolver.stored.list_afresh(&from))).await);
+            Box::pin(self.resolver.stored.load_tree(&from)).await?;
+        }
         let Some(tree) = self.stored_tree(&mounted, &from, change.versions.source.as_deref()).await? else {
             return Ok(None);
         };
@@ -80,16 +90,17 @@ impl Intents {
         Ok(can_move.then(|| Change::Deferred(Box::new(DeferredChange::Move(change)))))
     }
 
-    /// Gives a moved file up if its source is no longer in the bucket.
-    pub(crate) async fn check_source(&self, file: FileKey) -> Result<(), Failure> {
+    /// Undoes the rename of a moved file, if the failure of its copy will not pass.
+    pub(crate) async fn check_failed_copy(&self, file: FileKey, failure: &Failure) -> Result<(), Failure> {
         let find = || self.leader.state(|state| Some((state.file(file)?.mount, state.source_of(file)?.clone())));
         let Some((mount, Source { path, token })) = find() else { return Ok(()) };
         let found =
             self.resolver.stat_uncached(&self.leader.stores.find(mount)?, &NamespacePath::parse(&path)?).await?;
-        if found.file().is_some_and(|found| found.token.as_bytes() == token) {
+        // An archived object, for one, cannot be copied.
+        if failure.status != Status::Unsupported && found.file().is_some_and(|found| found.token.as_bytes() == token) {
             return Ok(());
         }
-        tracing::warn!(path, "a rename is undone, because another program has replaced or deleted its source");
+        tracing::warn!(path, %failure, "a rename is undone, because its source cannot be copied");
         self.leader.propose(None, Change::Deferred(Box::new(DeferredChange::ForgetMoved(file)))).await.map(drop)
     }
 

@@ -37,9 +37,7 @@ impl Intents {
         }
         let path = NamespacePath::parse(operation.changed_path().expect("it is a delete"))?;
         // First, because the close of an unpersisted file takes no lock. Without a writer now, the version stays.
-        let has_writer = self.leader.state(|state| {
-            state.resolve(&path).map(|found| found.writer.is_some_and(|writer| !state.is_tentative(writer)))
-        })?;
+        let has_writer = self.leader.state(|state| state.resolve(&path).map(|found| found.writer.is_some()))?;
         let resolved = self.resolver.resolve_uncached(&path).await?;
         match (operation, version_of(&resolved.entry, &path)?) {
             (ObjectOperation::DeleteFile(..), None) => {

@@ -388,6 +388,7 @@ impl Service {
         let lock_requests = item.description.locks.as_ref().map_err(Failure::clone)?;
         let Item { principal, .. } = *item;
         self.access.authorize(principal, &item.operation).await?;
+        self.writes.end_tentative_writes(&item.operation, lock_requests).await?;
         let prepared = match &item.operation {
             create if let Some((_, options)) = CreateOptions::of(create) => {
                 self.writes.prepare_create(principal, &lock_requests[0].path, options, reliance, batch_cache).await

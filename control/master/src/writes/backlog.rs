@@ -219,11 +219,12 @@ impl Writes {
         for (file, failure) in ended.into_iter().filter_map(|(file, id)| Some((file, failure_of(id)?))) {
             tracing::warn!(%file, %failure, "cannot persist a file yet; retrying");
             self.persisting.plan.lock().record_failure(file, failure.clone(), self.leader.now_ms());
-            if failure.status == Status::VersionChanged {
+            if matches!(failure.status, Status::VersionChanged | Status::Unsupported) {
                 let writes = Arc::clone(self);
+                let failure = failure.clone();
                 self.leader.runtime.spawn(async move {
                     let Ok(Some(_guard)) = writes.lock_file(file, Turn::InLine).await else { return };
-                    if let Err(failure) = writes.intents.check_source(file).await {
+                    if let Err(failure) = writes.intents.check_failed_copy(file, &failure).await {
                         tracing::warn!(%file, %failure, "cannot look at the source of a renamed file; retrying");
                     }
                 });

@@ -3,8 +3,8 @@
 use citius_understore::{Bucket, VersionToken};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
-    ADMIN_USER, Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Operation, Origin,
-    Outcome, Place, Right, Status, User, WriteTerms, WriteType,
+    ADMIN_USER, Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, ObjectOperation,
+    Operation, Origin, Outcome, Place, Right, Status, User, WriteTerms, WriteType,
 };
 
 use super::Writes;
@@ -17,6 +17,7 @@ use crate::metadata_cache::FoundFile;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
+use crate::path_locks::LockRequest;
 use crate::state::{AbortReason, Change, Create, Mount, WorkerIncarnation, WrittenFile};
 
 /// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
@@ -96,6 +97,33 @@ impl Writes {
             self.endpoint_writes.0.lock().put(create.file, ());
         }
         Ok(Change::Create(create))
+    }
+
+    /// Ends the tentative writes that a change of names would fail on. Nobody sees them, so they must be in nobody's way.
+    pub(crate) async fn end_tentative_writes(
+        &self,
+        operation: &Operation,
+        locks: &[LockRequest],
+    ) -> Result<(), Failure> {
+        let meets_files_below = match operation {
+            Operation::Mkdir { parents, .. } => !parents,
+            Operation::Create { .. } | Operation::Delete { .. } | Operation::Rename { .. } => true,
+            Operation::Link(..) | Operation::Exchange(..) => true,
+            Operation::Object(change) => match **change {
+                ObjectOperation::DeleteFile(..) | ObjectOperation::DeleteDirectory(_) => true,
+                _ => return Ok(()),
+            },
+            _ => return Ok(()),
+        };
+        let is_in_the_way = |written: &NamespacePath| {
+            locks.iter().any(|lock| lock.path.is_under(written) || meets_files_below && written.is_under(&lock.path))
+        };
+        let files: Vec<_> =
+            self.leader.state(|state| state.tentative_writes().filter(|(_, path)| is_in_the_way(path)).collect());
+        for (file, _) in files {
+            Box::pin(self.leader.propose(None, Change::Abort { file, reason: AbortReason::Deleted })).await?;
+        }
+        Ok(())
     }
 
     /// A file that is persisted later is written with the rights of its worker, which knows no user by then.
@@ -300,7 +328,10 @@ impl Writes {
         let StartedWrite { file, mount, write_type, .. } = started;
         let mut created = self.write_grantor(&principal.user)?.grant(started);
         created.is_upload_overdue = write_type == WriteType::AsyncThrough && self.is_upload_overdue(path);
-        created.is_new_file = self.leader.state(|state| state.is_new_file_with_terms(file));
+        self.leader.state(|state| {
+            created.is_new_file = state.is_new_file_with_terms(file);
+            created.is_tentative = state.file(file).is_some_and(|file| state.is_tentative(file));
+        });
         let mounted = self.leader.stores.find(mount)?;
         if write_type.is_persisted_at_close() && mounted.is_remote() {
             created.metadata = self.metadata_for_close(file);
@@ -363,6 +394,7 @@ impl WriteGrantor<'_> {
             is_new_file: false,
             metadata: None,
             copies_within: None,
+            is_tentative: false,
         })
     }
 }

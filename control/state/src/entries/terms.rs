@@ -25,9 +25,13 @@ const TENTATIVE_FORMAT: u32 = 3;
 impl State {
     /// See [`WriteTerms::is_tentative`].
     pub fn is_tentative(&self, file: WrittenFile) -> bool {
-        self.log_format >= TENTATIVE_FORMAT
-            && file.is_leased()
-            && self.objects.terms(file.key).is_some_and(|terms| terms.is_tentative)
+        self.log_format >= TENTATIVE_FORMAT && file.is_leased() && self.objects.tentative.contains(&file.key)
+    }
+
+    /// The tentative writes, with their paths.
+    pub fn tentative_writes(&self) -> impl Iterator<Item = (FileKey, NamespacePath)> {
+        let files = self.objects.tentative.iter().filter_map(|key| self.file(*key));
+        files.filter(|file| self.is_tentative(*file)).map(|file| (file.key, self.path_of(file)))
     }
 
     /// Compares the version at a path with the condition of a change.

@@ -14,7 +14,7 @@ use super::cow::CowMap;
 use super::entries::{EntryLoader, Field, PropertyEntry};
 use citius_wire::{AccessKey, Failure, FileKey, ObjectChange, Part, Properties, Status, Upload, WriteTerms};
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Limit for the properties of one file or directory. The reply to 256 opens must fit into a frame.
 const PROPERTY_BYTES_MAX: usize = 10 << 10;
@@ -28,6 +28,8 @@ const PROPERTY_BYTES: usize = 64;
 pub(super) struct Objects {
     /// By the key of the file being written.
     terms: Table<WriteTerms>,
+    /// The files among those whose terms are tentative.
+    pub(super) tentative: BTreeSet<FileKey>,
     /// By path and id.
     uploads: Table<Upload>,
     /// By the id of their upload, which is open, and their number.
@@ -126,7 +128,10 @@ impl Objects {
     pub(super) fn restore(&mut self, record: ObjectRecord, entries: &mut EntryLoader) {
         match record {
             ObjectRecord::Properties(key, entry) => entries.load_field_by_place(key, Field::Properties(entry.into())),
-            ObjectRecord::Terms(key, terms) => self.terms.insert(key, terms),
+            ObjectRecord::Terms(key, terms) => {
+                self.tentative.extend(FileKey::from_hex(&key).filter(|_| terms.is_tentative));
+                self.terms.insert(key, terms);
+            }
             ObjectRecord::Upload(key, upload) => self.uploads.insert(key, upload),
             ObjectRecord::Part(key, part) => self.parts.insert(key, part),
             ObjectRecord::Key(key) => drop(self.keys.insert(key.name.clone(), key)),
@@ -142,10 +147,13 @@ impl Objects {
     }
 
     pub(super) fn set_terms(&mut self, file: FileKey, terms: WriteTerms) {
+        self.tentative.remove(&file);
+        self.tentative.extend(terms.is_tentative.then_some(file));
         self.terms.insert(file.to_string(), terms);
     }
 
     pub(super) fn take_terms(&mut self, file: FileKey) -> Option<WriteTerms> {
+        self.tentative.remove(&file);
         if self.has_terms() { self.terms.remove(&file.to_string()) } else { None }
     }
 

@@ -1,7 +1,9 @@
 //! Changes that are acknowledged before their bucket has them.
 
 use super::*;
-use crate::{BucketChange, DeferredChange, LOG_FORMAT, Lack, Move, MovedObject, PersistCondition, Source};
+use crate::{
+    BucketChange, DeferredChange, ExchangeChange, LOG_FORMAT, Lack, Move, MovedObject, PersistCondition, Source,
+};
 
 const TOKEN: &[u8] = b"stored";
 
@@ -218,7 +220,8 @@ fn the_source_of_a_moved_file_stays_in_the_bucket_until_that_file_ends() {
     fixture.pending_file(key(2), "/data/d/log");
     assert!(!fixture.can_persist(key(2)));
     let through = Change::Create(overwrite(key(3), "/data/d/log", WriteType::CacheThrough, Some(TOKEN)));
-    for change in [through, delete("/data/d", true), rename("/data/d", "/data/e", false)] {
+    let exchange = Change::Exchange(Box::new(ExchangeChange::Begin(["/data/x".into(), "/data/d".into()])));
+    for change in [through, exchange, delete("/data/d", true), rename("/data/d", "/data/e", false)] {
         assert_eq!(fixture.refused(change), Status::Unavailable);
     }
     fixture.done(deferred(delete("/data/log.1", false), None));
@@ -235,7 +238,12 @@ fn moved_files_never_wait_for_each_other() {
         assert_eq!(fixture.refused(deferred(rename("/data/t", to, false), None)), Status::Unavailable);
     }
     fixture.done(deferred(rename("/data/a", "/data/b", false), None));
-    assert!(fixture.can_persist(key(2)), "it is back at its source");
+    assert_eq!(
+        [fixture.seen("/data/b"), fixture.seen("/data/a")],
+        [Seen::None, Seen::Hidden],
+        "it is back at its source"
+    );
+    assert_eq!(fixture.state.backlog().files(), 1);
 }
 
 #[test]
@@ -258,5 +266,5 @@ fn a_moved_directory_leaves_removals_behind_and_takes_its_pending_files_along() 
     assert_eq!(*fixture.state.persist_condition(key(2)), PersistCondition::Absent);
     fixture.done(Change::Deferred(Box::new(DeferredChange::ForgetMoved(key(2)))));
     assert_eq!(fixture.listed("/data/b", ""), [("new", Seen::Implied)]);
-    fixture.catch_up("/data/a/old");
+    assert!(fixture.state.deferred_at("/data/a/old").is_none(), "its source may only have seemed to be gone");
 }

@@ -667,6 +667,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         })),
         Outcome::Created(Box::new(Created {
             copies_within: None,
+            is_tentative: false,
             is_upload_overdue: false,
             file: FileKey([6; 16]),
             place: Place(77),

@@ -338,8 +338,8 @@ impl Draft {
                 }
                 start = self.stream_until_done(bytes, offset).await?;
                 if self.state.is_spooled() && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
-                    // Without a spare copy, a full journal would end it.
-                    if self.restart_if_held_back().await {
+                    // Without a spare copy, a full journal would end it, and so would a store that refuses to copy.
+                    if self.restart_if_held_back().await || self.restart_if_reusing().await {
                         start = self.stream_until_done(bytes, offset).await?;
                     }
                     self.state.lose_spare_copy();

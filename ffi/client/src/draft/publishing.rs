@@ -132,8 +132,7 @@ impl Draft {
             self.abort_writer_for_restart().await;
         }
         let mut result = Box::pin(self.write_out(&before_close, &self.retries())).await;
-        if result.is_err() && self.end_reusing() {
-            self.abort_writer_for_restart().await;
+        if result.is_err() && self.can_start_over() && self.restart_if_reusing().await {
             result = Box::pin(self.write_out(&before_close, &self.retries())).await;
         }
         if result.is_err() && self.can_start_over() {

@@ -39,6 +39,15 @@ impl Draft {
         self.writer.as_ref().is_some_and(|writer| writer.has_reused()) && core::mem::take(&mut self.may_reuse)
     }
 
+    /// Ends a writer that has reused bytes, and returns whether there was one.
+    pub(super) async fn restart_if_reusing(&mut self) -> bool {
+        let has_reused = self.end_reusing();
+        if has_reused {
+            self.abort_writer_for_restart().await;
+        }
+        has_reused
+    }
+
     fn offset_of(&self, end: End) -> u64 {
         match end {
             End::Before(offset) => offset,

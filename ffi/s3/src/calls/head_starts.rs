@@ -118,6 +118,15 @@ impl Calls {
         let mut waiting = BTreeMap::new();
         let mut _turn = None;
         loop {
+            // The completion must not wait for all parts that the store is behind: it cannot send blanks yet.
+            while let Some(HeadStart { writer, parts }) = head_start
+                && events.is_empty()
+                && !events.is_closed()
+                && let Some(part) = waiting.remove(&(parts.len() + 1))
+            {
+                self.append_part(writer, upload, &part, Shortcuts::None).await.ok()?;
+                parts.push(part.attempt);
+            }
             match tokio::time::timeout(IDLE_TIMEOUT, events.recv()).await.ok()?? {
                 Event::Part(part) => drop(waiting.insert(usize::from(part.number), part)),
                 Event::Completion(completion) => return Some(completion),
@@ -125,13 +134,10 @@ impl Calls {
             // One part gains nothing, and is often completed much later.
             if head_start.is_none() && waiting.len() > 1 && waiting.contains_key(&1) {
                 _turn = Some(self.head_starts.writes.try_acquire().ok()?);
-                *head_start = Some(HeadStart { writer: self.begin_tentatively(upload).await.ok()?, parts: Vec::new() });
-            }
-            while let Some(HeadStart { writer, parts }) = head_start
-                && let Some(part) = waiting.remove(&(parts.len() + 1))
-            {
-                self.append_part(writer, upload, &part, Shortcuts::None).await.ok()?;
-                parts.push(part.attempt);
+                let writer = self.begin_tentatively(upload).await.ok()?;
+                if !head_start.insert(HeadStart { writer, parts: Vec::new() }).writer.is_tentative() {
+                    return None;
+                }
             }
         }
     }

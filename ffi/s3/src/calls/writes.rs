@@ -249,10 +249,13 @@ impl Calls {
                 Some(file) => append_file(&mut writer, file.clone(), shortcuts).await,
                 None => Ok(()),
             };
-            let has_reused = writer.has_reused();
-            match close(filled, writer).await {
-                Err(error) if has_reused && error.status() != Some(Status::TimedOut) => shortcuts = Shortcuts::None,
-                closed => return closed,
+            let shortcut = writer.has_reused().then(|| writer.key());
+            let closed = close(filled, writer).await;
+            let Some(write) = shortcut.filter(|_| closed.is_err()) else { return closed };
+            match client.outcome_of_write(write).await {
+                Ok(Some(version)) => return Ok(version),
+                Ok(None) => shortcuts = Shortcuts::None,
+                Err(_) => return closed,
             }
         }
     }

@@ -390,6 +390,11 @@ impl AsyncWriter {
         self.created.is_new_file
     }
 
+    /// Whether it was created as [tentative](WriteTerms::is_tentative), and the masters know what that means.
+    pub fn is_tentative(&self) -> bool {
+        self.created.is_tentative
+    }
+
     /// Replaces the terms of the write. Its object keeps the metadata of the old ones if it has got bytes already.
     ///
     /// # Errors

@@ -112,6 +112,7 @@ impl State {
                 self.writing.lock().unwrap().insert(file, writing);
                 Ok(Outcome::Created(Box::new(Created {
                     copies_within: None,
+                    is_tentative: false,
                     is_upload_overdue: false,
                     file,
                     place,
