@@ -140,13 +140,23 @@ impl Intents {
         drop(guard);
     }
 
+    /// Whether an intent is for a deferred change, which the next round of catching up begins anew.
+    fn will_be_repeated(&self, id: IntentId) -> bool {
+        self.leader.state(|state| {
+            let intent = state.intent(id).filter(|intent| intent.caller.is_none());
+            intent.is_some_and(|intent| intent.action.paths().all(|path| state.deferred_at(path).is_some()))
+        })
+    }
+
     /// Waits until the store tells what became of an interrupted intent, and logs that. The caller holds its locks.
     async fn settle(&self, id: IntentId, progress: Progress, fence: &Fence) {
         let mut backoff = RETRY_BACKOFF;
         while !self.leader.has_ended() {
             match self.execute(id, progress, fence).await {
                 Attempt::Finished(result) => {
-                    if let Err(failure) = &result {
+                    if let Err(failure) = &result
+                        && !self.will_be_repeated(id)
+                    {
                         tracing::warn!(%failure, "gave up on an intent; its partial changes stay in the under-store");
                     }
                     let command = self.done_command(id, result);
