@@ -1,5 +1,6 @@
 //! Names: unusual and missing ones, and their order in listings.
 
+use citius_understore::Operation;
 use futures::{StreamExt, stream};
 
 use super::*;
@@ -395,9 +396,14 @@ pub(super) async fn listing_begins_where_it_is_asked(fixture: &Fixture) -> Point
     for batch in paths.chunks(16) {
         futures::future::try_join_all(batch.iter().map(|path| fixture.put(path, &content))).await?;
     }
-    let before = fixture.store.traffic().totals().requests();
+    // The renewal of a token counts as a stat, and can come at any time.
+    let without_stats = || {
+        let totals = fixture.store.traffic().totals();
+        totals.requests() - totals.latencies[Operation::Stat as usize].count()
+    };
+    let before = without_stats();
     let last = fixture.names_after(&fixture.dir, &names[COUNT - 2]).await?;
-    let requests = fixture.store.traffic().totals().requests() - before;
+    let requests = without_stats().saturating_sub(before);
     ensure!(last == names[COUNT - 1..], "listed {last:?}");
     fixture.store.delete_dir(&fixture.dir, Depth::Recursive).await?;
     if requests > 1 {
