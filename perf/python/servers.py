@@ -121,10 +121,11 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
 
 @contextlib.contextmanager
 def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_second: float = math.inf, copies=None,
-            fetches=None, address: str = "127.0.0.1", refuses=None, hangs=None) -> Iterator[Bucket]:
+            fetches=None, address: str = "127.0.0.1", refuses=None, hangs=None, attribute_fetches=None) -> Iterator[Bucket]:
     """The bucket behind a proxy that delays the start of each response, and limits the speed of each connection.
 
     `sent`, `requests`, `copies` and `fetches`, each a `multiprocessing.Value`, count the bytes, the requests, and those that copy or read an object.
+    `attribute_fetches` counts the reads of attribute objects, which `fetches` leaves out.
     While `refuses`, another one, is set, the proxy answers each request with 403. While `hangs` is, it answers none.
     """
 
@@ -150,8 +151,8 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
                         count(requests, 1)
                     elif b"\r\nx-amz-copy-source:" in data[:4096].lower():
                         count(copies, 1)
-                    elif data.startswith(b"GET ") and not any(text in data.split(b"\r")[0] for text in (b"?", b"/.citius-attributes/")):
-                        count(fetches, 1)
+                    elif data.startswith(b"GET ") and b"?" not in (line := data.split(b"\r")[0]):
+                        count(attribute_fetches if b"/.citius-attributes/" in line else fetches, 1)
                 due += len(data) / bytes_per_second
                 if (pause := due - time.monotonic()) > 0.001:
                     time.sleep(pause)

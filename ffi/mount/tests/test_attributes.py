@@ -202,7 +202,7 @@ def test_a_cold_walk_reads_each_attribute_object_once(bucket, directory, here, o
     shell("umask 022; for d in a b c d; do mkdir $d; echo x >$d/f; done; chmod 600 a/f b/f", here.path)
     wait_until(lambda: all(entries_in(bucket, f"{directory}/{name}") for name in "ab"))
     fetches = multiprocessing.Value("q", 0)
-    with servers.delayed(bucket.direct, 0, fetches=fetches) as counted:
+    with servers.delayed(bucket.direct, 0, attribute_fetches=fetches) as counted:
         other.mount("/part", dataclasses.replace(counted, name=bucket.name + directory.removeprefix("/s3")))
         before = fetches.value
         for _ in range(2):
