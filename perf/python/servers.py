@@ -121,12 +121,14 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
 
 @contextlib.contextmanager
 def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_second: float = math.inf, copies=None,
-            fetches=None, address: str = "127.0.0.1", refuses=None, hangs=None, attribute_fetches=None) -> Iterator[Bucket]:
+            fetches=None, address: str = "127.0.0.1", refuses=None, hangs=None, attribute_fetches=None,
+            hangs_after_puts=None) -> Iterator[Bucket]:
     """The bucket behind a proxy that delays the start of each response, and limits the speed of each connection.
 
     `sent`, `requests`, `copies` and `fetches`, each a `multiprocessing.Value`, count the bytes, the requests, and those that copy or read an object.
     `attribute_fetches` counts the reads of attribute objects, which `fetches` leaves out.
     While `refuses`, another one, is set, the proxy answers each request with 403. While `hangs` is, it answers none.
+    While `hangs_after_puts` is, the store executes puts, but their answers wait.
     """
 
     def count(counter, amount: int) -> None:
@@ -138,13 +140,16 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", int(bucket.endpoint.split(":")[2]))) as store:
             for end in client, store:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            previous, due = None, 0.0
+            previous, due, is_put = None, 0.0, False
             while data := (source := select.select([client, store], [], [])[0][0]).recv(1 << 20):
                 if source is client and refuses is not None and refuses.value:
                     return client.sendall(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n<Error><Code>AccessDenied</Code></Error>")
                 while hangs is not None and hangs.value:
                     time.sleep(0.1)
+                while source is store and is_put and hangs_after_puts is not None and hangs_after_puts.value:
+                    time.sleep(0.1)
                 if source is not previous:
+                    is_put = data.startswith(b"PUT ")
                     due = time.monotonic()
                     if source is store and not data.startswith(b"HTTP/1.1 100"):
                         due += seconds

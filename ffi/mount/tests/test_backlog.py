@@ -33,6 +33,7 @@ class Far:
     sent: object = field(default_factory=counter)
     refuses: object = field(default_factory=counter)
     hangs: object = field(default_factory=counter)
+    hangs_after_puts: object = field(default_factory=counter)
 
     def put(self, name, content):
         self.bucket.put_object(Key=f"{self.name}/{name}", Body=content)
@@ -56,7 +57,8 @@ def while_set(flag):
 @pytest.fixture
 def far(cluster, bucket):
     far = Far(bucket)
-    with servers.delayed(bucket.direct, 0.002, requests=far.requests, copies=far.copies, sent=far.sent, refuses=far.refuses, hangs=far.hangs) as proxy:
+    faults = {"refuses": far.refuses, "hangs": far.hangs, "hangs_after_puts": far.hangs_after_puts}
+    with servers.delayed(bucket.direct, 0.002, requests=far.requests, copies=far.copies, sent=far.sent, **faults) as proxy:
         cluster.mount(f"/{far.name}", proxy, sync_interval=None)
         yield far
         cluster.run("persist", f"/{far.name}")
@@ -332,3 +334,18 @@ def test_a_rename_is_undone_if_another_program_has_replaced_its_source(cluster, 
     wait_until(lambda: time.sleep(0.2) or cluster.json("cluster")["backlog"]["files"] == 0)
     assert far.files() == {"source": b"theirs", "target": b"kept"}
     assert [cluster.json("stat", f"{directory}/{name}")["length"] for name in ["source", "target"]] == [6, 4]
+
+
+@pytest.mark.parametrize("name", ["file", "directory/"])
+def test_a_listing_during_an_upload_leaves_a_directory_its_time(cluster, directory, far, later, there, name):
+    """The bucket lists an object before the master hears of it, which took it for another program's."""
+    (later / "tree").mkdir()
+    (later / "tree/first").write_bytes(b"x")
+    cluster.run("persist", directory)
+    cluster.run("ls", f"{directory}/tree")
+    with while_set(far.hangs_after_puts):
+        (later / f"tree/{name}").mkdir() if name.endswith("/") else (later / f"tree/{name}").write_bytes(b"x")
+        os.utime(later / "tree", (5, 7))
+        wait_until(lambda: f"tree/{name}" in far.names())
+        cluster.run("ls", f"{directory}/tree")
+    assert (there / "tree").stat().st_mtime == 7

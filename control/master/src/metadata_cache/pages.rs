@@ -55,7 +55,8 @@ impl MetadataCache {
         interval: SyncInterval,
     ) -> bool {
         let Some(stamp) = self.directories.lock().stamp_in_tree(tree, path) else { return false };
-        let keep = |after, entries| self.keep_page(&stamp, Some(after), entries, (Trust::Replaces, interval));
+        let keep =
+            |after, entries| !self.keep_page(&stamp, Some(after), entries, (Trust::Replaces, interval)).is_empty();
         keep("", entries) | entries.last().is_some_and(|(last, _)| keep(last, &[]))
     }
 
@@ -95,19 +96,19 @@ impl MetadataCache {
         self.directories.lock().begin_listing((mount, path.to_owned()), interval, now_ms)
     }
 
-    /// Caches a page that follows the name `after`. That is `None` if the store has names that pages cannot show. Returns whether the
-    /// page has replaced other answers.
-    pub(crate) fn keep_page(
+    /// Caches a page that follows the name `after`. That is `None` if the store has names that pages cannot show.
+    /// Returns the names for which the page has replaced another answer.
+    pub(crate) fn keep_page<'a>(
         &self,
         stamp: &ListingStamp,
         after: Option<&str>,
-        entries: &[(String, Found)],
+        entries: &'a [(String, Found)],
         (trust, interval): (Trust, SyncInterval),
-    ) -> bool {
+    ) -> Vec<&'a str> {
         let mount = stamp.directory.0;
         let path_of = |name: &str| join(&stamp.directory.1, name);
         let apply = |directory: &mut Directory| {
-            let mut has_replaced = false;
+            let mut replaced = Vec::new();
             let is_for_readers = trust != Trust::Assumes;
             directory.read_ms = directory.read_ms.max(is_for_readers.then_some(stamp.at_ms));
             for (name, found) in entries.iter().filter(|(name, _)| !directory.has_changed_since(stamp, name)) {
@@ -117,8 +118,9 @@ impl MetadataCache {
                     || differs.map_or(is_for_readers && found.file().is_some(), |differs| !differs)
                 {
                     self.keep_listed(mount, &path, found.clone(), stamp.at_ms);
-                    has_replaced |=
-                        trust == Trust::Replaces && differs.unwrap_or(directory.missing_since(name).is_some());
+                    if trust == Trust::Replaces && differs.unwrap_or(directory.missing_since(name).is_some()) {
+                        replaced.push(name.as_str());
+                    }
                 }
             }
             let exists = |name: &str| {
@@ -130,19 +132,21 @@ impl MetadataCache {
                 Some(after) => directory.replace(stamp, after, &names, exists),
                 None => directory.forget_gaps(),
             }
-            has_replaced
+            replaced
         };
         if !entries.is_empty() && self.missing_since(mount, &stamp.directory.1).is_some() {
             self.changed_in(mount, &stamp.directory.1);
         }
         let kept = self.directories.lock().update(stamp, apply);
-        kept.unwrap_or_else(|| trust == Trust::Replaces && self.drop_contradicted(stamp, entries))
+        kept.unwrap_or_else(
+            || if trust == Trust::Replaces { self.drop_contradicted(stamp, entries) } else { Vec::new() },
+        )
     }
 
-    /// For a page that is too old to be cached. Returns whether it has dropped anything.
-    fn drop_contradicted(&self, stamp: &ListingStamp, entries: &[(String, Found)]) -> bool {
+    /// For a page that is too old to be cached. Returns the names that it has dropped.
+    fn drop_contradicted<'a>(&self, stamp: &ListingStamp, entries: &'a [(String, Found)]) -> Vec<&'a str> {
         let (mount, directory) = &stamp.directory;
-        let mut has_dropped = false;
+        let mut dropped = Vec::new();
         for (name, found) in entries {
             let path = join(directory, name);
             let is_contradicted = match self.last(*mount, &path) {
@@ -151,10 +155,10 @@ impl MetadataCache {
             };
             if is_contradicted {
                 self.changed(*mount, &path, None, stamp.at_ms);
-                has_dropped = true;
+                dropped.push(name.as_str());
             }
         }
-        has_dropped
+        dropped
     }
 
     /// The page behind a name, if all of it is at most as old as [`MetadataCache::listing_age_ms`] has said.
@@ -377,7 +381,7 @@ mod tests {
         let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1);
         let entries = [entry("a", 1), entry("b", 1)];
         let keep = |count| cache.keep_page(&stamp, Some(""), &entries[..count], (Trust::Replaces, MINUTE));
-        assert_eq!([1, 2].map(keep), [false, true]);
+        assert_eq!([1, 2].map(keep), [vec![], vec!["b"]]);
     }
 
     proptest! {

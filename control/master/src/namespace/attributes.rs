@@ -10,7 +10,7 @@ use super::{Reader, Resolver};
 use crate::callers::Links;
 use crate::failure;
 use crate::metadata_cache::Found;
-use crate::state::{RESERVED_ATTRIBUTE_PREFIX, State, join, split};
+use crate::state::{Overlay, RESERVED_ATTRIBUTE_PREFIX, State, join, split};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
@@ -117,13 +117,24 @@ impl Resolver {
         self.stored.load(paths, purpose).await
     }
 
-    /// Keeps a directory of a bucket from being older than the files that other programs have put into it.
-    pub(super) fn note_listed_files(&self, mount: MountId, directory: &str, entries: &[(String, Found)]) {
+    /// Keeps a directory from being older than the entries that other programs have put into it. The cache has had
+    /// other answers for the `unexpected` names.
+    pub(super) fn note_listed_entries(
+        &self,
+        mounted: &Mounted,
+        directory: &str,
+        entries: &[(String, Found)],
+        unexpected: &[&str],
+    ) {
+        let mount = mounted.id;
         let newest_ms = self.leader.state(|state| {
-            let dated_ms = state.directory_dated_ms(mount, directory).filter(|_| state.is_bucket(mount))?;
+            let is_foreign = |name: &str| !is_own_entry(state, mounted, &join(directory, name));
+            let noticed_ms =
+                unexpected.iter().any(|name| is_foreign(name)).then(|| state.time_of_day_ms(self.leader.now_ms()));
+            let dated_ms = state.directory_dated_ms(mount, directory).filter(|_| state.is_bucket(mount));
             let files = entries.iter().filter_map(|(name, found)| Some((name, found.file()?.modified_ms)));
-            let is_foreign = |name: &str| state.stamp(mount, &join(directory, name)).is_none();
-            files.filter(|(name, time_ms)| *time_ms > dated_ms && is_foreign(name)).map(|(_, time_ms)| time_ms).max()
+            let newer = files.filter(|(name, time_ms)| dated_ms.is_some_and(|ms| *time_ms > ms) && is_foreign(name));
+            newer.map(|(_, time_ms)| time_ms).chain(noticed_ms).max()
         });
         newest_ms.into_iter().for_each(|time_ms| self.directory_times.note_change(mount, directory, time_ms));
     }
@@ -132,4 +143,11 @@ impl Resolver {
     pub(crate) fn note_changed_entry(&self, mount: MountId, store_path: &str) {
         self.directory_times.note_change(mount, split(store_path).0, self.leader.time_of_day_ms());
     }
+}
+
+/// Whether the time of its directory accounts for an entry already. A store lists an upload before the log hears of
+/// its end, and so before it has a stamp.
+fn is_own_entry(state: &State, mounted: &Mounted, store_path: &str) -> bool {
+    let is_in_log = |path| state.resolve(&path).is_ok_and(|found| found.overlay != Overlay::None || found.is_changing);
+    state.stamp(mounted.id, store_path).is_some() || mounted.namespace_path(store_path).is_ok_and(is_in_log)
 }

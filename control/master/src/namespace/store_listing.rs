@@ -108,10 +108,11 @@ impl StoreListing {
             (listed, self.unnameable) = (entries, self.unnameable + refused.len() as u64);
         }
         let page = ListedPage { entries: found_entries(*id, directory, listed), at_ms: *at_ms };
-        resolver.note_listed_files(*id, directory, &page.entries);
         let after = (self.unnameable == 0).then_some(&*self.after);
-        if stamp.as_ref().is_some_and(|stamp| cache.keep_page(stamp, after, &page.entries, (self.trust, *interval))) {
-            resolver.directory_times.note_change(*id, directory, resolver.leader.time_of_day_ms());
+        let keep = |stamp| cache.keep_page(stamp, after, &page.entries, (self.trust, *interval));
+        let unexpected = stamp.as_ref().map(keep).unwrap_or_default();
+        resolver.note_listed_entries(&self.mounted, directory, &page.entries, &unexpected);
+        if !unexpected.is_empty() {
             // Its client may hand the names to others, which must not open older versions.
             drop(resolver.leader.recall_for_path(&self.path).await);
         }
