@@ -294,3 +294,13 @@ def test_a_bucket_is_read_from_the_memory_of_a_worker_that_restarts(tmp_path, pu
                     keeper.restart()
                     wait_until(lambda: "the keeper is back" in (public / "citius.log").read_text())
         assert fetches.value == 0
+
+
+@on_a_folder
+def test_a_volume_shows_the_links_and_modes_of_a_folder(driver, directory, stored):
+    """It followed the links, so `rm -r` emptied the directories that they lead to."""
+    shell("mkdir kept tree; echo one >kept/script; chmod 755 kept/script; ln -s ../kept tree/link", stored())
+    volume = driver.publish(path=directory)
+    shell("rm -r tree", volume)
+    assert os.listdir(stored()) == ["kept"] and (stored() / "kept/script").read_text() == "one\n"
+    assert (volume / "kept/script").stat().st_mode & 0o111

@@ -1,6 +1,6 @@
 //! Shows the symbolic links of a folder to POSIX mounts. All other callers see the files that they lead to.
 
-use citius_wire::{Failure, FileInfo, LinkEnd, MOUNT_INTERFACE, Outcome, OwnAttributes, Status};
+use citius_wire::{Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status};
 
 use super::Principal;
 
@@ -14,7 +14,7 @@ pub(crate) enum Links {
 impl Links {
     /// Any client can introduce itself as a mount, so this proves no right.
     pub(crate) fn of(principal: &Principal) -> Self {
-        if principal.peer.login.interface == MOUNT_INTERFACE { Self::Seen } else { Self::Followed }
+        if principal.is_posix_mount() { Self::Seen } else { Self::Followed }
     }
 
     /// Prepares an entry for a listing; `None` if the caller could do nothing with it, or would walk in a circle.
