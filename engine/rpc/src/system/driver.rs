@@ -173,9 +173,12 @@ impl Wake for Driver {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.signal.swap(WOKEN, Ordering::SeqCst) == SLEEPING
-            && let Some((_, eventfd)) = self.eventfd.lock().clone()
-        {
+        if self.signal.swap(WOKEN, Ordering::SeqCst) != SLEEPING {
+            return;
+        }
+        // Unlocked before the write: the woken thread often takes this core, and needs the lock at once.
+        let known = self.eventfd.lock().clone();
+        if let Some((_, eventfd)) = known {
             // Fails only if the counter is full, which wakes the thread too.
             let _ = rustix::io::write(eventfd, &1_u64.to_ne_bytes());
         }
