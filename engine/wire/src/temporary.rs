@@ -5,13 +5,15 @@
 const SUFFIXES: [&str; 3] = [".tmp", ".incomplete", ".partial"];
 /// The end of the directories in which Orbax collects a checkpoint.
 const DIRECTORY_SUFFIX: &str = "-tmp";
+/// The beginnings of the names under which git writes objects and packs.
+const GIT_PREFIXES: [&str; 3] = ["tmp_obj_", "tmp_pack_", "tmp_idx_"];
 /// The random characters of `mkstemp`.
 const RANDOM_BYTES: usize = 6;
 
 /// Whether a path has a temporary name, or leads through a directory with one.
 pub fn is_temporary_path(path: &str) -> bool {
     let mut names = path.rsplit('/');
-    names.next().is_some_and(|name| has_temporary_suffix(name) || is_of_rsync(name))
+    names.next().is_some_and(|name| has_temporary_suffix(name) || is_of_rsync(name) || is_of_git(path, name))
         || names.any(|name| has_temporary_suffix(name) || name.ends_with(DIRECTORY_SUFFIX) || is_staging_name(name))
 }
 
@@ -26,6 +28,12 @@ fn has_temporary_suffix(name: &str) -> bool {
 
 fn is_staging_name(name: &str) -> bool {
     name == "_temporary" || name.starts_with(".spark-staging-")
+}
+
+/// Git writes each file of a repository as `NAME.lock`. Elsewhere such a name lasts, as `Cargo.lock` does.
+fn is_of_git(path: &str, name: &str) -> bool {
+    (name.ends_with(".lock") || GIT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
+        && path.split('/').any(|directory| directory == ".git")
 }
 
 /// `.NAME.XXXXXX`. Without a capital it is more likely a word or a date, as in `.env.sample`.
@@ -43,9 +51,10 @@ mod tests {
     #[test]
     fn only_the_names_that_programs_rename_are_temporary() {
         let temporary = "a.tmp d/blob.incomplete x.partial d/.data.csv.aB3x9Q 7.orbax-checkpoint-tmp/item/d out.tmp/a \
-                         out/_temporary/0/part .spark-staging-1/part";
+                         out/_temporary/0/part .spark-staging-1/part r/.git/index.lock .git/objects/0a/tmp_obj_aB3x9Q";
         temporary.split(' ').for_each(|path| assert!(is_temporary_path(path), "{path}"));
-        let lasting = "tmp tmp/a a.tmpl notes-tmp .env.sample .log.202612 .aB3x9Q data.aB3x9Q _temporary .x.aB3x9Q/a";
+        let lasting = "tmp tmp/a a.tmpl notes-tmp .env.sample .log.202612 .aB3x9Q data.aB3x9Q _temporary .x.aB3x9Q/a \
+                       r.git/Cargo.lock .git/refs/heads/tmp_branch";
         lasting.split(' ').for_each(|path| assert!(!is_temporary_path(path), "{path}"));
     }
 }

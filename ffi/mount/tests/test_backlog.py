@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import servers
-from conftest import NUMBERS, raises, wait_until
+from conftest import NUMBERS, raises, shell, wait_until
 
 DIRECTORIES, FILES, MIB = 4, 15, 1 << 20
 
@@ -349,3 +349,9 @@ def test_a_listing_during_an_upload_leaves_a_directory_its_time(cluster, directo
         wait_until(lambda: f"tree/{name}" in far.names())
         cluster.run("ls", f"{directory}/tree")
     assert (there / "tree").stat().st_mtime == 7
+
+
+def test_git_copies_nothing_in_the_bucket_and_leaves_a_whole_repository(far, here):
+    shell("git init -q --template=; echo one >file; git add .; git -c user.name=a -c user.email=a@example.org commit -qm one", here.path)
+    assert far.files() == {str(path.relative_to(here.path)): path.read_bytes() for path in here.path.rglob("*") if path.is_file()}
+    assert far.copies.value == 0 and shell("git fsck; git status --short", here.path) == ""
