@@ -85,12 +85,12 @@ class Mount:
         wait_until(lambda: server not in children(self.supervisor.pid))
 
 
-def folder_cluster(top):
+def folder_cluster(top, *flags):
     (top / "folder").mkdir()
     for name in ["CITIUS_MASTER", "CITIUS_TOKEN_FILE"]:
         os.environ.pop(name, None)
     os.umask(0o022)
-    return servers.citius_local(top, 512, "--shards=1", "--hugepage-pool=false", f"--mount=/folder={top}/folder")
+    return servers.citius_local(top, 512, "--shards=1", "--hugepage-pool=false", f"--mount=/folder={top}/folder", *flags)
 
 
 @pytest.fixture(scope="session")

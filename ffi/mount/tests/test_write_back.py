@@ -8,7 +8,7 @@ import signal
 import subprocess
 
 import pytest
-from conftest import on_a_folder, raises, shell, stopped, wait_until
+from conftest import folder_cluster, on_a_folder, raises, shell, stopped, wait_until
 
 
 @pytest.fixture
@@ -196,3 +196,46 @@ def test_a_busy_mount_is_upgraded(fast, there):
     while fast.server() == server:
         (fast / str(count := count + 1)).write_text(str(count))
     assert files(there.path) == {str(number): str(number) for number in range(count + 1)}
+
+
+def test_a_large_file_needs_no_cluster_and_outlasts_its_server(cluster, fast, there):
+    content, server = os.urandom(70 << 20), fast.server()
+    with without_cluster(cluster, fast):
+        (fast / "checkpoint").write_bytes(content)
+        os.kill(server, signal.SIGKILL)
+    assert (fast / "checkpoint").read_bytes() == content
+    assert (there / "checkpoint").read_bytes() == content
+
+
+def test_a_large_file_is_not_seen_in_part_when_its_lease_is_recalled(fast, there):
+    halves = [os.urandom(20 << 20) for _ in range(2)]
+    with open(fast / "checkpoint", "wb", buffering=0) as file:
+        file.write(halves[0])
+        assert os.listdir(there.path) == []
+        file.write(halves[1])
+    assert (there / "checkpoint").read_bytes() == b"".join(halves)
+
+
+@contextlib.contextmanager
+def small_disk(path, size):
+    path.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "small", path], check=True)
+    try:
+        yield path
+    finally:
+        subprocess.run(["umount", "--lazy", path], check=True)
+
+
+@on_a_folder
+def test_a_queued_file_that_no_journal_has_room_for_goes_to_its_store(directory, fuse, tmp_path, monkeypatch):
+    # The second cluster changes it.
+    monkeypatch.setenv("CITIUS_HOME", os.environ["CITIUS_HOME"])
+    with small_disk(tmp_path / "journal", "8m") as journal, folder_cluster(tmp_path, f"--journal={journal}") as small:
+        small.run("mkdir", directory)
+        fast = fuse("--write-back")
+        (fast / "large").write_bytes(content := os.urandom(12 << 20))
+        (fast / "later").write_bytes(b"later")
+        sync_directory(fast.path)
+        fast.supervisor.terminate()
+        assert fast.supervisor.wait() == 0
+    assert {path.name: path.read_bytes() for path in (tmp_path / directory[1:]).iterdir()} == {"large": content, "later": b"later"}

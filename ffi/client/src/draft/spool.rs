@@ -33,7 +33,7 @@ struct Space {
 pub(super) enum Need {
     /// They are nowhere else.
     OnlyCopy,
-    /// They are on their way to the cluster too. Such bytes leave a quarter of the space to the others.
+    /// They can be streamed to the cluster instead. Such bytes leave a quarter of the space to the others.
     SpareCopy,
 }
 

@@ -1,11 +1,12 @@
 //! The descriptors that a process has of a file. The kernel reports each close alike, also that of the duplicate which
 //! a shell makes for `>` or NumPy for `tofile`, so the answers come from `/proc`.
 //!
-//! Budget: one hop to a blocking thread, and one read for each descriptor of the process.
+//! Budget: one hop to a blocking thread, one system call for each descriptor of the process, and three more for each
+//! that has a path.
 
 use crate::tree::{Close, CloseQuestion, NodeId};
 use core::time::Duration;
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, readlinkat_raw};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -54,18 +55,29 @@ impl Process {
         Self(Path::new("/proc").join(thread.to_string()))
     }
 
-    /// The entries of its descriptors.
-    fn entries(&self) -> Option<impl Iterator<Item = PathBuf>> {
-        Some(self.0.join("fdinfo").read_dir().ok()?.flatten().map(|entry| entry.path()))
+    /// The entries of its descriptors, without sockets and pipes. `None` if it has more than `count_max` of any kind.
+    fn entries(&self, count_max: usize) -> Option<Vec<PathBuf>> {
+        let mut links = rustix::fs::Dir::new(File::open(self.0.join("fd")).ok()?).ok()?;
+        let mut names = links.by_ref().flatten().flat_map(|link| link.file_name().to_str().ok()?.parse::<u32>().ok());
+        let numbers: Vec<_> = names.by_ref().take(count_max).map(|number| number.to_string()).collect();
+        if names.next().is_some() {
+            return None;
+        }
+        let links = links.fd().ok()?;
+        let may_have_path = |number: &&String| {
+            let mut start = [0];
+            readlinkat_raw(links, *number, &mut start).is_err() || start == *b"/"
+        };
+        Some(numbers.iter().filter(may_have_path).map(|number| self.0.join("fdinfo").join(number)).collect())
     }
 
     fn close_of_unwritten(&self, node: NodeId, opener: u32) -> Option<Close> {
-        let entries = self.entries()?;
+        let entries = self.entries(usize::MAX)?;
         if !self.0.join(format!("task/{opener}")).exists() {
             return Some(Close::InPassing);
         }
         // Other threads may close descriptors meanwhile.
-        for info in entries.filter_map(|entry| read_head(&entry)) {
+        for info in entries.iter().filter_map(|entry| read_head(entry)) {
             if Descriptor::parse(&info)?.writes_to(node) {
                 return Some(Close::InPassing);
             }
@@ -75,8 +87,7 @@ impl Process {
 
     /// False in doubt.
     fn writes_to(&self, node: NodeId, mount: &str) -> bool {
-        let entries: Vec<_> = self.entries().into_iter().flatten().take(DESCRIPTORS_MAX + 1).collect();
-        entries.len() <= DESCRIPTORS_MAX && self.has_writer(&entries, node, mount)
+        self.entries(DESCRIPTORS_MAX).is_some_and(|entries| self.has_writer(&entries, node, mount))
     }
 
     /// Two mounts give one path the same inode number, so that alone proves nothing.

@@ -348,12 +348,19 @@ impl Server {
                     call.signalled.notify_one();
                 }
             }
-            Opcode::Read | Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, false),
+            // A lone writer would only wait for another core to wake, and to fetch its bytes.
+            Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, self.is_idle()),
+            Opcode::Read if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, false),
             // Python sends an ioctl for each file that it opens.
             Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
             _ => self.begin(request, true),
         }
         Ok(())
+    }
+
+    /// Whether no request runs, and none waits in the kernel.
+    fn is_idle(&self) -> bool {
+        self.calls.lock().running.is_empty() && !self.device.is_ready(Timespec::default())
     }
 
     fn begin(self: &Arc<Self>, request: Request, is_inline: bool) {

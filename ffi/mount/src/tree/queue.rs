@@ -20,9 +20,14 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Instant;
 
-/// How long a change waits before it is sent, so that a short burst has the processors to itself. A lease is also
-/// returned after this time without a change.
+/// Changes are sent after this time without another one, so that a burst has the processors to itself. The lease is
+/// returned after that.
 const REST: Duration = Duration::from_secs(1);
+/// No change waits longer for such a rest. It is the time between two commits of ext4.
+const DELAY_MAX: Duration = Duration::from_secs(5);
+/// The length of all queued files, for which another host may have to wait. A file that does not fit goes to the
+/// cluster while it is written.
+const BYTES_MAX: u64 = 2 << 30;
 /// Further calls wait. Each queued file has a descriptor, and another host may have to wait for all of them.
 const CHANGES_MAX: u64 = 4096;
 /// Files that go to the workers at the same time.
@@ -104,13 +109,17 @@ struct Waiting {
     /// Where it is saved.
     slot: usize,
     /// `None` if the previous process has queued it.
-    due: Option<Instant>,
+    joined: Option<Instant>,
+    /// Its share of [`BYTES_MAX`].
+    bytes: u64,
 }
 
 /// All times are on the clock for leases.
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: VecDeque<Waiting>,
+    /// The sum over the waiting changes.
+    bytes: u64,
     /// The number of the newest change.
     last: u64,
     /// 0 if there is none.
@@ -141,7 +150,7 @@ impl Queue {
         saved.sort_by_key(|(_, queued)| queued.number);
         let first_inherited = saved.first().map_or(0, |(_, queued)| queued.number);
         let mut queue = Self { first_inherited, lease: Lease::Returning, ..Self::default() };
-        saved.into_iter().for_each(|(slot, queued)| queue.append(Waiting { queued, slot, due: None }));
+        saved.into_iter().for_each(|(slot, queued)| queue.append(Waiting { queued, slot, joined: None, bytes: 0 }));
         queue
     }
 
@@ -154,9 +163,14 @@ impl Queue {
         self.last
     }
 
-    /// The change that must have been sent before another one joins.
+    /// The change that must have been sent before another one joins. A full queue makes room for a whole run.
     pub(super) fn last_without_room(&self) -> u64 {
-        (self.last + 1).saturating_sub(CHANGES_MAX)
+        (self.last + 1).saturating_sub(CHANGES_MAX).next_multiple_of(RUN_MAX as u64)
+    }
+
+    /// Whether a file of this length can join.
+    pub(super) fn has_room_for(&self, length: u64) -> bool {
+        self.bytes.saturating_add(length) <= BYTES_MAX
     }
 
     /// The newest change that the master must have before it is asked about a path; 0 if there is none.
@@ -177,7 +191,8 @@ impl Queue {
     }
 
     /// Adds the change with the next number, which the caller has saved. [`Queue::covers`] must hold for its path.
-    pub(super) fn push(&mut self, queued: Queued, slot: usize, now: Instant) {
+    /// `bytes` is the length of its file.
+    pub(super) fn push(&mut self, queued: Queued, slot: usize, bytes: u64, now: Instant) {
         let Lease::Held(held) = &mut self.lease else { unreachable!("the path is covered") };
         held.used_at = now;
         let (directory, name) = split(&queued.path);
@@ -192,12 +207,13 @@ impl Queue {
             }
             Change::Publish(_) | Change::SetAttributes(_) => {}
         }
-        self.append(Waiting { queued, slot, due: Some(now + REST) });
+        self.append(Waiting { queued, slot, joined: Some(now), bytes });
     }
 
     fn append(&mut self, waiting: Waiting) {
         let Queued { number, path, .. } = &waiting.queued;
         self.last = *number;
+        self.bytes += waiting.bytes;
         self.last_at.insert(path.clone(), *number);
         self.last_in.insert(split(path).0.to_owned(), *number);
         self.waiting.push_back(waiting);
@@ -205,8 +221,11 @@ impl Queue {
 
     /// The changes to send next: one, or a run of files. Otherwise how long the first one still rests, if there is one.
     pub(super) fn next_run(&self, now: Instant) -> Result<Vec<Queued>, Option<Duration>> {
-        let rest = |waiting: &Waiting| match waiting.due {
-            Some(due) if waiting.queued.number > self.awaited => due.saturating_duration_since(now),
+        let newest = self.waiting.back().and_then(|waiting| waiting.joined);
+        let rest = |waiting: &Waiting| match waiting.joined.zip(newest) {
+            Some((joined, newest)) if waiting.queued.number > self.awaited => {
+                (newest + REST).min(joined + DELAY_MAX).saturating_duration_since(now)
+            }
             _ => Duration::ZERO,
         };
         let first = self.waiting.front().ok_or(None)?;
@@ -235,7 +254,8 @@ impl Queue {
 
     /// Removes the first change, and returns its slot.
     pub(super) fn finish_first(&mut self) -> usize {
-        let Waiting { queued, slot, .. } = self.waiting.pop_front().expect("it is being sent");
+        let Waiting { queued, slot, bytes, .. } = self.waiting.pop_front().expect("it is being sent");
+        self.bytes -= bytes;
         for (last, path) in [(&mut self.last_at, &*queued.path), (&mut self.last_in, split(&queued.path).0)] {
             if last.get(path) == Some(&queued.number) {
                 last.remove(path);
@@ -395,6 +415,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    const LENGTH: u64 = 100;
+
     /// With a lease on `/a`, which has the file `old`.
     fn leased(now: Instant) -> Queue {
         let mut queue = Queue::default();
@@ -407,7 +429,7 @@ mod tests {
 
     fn push(queue: &mut Queue, path: &str, change: Change, now: Instant) {
         queue.note_name(path);
-        queue.push(Queued { number: queue.last() + 1, path: path.to_owned(), change }, 0, now);
+        queue.push(Queued { number: queue.last() + 1, path: path.to_owned(), change }, 0, LENGTH, now);
     }
 
     #[test]
@@ -434,6 +456,19 @@ mod tests {
         }
         assert_eq!(runs, [vec![1], vec![2, 3]]);
         assert!(queue.has_sent(3) && !queue.has_sent(4) && queue.last_touching("/a/d") == 0);
+    }
+
+    #[test]
+    fn a_burst_delays_its_changes_up_to_a_limit_and_their_bytes_count_until_they_leave() {
+        let now = Instant::now();
+        let later = now + DELAY_MAX - REST / 2;
+        let mut queue = leased(now);
+        push(&mut queue, "/a/1", Change::Publish(NodeId(3)), now);
+        push(&mut queue, "/a/2", Change::Publish(NodeId(4)), later);
+        assert_eq!(queue.next_run(later).unwrap_err(), Some(REST / 2));
+        assert_eq!(queue.next_run(now + DELAY_MAX).unwrap().len(), 1);
+        queue.finish_first();
+        assert_eq!([0, 1].map(|more| queue.has_room_for(BYTES_MAX - LENGTH + more)), [true, false]);
     }
 
     #[test]

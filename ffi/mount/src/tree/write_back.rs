@@ -28,9 +28,6 @@ use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 const KNOWN_NAMES_MAX: usize = 2048;
 /// A longer path may not fit into the slot of a saved change.
 const PATH_BYTES_MAX: usize = 320;
-/// A longer file goes to the cluster while it is written, so that its program hears of a lack of room, and another
-/// host need not wait for it.
-const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A mount without write-back recommends it after this many creates and deletes within this time.
 const BRISK_CHANGES: u32 = 300;
@@ -248,13 +245,18 @@ impl Vfs {
         self.queue().is_ahead_at(path, self.lease_time())
     }
 
-    /// Saves a change and adds it to the queue, unless the lease has just ended.
+    /// Saves a change and adds it to the queue, unless the lease has just ended or its file is too long.
     fn push(&self, path: &str, change: Change) -> bool {
         let now = self.lease_time();
         let mut queue = self.queue();
         let queued = Queued { number: queue.last() + 1, path: path.to_owned(), change };
         let mut nodes = self.nodes.lock();
-        let Some(slot) = queue.covers(path, now).then(|| nodes.saved.save_queued(&queued)).flatten() else {
+        let bytes = match queued.change {
+            Change::Publish(id) => nodes.get(id).map_or(0, |node| node.record.metadata.length),
+            _ => 0,
+        };
+        let can_join = queue.covers(path, now) && queue.has_room_for(bytes);
+        let Some(slot) = can_join.then(|| nodes.saved.save_queued(&queued)).flatten() else {
             return false;
         };
         if let Change::Publish(id) = queued.change {
@@ -263,7 +265,7 @@ impl Vfs {
         if queue.is_empty() {
             self.write_back.changed.notify_waiters();
         }
-        queue.push(queued, slot, now);
+        queue.push(queued, slot, bytes, now);
         true
     }
 
@@ -361,9 +363,7 @@ impl Editor<'_> {
         let modified = Some(Time::from_ns(record.metadata.modified_ns));
         draft.set_attributes(Attributes { modified, ..Attributes::default() }).await?;
         self.update_node();
-        Ok(record.metadata.length <= FILE_BYTES_MAX
-            && self.record()?.saved_as.is_some()
-            && vfs.push(&path, Change::Publish(self.id)))
+        Ok(self.record()?.saved_as.is_some() && vfs.push(&path, Change::Publish(self.id)))
     }
 
     /// Writes to an unannounced file without the cluster, if it can. Otherwise announces it, and returns false.
@@ -371,10 +371,12 @@ impl Editor<'_> {
         if self.stage()? == Stage::Direct {
             return Ok(false);
         }
-        self.vfs.queue().note_use(self.vfs.lease_time());
+        let vfs = self.vfs;
+        vfs.queue().note_use(vfs.lease_time());
         let draft = self.draft()?;
         let end = offset.unwrap_or(draft.length()).saturating_add(bytes.len() as u64);
-        if end <= FILE_BYTES_MAX && draft.write_to_spool(bytes, offset) {
+        let has_room = vfs.queue().has_room_for(end);
+        if has_room && draft.write_to_spool(bytes, offset) {
             return Ok(true);
         }
         let announced = Box::pin(self.announce()).await;
