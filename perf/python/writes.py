@@ -1,6 +1,7 @@
 """The part `trees` of distant.py: tar, rm, git and checkpoints, by each kind of mount and by boto3."""
 
 import os
+import statistics
 import subprocess
 import sysconfig
 import tempfile
@@ -8,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -21,6 +23,9 @@ PAUSE = 5
 # The requests of a workload include those in the background, which have ended after this much silence.
 SILENCE = 2.5
 RCLONE_SILENCE = 7
+MEMORY_MIB = 3072
+# An earlier build gets one in this many source files. With all of them, 5d135339 takes a quarter of an hour.
+BEFORE_SHARE = 8
 
 
 class Sources:
@@ -63,7 +68,7 @@ def by_citius(program: str, flag: str, folder: Path, bucket: Bucket) -> Iterator
     with ExitStack() as stack:
         stack.callback(os.environ.update, CITIUS_BIN=os.environ["CITIUS_BIN"])
         os.environ["CITIUS_BIN"] = program
-        citius = stack.enter_context(citius_local(folder, 3072, "--hugepage-pool=false"))
+        citius = stack.enter_context(citius_local(folder, MEMORY_MIB, "--hugepage-pool=false"))
         citius.mount("/far", bucket, sync_interval=None)
         command = [program, "--quiet", "fuse", "--path=/far", flag, str(folder / "mount")]
         yield stack.enter_context(mounted(command, folder / "mount", bucket))
@@ -75,78 +80,114 @@ def by_rclone(program: str, folder: Path, bucket: Bucket):
     return mounted(command, folder / "mount", bucket)
 
 
-def measure(requests, side: str, workload: str, work: Callable[[], object], count: int, unit: str = "files") -> None:
-    before, began = requests.value, time.perf_counter()
-    work()
-    taken, seen = time.perf_counter() - began, None
-    while seen != (seen := requests.value):
-        time.sleep(RCLONE_SILENCE if side.startswith("rclone") else SILENCE)
-    print(f"| {workload} | {side} | {count / taken:,.1f} {unit}/s, {taken:.2f} s | {seen - before:,} |", flush=True)
+@dataclass
+class Side:
+    """One way to the bucket. Each of its workloads gets a new name for each round."""
+
+    name: str
+    write: Callable[[str, bytes], object]
+    make_directory: Callable[[str], object] = lambda name: None
+    write_checkpoint: Callable[[str], object] | None = None
+    remove: Callable[[str], object] | None = None
+    # The folder of a file system.
+    top: Path | None = None
 
 
-def write_files(step: Callable, write: Callable[[str, bytes], object], make_directory: Callable[[str], object]) -> None:
-    content = os.urandom(FILE_BYTES)
-    [make_directory(name) for name in ["few", "threads"]]
-    time.sleep(PAUSE)
-    step(f"{FEW_FILES} files, after a pause", lambda: [write(f"few/{number}", content[:4096]) for number in range(FEW_FILES)], FEW_FILES)
-    with ThreadPoolExecutor(THREADS) as threads:
-        work = lambda: list(threads.map(lambda number: write(f"threads/{number}", content), range(THREAD_FILES)))  # noqa: E731
-        step(f"{THREADS} threads, files of 100 KB", work, THREAD_FILES)
-
-
-def on_mount(step: Callable, top: Path, sources: Sources, large_mib: int) -> None:
+def on_mount(name: str, top: Path, large_mib: int) -> Side:
     top.mkdir()
-    count = len(sources.files)
-    step(f"untar of {count:,} files in {sources.directories} directories", partial(run, f"tar xf {sources.archive} --no-same-owner", top), count)
-    step("`rm -rf` of that tree", partial(run, "rm -rf sources", top), count)
-    step(f"`git clone` of {CLONED_FILES} files", partial(run, f"git clone -q --no-hardlinks {sources.repository} clone", top), CLONED_FILES)
-    write_files(step, lambda name, content: (top / name).write_bytes(content), lambda name: (top / name).mkdir())
-    step("a checkpoint, until `close`", partial(write_in_order, open, top / "checkpoint", large_mib), large_mib, "MiB")
-    (top / "checkpoint").unlink()
+    return Side(
+        name,
+        write=lambda file, content: (top / file).write_bytes(content),
+        make_directory=lambda directory: (top / directory).mkdir(),
+        write_checkpoint=lambda file: write_in_order(open, top / file, large_mib),
+        remove=lambda file: (top / file).unlink(),
+        top=top,
+    )
 
 
-def on_boto3(step: Callable, bucket: Bucket, prefix: str, sources: Sources, large_mib: int) -> None:
+def on_boto3(name: str, bucket: Bucket, checkpoint: Path) -> Side:
     boto3 = client(bucket, 2 * THREADS)
-
-    def put(name: str, content: bytes) -> None:
-        boto3.put_object(Bucket=bucket.name, Key=f"{prefix}/{name}", Body=content)
-
-    step("the files of the archive, in a row", lambda: [put(*file) for file in sources.files.items()], len(sources.files))
-    write_files(step, put, lambda name: None)
-    with tempfile.NamedTemporaryFile(dir="/dev/shm") as checkpoint:
-        write_in_order(open, checkpoint.name, large_mib)
-        step("a checkpoint, until `close`", partial(boto3.upload_file, checkpoint.name, bucket.name, f"{prefix}/checkpoint"), large_mib, "MiB")
+    return Side(
+        name,
+        write=lambda file, content: boto3.put_object(Bucket=bucket.name, Key=f"{name}/{file}", Body=content),
+        write_checkpoint=lambda file: boto3.upload_file(str(checkpoint), bucket.name, f"{name}/{file}"),
+        remove=lambda file: boto3.delete_object(Bucket=bucket.name, Key=f"{name}/{file}"),
+    )
 
 
-def on_other_interfaces(requests, folder: Path, bucket: Bucket, sources: Sources, large_mib: int) -> None:
+@contextmanager
+def on_other_interfaces(folder: Path, bucket: Bucket, checkpoint: Path) -> Iterator[list[Side]]:
     # The other users of this module need no client.
     import citius
 
-    with citius_local(folder, 3072, "--hugepage-pool=false") as cluster:
+    def write(name: str, content: bytes) -> None:
+        with python.open(f"/far/python/{name}", "wb") as file:
+            file.write(content)
+
+    with citius_local(folder, MEMORY_MIB, "--hugepage-pool=false") as cluster:
         cluster.mount("/far", bucket, sync_interval=None)
         python = citius.connect()
         variables = cluster.json("s3", "env")
         endpoint = Bucket(*(variables[f"AWS_{name}"] for name in ["ENDPOINT_URL", "ACCESS_KEY_ID", "SECRET_ACCESS_KEY"]), "far")
-        on_boto3(partial(measure, requests, "boto3 through the endpoint"), endpoint, "endpoint", sources, large_mib)
+        yield [on_boto3("endpoint", endpoint, checkpoint), Side("Python", write, lambda name: python.mkdir(f"/far/python/{name}", parents=True))]
 
-        def write(name: str, content: bytes) -> None:
-            with python.open(f"/far/python/{name}", "wb") as file:
-                file.write(content)
 
-        write_files(partial(measure, requests, "Python"), write, lambda name: None)
+def measure(side: Side, requests, sources: Sources, options) -> None:
+    """Prints the rows of a side. The tree and the checkpoint are measured once, and the short workloads in rounds."""
+
+    def once(work: Callable[[], object]) -> tuple[float, int]:
+        before, began = requests.value, time.perf_counter()
+        work()
+        taken, seen = time.perf_counter() - began, None
+        while seen != (seen := requests.value) and side.name != "tmpfs":
+            time.sleep(RCLONE_SILENCE if side.name.startswith("rclone") else SILENCE)
+        return taken, seen - before
+
+    def row(workload: str, count: int, samples: list[tuple[float, int]], unit: str = "files") -> None:
+        taken, sent = statistics.median_low(samples)
+        print(f"| {workload} | {side.name} | {count / taken:,.1f} {unit}/s, {taken:.2f} s | {sent:,} |", flush=True)
+
+    def script(text: str) -> tuple[float, int]:
+        return once(partial(run, text, side.top))
+
+    def write_files(name: str, each: Callable, count: int, length: int) -> tuple[float, int]:
+        content = os.urandom(length)
+        return once(lambda: list(each(lambda number: side.write(f"{name}/{number}", content), range(count))))
+
+    count, rounds = len(sources.files), range(options.rounds)
+    if side.top:
+        row(f"untar of {count:,} files in {sources.directories} directories", count, [script(f"tar xf {sources.archive} --no-same-owner")])
+        row("`rm -rf` of that tree", count, [script("rm -rf sources")])
+        row(f"`git clone` of {CLONED_FILES} files", CLONED_FILES, [script(f"git clone -q --no-hardlinks {sources.repository} clone")])
+    elif side.name == "boto3":
+        row("the files of the archive, in a row", count, [once(lambda: [side.write(*file) for file in sources.files.items()])])
+    [side.make_directory(f"{name}-{round}") for name in ["few", "threads"] for round in rounds]
+    time.sleep(PAUSE)
+    row(f"{FEW_FILES} files, after a pause", FEW_FILES, [write_files(f"few-{round}", map, FEW_FILES, 4096) for round in rounds])
+    with ThreadPoolExecutor(THREADS) as threads:
+        samples = [write_files(f"threads-{round}", threads.map, THREAD_FILES, FILE_BYTES) for round in rounds]
+    row(f"{THREADS} threads, files of 100 KB", THREAD_FILES, samples)
+    if side.write_checkpoint:
+        row("a checkpoint, until `close`", options.large_mib, [once(partial(side.write_checkpoint, "checkpoint"))], "MiB")
+        side.remove("checkpoint")
+    # The next side must not pay for the pages that this one has left to the kernel.
+    os.sync()
 
 
 def compare(bucket: Bucket, requests, options) -> None:
     builds = {"citius": os.path.abspath(os.environ["CITIUS_BIN"])} | ({"before": options.before} if options.before else {})
-    sides = {f"{name}, {kind}": partial(by_citius, builds[name], f"--write-type={kind}") for kind in ["cache-through", "async-through"] for name in builds}
-    sides["citius, write-back"] = partial(by_citius, builds["citius"], "--write-back")
-    sides |= {"rclone mount": partial(by_rclone, options.rclone)} if options.rclone else {}
-    with tempfile.TemporaryDirectory() as folder:
-        sources = Sources(Path(folder), options.source_files)
-        on_boto3(partial(measure, requests, "boto3"), bucket, "boto3", sources, options.large_mib)
-        on_other_interfaces(requests, Path(folder), bucket, sources, options.large_mib)
-        with tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
-            on_mount(partial(measure, requests, "tmpfs"), Path(memory) / "top", sources, options.large_mib)
-        for number, (side, mount) in enumerate(sides.items()):
+    mounts = {f"{name}, {kind}": partial(by_citius, builds[name], f"--write-type={kind}") for kind in ["cache-through", "async-through"] for name in builds}
+    mounts["citius, write-back"] = partial(by_citius, builds["citius"], "--write-back")
+    mounts |= {"rclone mount": partial(by_rclone, options.rclone)} if options.rclone else {}
+    with ExitStack() as stack:
+        folder, memory = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
+        sources, fewer = Sources(folder / "all", options.source_files), Sources(folder / "fewer", options.source_files // BEFORE_SHARE)
+        write_in_order(open, checkpoint := memory / "checkpoint", options.large_mib)
+        with on_other_interfaces(folder, bucket, checkpoint) as sides:
+            for side in sides:
+                measure(side, requests, sources, options)
+        measure(on_boto3("boto3", bucket, checkpoint), requests, sources, options)
+        for number, (name, mount) in enumerate(mounts.items()):
             with tempfile.TemporaryDirectory() as scratch, mount(Path(scratch), bucket) as top:
-                on_mount(partial(measure, requests, side), top / f"side-{number}", sources, options.large_mib)
+                measure(on_mount(name, top / f"side-{number}", options.large_mib), requests, fewer if name.startswith("before") else sources, options)
+        measure(on_mount("tmpfs", memory / "top", options.large_mib), requests, sources, options)
