@@ -376,6 +376,27 @@ fn a_cold_walk_in_any_order_lists_many_directories_with_each_request() {
     assert!(requests <= 30, "{requests}");
 }
 
+/// As `rm -r` of a source tree, in which no directory has enough siblings to make a walk.
+#[test]
+fn a_cold_walk_of_a_deep_tree_lists_many_directories_with_each_request() {
+    let bucket = Distant::new("far-deep-walk", (0, 0), &[HOUR]);
+    let key = |number: u32| format!("d/{}/{}/{}/{}/f", number / 64, number / 16 % 4, number / 4 % 4, number % 4);
+    bucket.prefix.put_all((0..256).map(|number| (key(number), vec![1])));
+    let client = bucket.local.client();
+    let mut files = Vec::new();
+    let requests = bucket.count(|| {
+        let mut pending = vec!["d".to_owned()];
+        while let Some(directory) = pending.pop() {
+            for entry in client.list(&format!("/data/{directory}")).unwrap().map(Result::unwrap) {
+                let found = if entry.path == "f" { &mut files } else { &mut pending };
+                found.push(format!("{directory}/{}", entry.path));
+            }
+        }
+    });
+    assert_eq!(files, (0..256).rev().map(key).collect::<Vec<_>>());
+    assert!(requests <= 30, "{requests} for 341 directories");
+}
+
 /// Regression: the last grain was left out, so that one in eight of pyarrow's column chunks still waited for the store.
 #[test]
 fn a_range_that_begins_within_a_sector_is_read_ahead_to_its_end() {

@@ -128,7 +128,7 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
     `sent`, `requests`, `copies` and `fetches`, each a `multiprocessing.Value`, count the bytes, the requests, and those that copy or read an object.
     `attribute_fetches` counts the reads of attribute objects, which `fetches` leaves out.
     While `refuses`, another one, is set, the proxy answers each request with 403. While `hangs` is, it answers none.
-    While `hangs_after_puts` is, the store executes puts, but their answers wait.
+    While `hangs_after_puts` is, the store executes the puts of files and directories, but their answers wait.
     """
 
     def count(counter, amount: int) -> None:
@@ -149,7 +149,7 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
                 while source is store and is_put and hangs_after_puts is not None and hangs_after_puts.value:
                     time.sleep(0.1)
                 if source is not previous:
-                    is_put = data.startswith(b"PUT ")
+                    is_put = data.startswith(b"PUT ") and b"/.citius-attributes/" not in data[:4096]
                     due = time.monotonic()
                     if source is store and not data.startswith(b"HTTP/1.1 100"):
                         due += seconds

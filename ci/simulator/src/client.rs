@@ -45,19 +45,13 @@ pub(crate) struct Client(pub(crate) AsyncClient);
 impl Client {
     /// Tries until a master answers. `timeout` limits each later call.
     pub(crate) async fn connect(timeout: Duration) -> Client {
-        Self::connect_as(Config::default().interface, timeout).await
+        Self::connect_as(Config::default(), timeout).await
     }
 
     /// The same for a kind of program that the master treats differently.
-    pub(crate) async fn connect_as(interface: &'static str, timeout: Duration) -> Client {
-        let config = Config {
-            interface,
-            timeout,
-            transfer_timeout: timeout,
-            local: Local::Never,
-            runtime: &SimulatedRuntime,
-            ..Config::default()
-        };
+    pub(crate) async fn connect_as(program: Config, timeout: Duration) -> Client {
+        let config =
+            Config { timeout, transfer_timeout: timeout, local: Local::Never, runtime: &SimulatedRuntime, ..program };
         loop {
             let endpoint = Endpoint::new(cluster().master_addresses(), TOKEN.for_clients());
             match AsyncClient::connect(endpoint, config.clone()).await {

@@ -39,7 +39,8 @@ const COMPLETIONS_MAX: usize = 3;
 static ENDPOINTS: Mutex<[Option<Arc<dyn S3>>; HOSTS]> = Mutex::new([const { None }; HOSTS]);
 
 pub(crate) async fn start(host: usize) {
-    let calls = citius_s3::calls_only(Client::connect_as(Interface::S3.name(), LONG_TIMEOUT).await.0);
+    let program = citius_client::Config { interface: Interface::S3.name(), ..Default::default() };
+    let calls = citius_s3::calls_only(Client::connect_as(program, LONG_TIMEOUT).await.0);
     ENDPOINTS.lock()[host] = Some(calls);
 }
 

@@ -1,7 +1,7 @@
 //! The driver's clients. Their errors become events of pods and claims, so they say what to do.
 
 use citius_client::Status::*;
-use citius_client::{AsyncClient, Config, Endpoint, Error, UserRole};
+use citius_client::{AsyncClient, Config, Endpoint, Error, UserRole, WriteType};
 use core::time::Duration;
 use tokio::sync::OnceCell;
 use tonic::{Code, Status};
@@ -33,10 +33,14 @@ impl Cluster {
     }
 
     /// A new client with the rights of a user. `PermissionDenied` says that the user is refused, and not the driver.
-    pub(crate) async fn connect_as(&self, user: &str) -> Result<AsyncClient, Status> {
+    pub(crate) async fn connect_as(&self, user: &str, write_type: WriteType) -> Result<AsyncClient, Status> {
         let own = self.client().await?;
-        let config =
-            Config { acts_for: Some(user.to_owned()), cached_names_max: CACHED_NAMES_MAX, ..self.config.clone() };
+        let config = Config {
+            acts_for: Some(user.to_owned()),
+            cached_names_max: CACHED_NAMES_MAX,
+            is_async_through: write_type == WriteType::AsyncThrough,
+            ..self.config.clone()
+        };
         match Box::pin(AsyncClient::connect(own.endpoint(), config)).await {
             Err(error) if error.status() == Unauthenticated => {}
             client => return client.map_err(to_status),
@@ -50,8 +54,8 @@ impl Cluster {
     }
 
     /// As [`Cluster::connect_as`], but only for a user who may read.
-    pub(crate) async fn connect_as_reader(&self, user: &str) -> Result<AsyncClient, Status> {
-        let client = self.connect_as(user).await?;
+    pub(crate) async fn connect_as_reader(&self, user: &str, write_type: WriteType) -> Result<AsyncClient, Status> {
+        let client = self.connect_as(user, write_type).await?;
         // For an administrator, this role also stands in for a user who does not exist.
         if client.whoami().await.map_err(to_status)?.role == UserRole::Monitor {
             Err(unknown_user(user))

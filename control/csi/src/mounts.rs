@@ -220,7 +220,7 @@ impl Mounts {
         };
         let client = match client {
             Some(client) => client,
-            None => Box::pin(self.reconnect(&record.user)).await?,
+            None => Box::pin(self.reconnect(record)).await?,
         };
         let drafts = self.drafts(number);
         let server = match Server::new(client.clone(), self.config(record)?, session, &drafts).await {
@@ -261,11 +261,12 @@ impl Mounts {
     }
 
     /// Waits for a master, and for an operator to mend the driver's token. Only a refusal of its user ends a mount.
-    async fn reconnect(&self, user: &str) -> Result<AsyncClient, Status> {
+    async fn reconnect(&self, record: &Record) -> Result<AsyncClient, Status> {
+        let write_type = Options::parse(&record.options)?.write_type;
         let warning = Once::new();
         let attempt = || async {
             let _turn = self.connects.acquire().await;
-            self.cluster.connect_as(user).await
+            self.cluster.connect_as(&record.user, write_type).await
         };
         let is_absence = |error: &Status| {
             let is_absence = error.code() != Code::PermissionDenied;

@@ -74,7 +74,8 @@ impl Node {
             Some(_) => return Err(Status::already_exists("the target has a volume with other settings")),
             None => {}
         }
-        let client = in_time(self.cluster.connect_as_reader(&record.user)).await?;
+        let write_type = Options::parse(&record.options)?.write_type;
+        let client = in_time(self.cluster.connect_as_reader(&record.user, write_type)).await?;
         if let Some(uri) = volume.get("uri") {
             self.mount_under_store(&record.path, uri, &volume, request.secrets).await?;
         }

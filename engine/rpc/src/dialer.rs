@@ -7,7 +7,7 @@ use crate::fault::Fault;
 use crate::runtime::{Address, Runtime, Socket};
 use crate::tls::{Stream, TlsMode};
 use citius_wire::{
-    ClientHandshake, ClientId, Credentials, FrameBuffer, HELLO_FRAME_BYTES_MAX, Nonce, Target, Token, Welcome,
+    ClientHandshake, ClientId, Credentials, FrameBuffer, HELLO_FRAME_BYTES_MAX, Login, Nonce, Target, Token, Welcome,
 };
 use core::future::poll_fn;
 use core::net::IpAddr;
@@ -33,6 +33,8 @@ pub struct Dialer {
     pub interface: &'static str,
     /// The client for which a server calls, for the audit log.
     pub forwarded_for: Option<IpAddr>,
+    /// See [`Login::is_async_through`].
+    pub is_async_through: bool,
     /// Certificates in PEM, one of which must have signed the server's. Only a caller without a secret token needs them.
     pub authorities: Option<Vec<u8>>,
     /// Time limit of one attempt to connect, including authentication.
@@ -56,6 +58,7 @@ impl Dialer {
             acts_for: None,
             interface: "",
             forwarded_for: None,
+            is_async_through: false,
             authorities: None,
             connect_timeout,
             connections_max: 1,
@@ -125,7 +128,13 @@ impl Dialer {
         let credentials = Credentials { token: self.token(), client: self.client, user: self.user.clone(), target };
         let mut handshake =
             ClientHandshake::new(&credentials, nonce).bound_to(socket.binding().map_err(Fault::Broken)?);
-        handshake.introduce(self.acts_for.as_deref(), self.interface, self.forwarded_for);
+        handshake.introduce(Login {
+            token: None,
+            acts_for: self.acts_for.clone(),
+            interface: self.interface.to_owned(),
+            forwarded_for: self.forwarded_for,
+            is_async_through: self.is_async_through,
+        });
         let (mut input, mut output) = (FrameBuffer::new(HELLO_FRAME_BYTES_MAX), Vec::new());
         loop {
             if let Some(welcome) = handshake.advance(&mut input, &mut output)? {

@@ -109,6 +109,9 @@ pub struct Login {
     /// The address of the client whose requests a server passes on, for the audit log. It is not verified.
     #[rkyv(with = crate::Added<15>)]
     pub forwarded_for: Option<IpAddr>,
+    /// Whether all of its changes are `async-through`, so that no call should wait for an under-store.
+    #[rkyv(with = crate::Added<50>)]
+    pub is_async_through: bool,
 }
 
 /// Answers [`Hello`].
@@ -184,11 +187,10 @@ impl ClientHandshake {
         Self { token, state: ClientState::Start(Hello { nonce, client, user, target, login }), binding: None }
     }
 
-    /// Sets these fields of the [`Login`], before the first step.
-    pub fn introduce(&mut self, acts_for: Option<&str>, interface: &str, forwarded_for: Option<IpAddr>) {
+    /// Sets all of the [`Login`] but its token, before the first step.
+    pub fn introduce(&mut self, claimed: Login) {
         if let ClientState::Start(Hello { login, .. }) = &mut self.state {
-            (login.acts_for, login.interface) = (acts_for.map(str::to_owned), interface.to_owned());
-            login.forwarded_for = forwarded_for;
+            *login = Login { token: login.token, ..claimed };
         }
     }
 

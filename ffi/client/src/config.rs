@@ -56,6 +56,9 @@ pub struct Config {
     pub interface: &'static str,
     /// For a server that passes requests on: the address of its own client, which the audit log shows. Default: none.
     pub forwarded_for: Option<IpAddr>,
+    /// For a POSIX mount whose changes are all `async-through`: the master then goes by its cache for the whole sync
+    /// interval also in calls that have no write type, such as lookups and changes of times. Default: false.
+    pub is_async_through: bool,
     /// Time limit of a call, including its retries. Default: 30 s. A call with many parts, such as a read of many
     /// blocks, gets the full time again whenever a part completes. So does the delete or rename of a directory, while its
     /// under-store makes progress.
@@ -116,6 +119,7 @@ impl Config {
         dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
         (dialer.acts_for, dialer.interface) = (self.acts_for.clone(), self.interface);
         dialer.forwarded_for = self.forwarded_for;
+        dialer.is_async_through = self.is_async_through;
         dialer
     }
 }
@@ -126,6 +130,7 @@ impl Default for Config {
             acts_for: None,
             interface: "rust",
             forwarded_for: None,
+            is_async_through: false,
             timeout: Duration::from_secs(30),
             transfer_timeout: Duration::from_secs(600),
             wait_timeout: None,

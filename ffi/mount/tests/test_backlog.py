@@ -16,6 +16,8 @@ import servers
 from conftest import NUMBERS, raises, shell, wait_until
 
 DIRECTORIES, FILES, MIB = 4, 15, 1 << 20
+# Longer than a change that waits for the bucket relies on the cache.
+PAUSE = 4.1
 
 
 def counter():
@@ -355,3 +357,32 @@ def test_git_copies_nothing_in_the_bucket_and_leaves_a_whole_repository(far, her
     shell("git init -q --template=; echo one >file; git add .; git -c user.name=a -c user.email=a@example.org commit -qm one", here.path)
     assert far.files() == {str(path.relative_to(here.path)): path.read_bytes() for path in here.path.rglob("*") if path.is_file()}
     assert far.copies.value == 0 and shell("git fsck; git status --short", here.path) == ""
+
+
+def test_the_default_asks_once_after_a_pause(far, here):
+    (here / "probe").write_bytes(b"x")
+    for name in "0", "1", "2", "shared":
+        (here / name).mkdir()
+    far.put("shared/theirs", b"theirs")
+    time.sleep(PAUSE)
+    before = far.requests.value
+    for name in "012":
+        (here / f"{name}/file").write_bytes(b"x")
+    # It took four for each. The worker may check its access meanwhile.
+    assert far.requests.value - before < 3 * 3
+    assert (here / "shared/theirs").read_bytes() == b"theirs"
+
+
+def test_async_through_does_not_wait_for_the_bucket_after_a_pause(cluster, directory, far, later):
+    (later / "tree").mkdir()
+    for name in "replaced", "touched":
+        (later / f"tree/{name}").write_bytes(b"old")
+    cluster.run("persist", directory)
+    time.sleep(PAUSE)
+    with while_set(far.hangs):
+        (later / "tree/new").write_bytes(b"new")
+        os.utime(later / "tree/touched", (5, 7))
+        (later / "tree/replaced").write_bytes(b"new")
+        (later / "tree/sub").mkdir()
+    cluster.run("persist", directory)
+    assert far.files() == {"tree/new": b"new", "tree/touched": b"old", "tree/replaced": b"new"}

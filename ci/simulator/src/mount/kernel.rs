@@ -191,9 +191,13 @@ impl Kernel {
 /// The process of a server. As the real one, it begins the calls in the order of their numbers.
 pub(crate) async fn serve(host: usize) {
     let kernel = kernel(host);
-    let client = Client::connect(LONG_TIMEOUT).await.0;
+    let config = kernel.config();
+    let is_async_through = config.write_type == WriteType::AsyncThrough;
+    let program =
+        citius_client::Config { interface: citius_wire::MOUNT_INTERFACE, is_async_through, ..Default::default() };
+    let client = Client::connect_as(program, LONG_TIMEOUT).await.0;
     let saved_nodes = kernel.saved_nodes.try_clone().expect("a descriptor is free");
-    let vfs = Vfs::new(client, kernel.config(), saved_nodes).expect("the saved nodes can be read");
+    let vfs = Vfs::new(client, config, saved_nodes).expect("the saved nodes can be read");
     if vfs.is_taken_over() {
         // After a failure the paths stay busy until their leases end.
         drop(Box::pin(vfs.abort_previous_writers()).await);

@@ -66,7 +66,8 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
             }
             error.is_unavailable()
         };
-        let attempt = || connect(global, Config::default());
+        let is_async_through = config.write_type == WriteType::AsyncThrough;
+        let attempt = || connect(global, Config { is_async_through, ..Config::default() });
         let client = connect_patiently(Config::default().runtime, Duration::MAX, attempt, is_absence).await?;
         Ok(citius_mount::serve_supervised(client, config).await?)
     })

@@ -26,6 +26,9 @@ const WALK_CREDIT_MAX: i32 = 8;
 /// if that takes at most so many pages for each of them.
 const SHUFFLED_DIRECTORIES: u32 = 6;
 const SHUFFLED_PAGES_PER_MISS: u32 = 4;
+/// Directories further down that make such a walk too. Source trees are deep, and have few siblings. Their size is
+/// hard to estimate, so the walk may spend only as much as these listings have cost, and then what it saves.
+const DEEPER_DIRECTORIES: u32 = 8;
 /// Pages that one listing of such a walk waits for.
 const SHUFFLED_PAGES_MAX: usize = 32;
 /// Walks that are followed.
@@ -72,6 +75,13 @@ impl Readers {
         })
     }
 
+    /// Forgets the use of a name, unless that has earned a task already.
+    pub(crate) fn on_create(&mut self, directory: &str, name: &str) {
+        if let Some(usage) = self.directories.peek_mut(directory).filter(|usage| usage.task.is_none()) {
+            usage.name_hashes.remove(&(self.hasher.hash_one(name) as u32));
+        }
+    }
+
     /// The pages that a task may list in each round; `None` if it must end.
     pub(crate) fn pages_earned(&self, directory: &str, task: RevalidationId, now_ms: u64) -> Option<usize> {
         let usage = self.directories.peek(directory).filter(|usage| usage.task == Some(task))?;
@@ -99,6 +109,8 @@ struct Walk<T> {
     listing: T,
     /// Subdirectories that were listed on their own, in any order.
     misses: u32,
+    /// The same below the subdirectories.
+    deeper_misses: u32,
     is_shuffled: bool,
 }
 
@@ -118,7 +130,28 @@ pub(crate) struct WalkStep<'a, T> {
     pub(crate) pages_max: usize,
 }
 
-impl<T: Clone> Walk<T> {
+impl<T: Clone + Default> Walk<T> {
+    /// Begins to list all below `top`, if that is likely to take at most `pages_max` pages. Returns whether it has.
+    fn begin_shuffled(
+        &mut self,
+        top: &str,
+        size_of: impl Fn(&str) -> Option<TreeSize>,
+        pages_max: u32,
+        until_ms: u64,
+    ) -> bool {
+        let size = if self.is_shuffled { None } else { size_of(top) };
+        let Some(size) = size.filter(|size| size.pages <= pages_max as usize) else { return false };
+        *self = Self {
+            first: format!("{top}/{}", size.first_subdirectory),
+            directories: WALK_DIRECTORIES,
+            credit: pages_max.cast_signed() * WALK_PAGE_COST,
+            until_ms,
+            is_shuffled: true,
+            ..Self::default()
+        };
+        true
+    }
+
     fn step<'a>(&self, top: &'a str) -> WalkStep<'a, T> {
         let pages_max = if self.is_shuffled { SHUFFLED_PAGES_MAX } else { 1 };
         WalkStep { top, first: self.first.clone(), listing: self.listing.clone(), pages_max }
@@ -142,13 +175,23 @@ impl<T: Clone + Default> Walks<T> {
         &mut self,
         directory: &'a str,
         period_ms: Range<u64>,
-        size_of_parent: impl FnOnce() -> Option<TreeSize>,
+        size_of: impl Fn(&str) -> Option<TreeSize>,
     ) -> Option<WalkStep<'a, T>> {
         let covers = |walk: &Walk<T>| walk.credit > 0 && period_ms.start < walk.until_ms && *directory >= *walk.first;
         if let Some(top) = ancestors(directory).find(|top| self.0.get(*top).is_some_and(covers)) {
             return Some(self.0.peek(top)?.step(top));
         }
         let top = ancestors(directory).next_back()?;
+        for above in ancestors(top) {
+            let Some(walk) = self.0.peek_mut(above).filter(|walk| period_ms.start < walk.until_ms) else { continue };
+            walk.deeper_misses += 1;
+            let pages_max = DEEPER_DIRECTORIES / WALK_PAGE_COST.cast_unsigned();
+            if walk.deeper_misses == DEEPER_DIRECTORIES
+                && walk.begin_shuffled(above, &size_of, pages_max, period_ms.end)
+            {
+                return Some(walk.step(above));
+            }
+        }
         let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
         if period_ms.start >= walk.until_ms {
             *walk = Walk::default();
@@ -157,18 +200,7 @@ impl<T: Clone + Default> Walks<T> {
         let has_doubled =
             walk.misses.is_multiple_of(SHUFFLED_DIRECTORIES) && (walk.misses / SHUFFLED_DIRECTORIES).is_power_of_two();
         let pages_max = walk.misses * SHUFFLED_PAGES_PER_MISS;
-        if has_doubled
-            && !walk.is_shuffled
-            && let Some(size) = size_of_parent().filter(|size| size.pages <= pages_max as usize)
-        {
-            *walk = Walk {
-                first: format!("{top}/{}", size.first_subdirectory),
-                directories: WALK_DIRECTORIES,
-                credit: pages_max.cast_signed() * WALK_PAGE_COST,
-                until_ms: period_ms.end,
-                is_shuffled: true,
-                ..Walk::default()
-            };
+        if has_doubled && walk.begin_shuffled(top, size_of, pages_max, period_ms.end) {
             return Some(walk.step(top));
         }
         if walk.directories == WALK_DIRECTORIES || *directory <= *walk.first {
@@ -213,7 +245,7 @@ mod tests {
     fn a_walk_in_any_order_lists_its_whole_tree_the_later_the_larger_that_is() {
         let misses = |pages| {
             let mut walks = Walks::<()>::default();
-            let size = || Some(TreeSize { first_subdirectory: "000".into(), pages });
+            let size = |_: &str| Some(TreeSize { first_subdirectory: "000".into(), pages });
             (1..200).find(|miss| {
                 walks.on_miss(&format!("/top/{}", 999 - miss), 0..1, size).is_some_and(|it| it.first == "/top/000")
             })
@@ -229,7 +261,7 @@ mod tests {
             let mut pages = 0;
             for (number, path) in order.map(|number| (number, format!("/top/{number:03}"))) {
                 if !cached.contains(&number)
-                    && walks.on_miss(&path, 0..1, || None).is_some_and(|step| walks.take_page(step.top))
+                    && walks.on_miss(&path, 0..1, |_| None).is_some_and(|step| walks.take_page(step.top))
                 {
                     let start = if pages == 0 { number } else { cached.end };
                     (cached, pages) = (start..start + directories_per_page, pages + 1);

@@ -71,8 +71,9 @@ impl MetadataCache {
         let page = |path: &str, after: &str| Some(self.page((mount, path), after, interval, now_ms)?.entries);
         let entries = std::iter::successors(page(top, ""), |entries| page(top, &entries.last()?.0)).flatten();
         let (files, directories): (Vec<_>, Vec<_>) = entries.partition(|(_, found)| found.file().is_some());
-        let listed: Vec<_> =
-            directories.iter().filter_map(|(name, _)| Some(page(&join(top, name), "")?.len() + 1)).collect();
+        let paths = directories.iter().map(|(name, _)| join(top, name));
+        let read = paths.filter(|path| self.is_listed_for_readers((mount, path), interval, now_ms));
+        let listed: Vec<_> = read.filter_map(|path| Some(page(&path, "")?.len() + 1)).collect();
         let keys = files.len() + (listed.iter().sum::<usize>() * directories.len()).checked_div(listed.len())?;
         let size = TreeSize {
             first_subdirectory: directories.first()?.0.clone(),
@@ -200,6 +201,12 @@ impl MetadataCache {
         let mut directories = self.directories.lock();
         let gap_ms = directories.get(mount, parent)?.missing_since(name);
         gap_ms.filter(|_| self.last(mount, path).is_none_or(|found| found == Found::Nothing))
+    }
+
+    /// Whether the last listing of its directory lacked a path, however long ago, and took one request.
+    pub(crate) fn was_missing_in_small_directory(&self, mount: MountId, path: &str) -> bool {
+        self.missing_since(mount, path).is_some()
+            && self.directories.lock().get(mount, split(path).0).is_some_and(Directory::fits_one_page)
     }
 
     /// When a listing has last covered the place of a path in its directory.

@@ -4,8 +4,8 @@
 //! name meanwhile, that counts as having happened just after the change began: the condition of the request keeps that
 //! program's object.
 //!
-//! Budget: nothing in a directory that was just made or listed. Otherwise one listing, and one more every two seconds
-//! while the directory gets new names.
+//! Budget: nothing in a directory that was just made or listed. Otherwise one listing, and one more before that is
+//! outdated, while the directory gets new names.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::batch_cache::BatchCache;
 use super::resolve::{PathEntry, ResolvedPath, is_valid_name, listed_as_missing, relative_to_mount};
 use super::revalidation::{is_listed_object_store, page_around};
 use super::staging::is_staged;
-use crate::callers::{Links, Principal};
+use crate::callers::Principal;
 use crate::metadata_cache::{Found, SyncInterval, Trust};
 use crate::state::{Overlay, split};
 use crate::stores::table::Mounted;
@@ -71,6 +71,7 @@ impl Resolver {
         reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Option<ResolvedPath> {
+        self.note_creator(path);
         self.assume_parent(path, reliance, batch_cache);
         let mounted = self.bucket_deciding(path, reliance).filter(|mounted| !is_staged(mounted, path))?;
         let store_path = relative_to_mount(&mounted, path);
@@ -82,7 +83,7 @@ impl Resolver {
             return is_free.then_some(ResolvedPath { mounted, entry: PathEntry::Missing });
         }
         let mut found = self.cached(&mounted, path, reliance);
-        let is_aging = |listed_ms| self.leader.now_ms() >= listed_ms + RECENT_MS / 2;
+        let is_aging = |listed_ms| self.leader.now_ms() >= listed_ms + reliance.age_max(&mounted).as_ms() / 4 * 3;
         if !matches!(self.cache.last(mounted.id, store_path), Some(Found::File(_)))
             && self.cache.listed_around_ms(mounted.id, store_path).is_none_or(is_aging)
         {
@@ -130,16 +131,25 @@ impl Resolver {
         self.bucket_deciding(path, Reliance::Cached).is_some_and(|mounted| self.is_read_beside(&mounted, path))
     }
 
-    /// How old a listing may be that tells a reader that a path is missing; `None` if it takes no listing's word. A POSIX
-    /// mount looks up each name that it creates, so for some seconds it shares what changes have assumed.
-    pub(super) fn age_of_missing_max(
+    /// Whether a listing tells a reader that a path is missing. A POSIX mount looks up each name that it creates, so it
+    /// shares what its changes assume. After a pause, one new listing serves its lookup, its create and the next files.
+    pub(super) async fn is_missing_for(
         &self,
         reader: &Principal,
-        mounted: &Mounted,
+        mounted: &Arc<Mounted>,
         path: &NamespacePath,
-    ) -> Option<SyncInterval> {
-        let of_mount = (Links::of(reader) == Links::Seen).then(|| Reliance::Recent.age_max(mounted));
-        if self.is_read_beside(mounted, path) { Some(mounted.interval) } else { of_mount }
+        now_ms: u64,
+    ) -> bool {
+        let is_read = self.is_read_beside(mounted, path);
+        let reliance = if is_read || reader.peer.login.is_async_through { Reliance::Cached } else { Reliance::Recent };
+        let is_missing = || listed_as_missing(&self.cache, mounted, path, reliance.age_max(mounted), now_ms);
+        if !reader.is_posix_mount() {
+            return is_read && is_missing();
+        }
+        is_missing()
+            || is_listed_object_store(mounted)
+                && self.cache.was_missing_in_small_directory(mounted.id, relative_to_mount(mounted, path))
+                && self.list_and_look_up(mounted, path, reliance).await == Some(Found::Nothing)
     }
 
     fn is_read_beside(&self, mounted: &Mounted, path: &NamespacePath) -> bool {

@@ -321,8 +321,7 @@ impl Resolver {
             return Ok(ResolvedPath { mounted, entry: found.into() });
         }
         if let Some(reader) = reader.filter(|reader| !is_changing && self.leader.leases.has_session(reader.client))
-            && let Some(age_max) = self.age_of_missing_max(reader, &mounted, path)
-            && listed_as_missing(&self.cache, &mounted, path, age_max, now_ms)
+            && self.is_missing_for(reader, &mounted, path, now_ms).await
         {
             return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
         }

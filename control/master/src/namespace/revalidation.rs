@@ -89,6 +89,13 @@ impl Resolver {
         }
     }
 
+    /// Takes back the lookup that has preceded a create. A directory that is only written has no readers to list for.
+    pub(super) fn note_creator(&self, path: &NamespacePath) {
+        if let (Some(directory), Some(name)) = (path.parent_str(), path.name()) {
+            self.revalidations.readers.lock().on_create(directory, name);
+        }
+    }
+
     fn begin_round(&self, directory: &NamespacePath) -> Option<Round> {
         let mounted = self.leader.stores.get(self.leader.state(|state| Some(state.mount_of(directory)?.id))?)?;
         let interval_ms = is_worth_listing(&mounted).then_some(mounted.interval.as_ms())?;

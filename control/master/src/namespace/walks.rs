@@ -12,7 +12,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::Resolver;
-use super::resolve::{parse_store_path, relative_to_mount};
+use super::resolve::parse_store_path;
 use super::revalidation::is_worth_listing;
 use crate::metadata_cache::{ListedPage, ListingStamp, WalkStep, Walks, found_entries};
 use crate::stores::table::Mounted;
@@ -43,9 +43,9 @@ impl Resolver {
         let mut page = cached_page();
         if page.is_none() && is_worth_listing(mounted) && *directory != mounted.path {
             let period_ms = now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2);
-            let size = || {
-                let parent = directory.parent()?;
-                self.cache.tree_size((mounted.id, relative_to_mount(mounted, &parent)), mounted.interval, now_ms)
+            let size = |top: &str| {
+                let top = NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok()?;
+                self.cache.tree_size((mounted.id, top.relative_to(&mounted.path)?), mounted.interval, now_ms)
             };
             let WalkStep { top, first, listing, pages_max } =
                 walks.lock().on_miss(directory.as_str(), period_ms, size)?;

@@ -74,9 +74,11 @@ impl<'a> Item<'a> {
     }
 
     fn reliance(&self) -> Reliance {
-        let is_unpersisted = |(_, options): (_, CreateOptions<'_>)| !options.write_type.is_persisted_at_close();
-        let waits_for_store =
-            self.deferrable.is_none() && !CreateOptions::of(&self.operation).is_some_and(is_unpersisted);
+        let waits_for_store = match &self.operation {
+            Operation::Create { write_type, .. } => write_type.is_persisted_at_close(),
+            Operation::SetAttributes { .. } => !self.principal.peer.login.is_async_through,
+            _ => self.deferrable.is_none(),
+        };
         Reliance::of(self.principal, self.caller.serial, waits_for_store)
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn samples(s: &mut Samples) {
 }
 
 fn login() -> Login {
-    Login { token: Some(ID), acts_for: Some("bo".into()), interface: "python".into(), forwarded_for: None }
+    Login { token: Some(ID), acts_for: Some("bo".into()), interface: "python".into(), ..Login::default() }
 }
 
 fn acl() -> Acl {
