@@ -199,7 +199,7 @@ def test_a_busy_mount_is_upgraded(fast, there):
 
 
 def test_a_large_file_needs_no_cluster_and_outlasts_its_server(cluster, fast, there):
-    content, server = os.urandom(70 << 20), fast.server()
+    content, server = os.urandom(20 << 20), fast.server()
     with without_cluster(cluster, fast):
         (fast / "checkpoint").write_bytes(content)
         os.kill(server, signal.SIGKILL)
@@ -214,6 +214,17 @@ def test_a_large_file_is_not_seen_in_part_when_its_lease_is_recalled(fast, there
         assert os.listdir(there.path) == []
         file.write(halves[1])
     assert (there / "checkpoint").read_bytes() == b"".join(halves)
+
+
+@on_a_folder
+def test_queued_files_give_their_room_in_the_spool_to_an_open_one(fuse, there):
+    (there / "archive").write_bytes(b"old")
+    fast, content = fuse("--write-back", "--spool-size=16MiB"), os.urandom(10 << 20)
+    with open(fast / "archive", "wb", buffering=0) as file:
+        (fast / "queued").write_bytes(content)
+        file.write(content)
+        os.pwrite(file.fileno(), b"header", 0)
+    assert (there / "archive").read_bytes() == b"header" + content[6:]
 
 
 @contextlib.contextmanager

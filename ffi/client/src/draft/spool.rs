@@ -28,6 +28,12 @@ struct Space {
     memory_bytes: AtomicU64,
 }
 
+impl Space {
+    fn spare_bytes_max(&self) -> u64 {
+        self.bytes_max / 4 * 3
+    }
+}
+
 /// Why bytes are spooled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
@@ -62,6 +68,11 @@ impl SpoolSpace {
     pub fn saving_in(&self, folder: &Path) -> io::Result<Self> {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.display()));
         Ok(Self { shared: Arc::clone(&self.shared), saved: Some(Arc::new(DraftFolder::open(folder).map_err(named)?)) })
+    }
+
+    /// Whether a draft could keep a spare copy of this many further bytes.
+    pub fn has_spare_room(&self, bytes: u64) -> bool {
+        self.shared.bytes.load(Relaxed) + bytes <= self.shared.spare_bytes_max()
     }
 
     /// The numbers of the saved drafts.
@@ -138,7 +149,7 @@ impl Spool {
             return Ok(());
         }
         let (added, space) = (self.ranges.gaps(&range).map(|gap| gap.end - gap.start).sum(), &self.space.shared);
-        if !take(&space.bytes, added, if need == Need::OnlyCopy { space.bytes_max } else { space.bytes_max / 4 * 3 }) {
+        if !take(&space.bytes, added, if need == Need::OnlyCopy { space.bytes_max } else { space.spare_bytes_max() }) {
             return Err(self.full());
         }
         if let Err(error) = self.store(range.clone(), bytes) {

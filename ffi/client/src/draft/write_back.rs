@@ -4,7 +4,7 @@
 use super::spool::Need;
 use super::state::{Progress, State, Step};
 use super::streaming::End;
-use super::{CHUNK_BYTES, Draft, Error, FileKey, Status, WriteType};
+use super::{Draft, Error, FileKey, Status, WriteType};
 
 impl Draft {
     /// As [`Draft::create_exclusively`], for an owner who knows that the name is free, and keeps others from taking it.
@@ -51,26 +51,12 @@ impl Draft {
         self.abort_writer_for_restart().await;
     }
 
-    /// As [`Draft::publish_with`], but tries once, and keeps the changes after any failure. A long file that the
-    /// journals have no room for goes straight to its under-store: it may never fit, and later changes wait for it.
+    /// As [`Draft::publish_with`], but tries once, and keeps the changes after any failure.
     ///
     /// # Errors
     /// `AlreadyExists` if another file has its path. That may be its own, if the master has forgotten an attempt
     /// whose answer was lost.
     pub async fn try_to_publish(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
-        match self.attempt_publication(&before_close).await {
-            Err(full) if full.status() == Status::NoSpace && self.length() > CHUNK_BYTES => {
-                let own = core::mem::replace(&mut self.options.write_type, WriteType::CacheThrough);
-                let stored = self.attempt_publication(&before_close).await;
-                self.options.write_type = own;
-                // A refusal of the under-store is not one of its name.
-                stored.map_err(|error| Error::new(Status::NoSpace, format!("{full}; that has failed too: {error}")))
-            }
-            result => result,
-        }
-    }
-
-    async fn attempt_publication(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         if let Some(write) = self.unanswered {
             match Box::pin(self.file.client.outcome_of_write(write)).await {
                 Ok(Some(key)) => return self.finish_publication(write, key, self.length()).await,
@@ -91,5 +77,16 @@ impl Draft {
         }
         self.state.survive();
         result
+    }
+
+    /// The same as `cache-through`, for a file that the journals have no room for.
+    ///
+    /// # Errors
+    /// Always `NoSpace`, because a refusal of the under-store is not one of its name.
+    pub async fn try_to_store(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
+        let own = core::mem::replace(&mut self.options.write_type, WriteType::CacheThrough);
+        let stored = self.try_to_publish(before_close).await;
+        self.options.write_type = own;
+        stored.map_err(|error| Error::new(Status::NoSpace, format!("no journal has room for it, and {error}")))
     }
 }

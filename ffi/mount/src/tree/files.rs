@@ -125,6 +125,10 @@ impl Vfs {
         }
         file.adopt()?;
         if !file.write_unannounced(write.bytes, write.offset).await? {
+            if !self.config.spool.has_spare_room(write.bytes.len() as u64) {
+                // Closed files must not take the room of open ones.
+                Box::pin(self.wait_for_queue()).await.map_err(|error| file.fail_draft(error))?;
+            }
             file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
         }
         let cached_from = file.opened()?.appended_from().filter(|_| !handle.is_direct());

@@ -23,6 +23,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 const STUCK_MAX: Duration = Duration::from_secs(20);
 /// A name that is busy for this long is another host's. An earlier attempt of this one may hold it for a minute.
 const BUSY_MAX: Duration = Duration::from_secs(90);
+/// A file of this length may never fit into a journal that has refused it, so it goes straight to its under-store.
+const UNJOURNALED_BYTES_MIN: u64 = 4 << 20;
 /// The number of a lease that a process has taken over.
 const INHERITED_LEASE: u64 = 0;
 
@@ -33,6 +35,8 @@ enum Attempt {
     Repeated,
     /// The same, and a file that finds its name busy gives it up.
     LastForName,
+    /// The same as `Repeated`, after the journals had no room.
+    WithoutJournal,
 }
 
 /// Whether the same change would meet the same answer again.
@@ -163,10 +167,14 @@ impl Vfs {
                     }
                 }
             }
-            let is_busy = matches!(&error, Error::Failed(error) if error.status() == Status::FileBusy);
-            busy_since = is_busy.then(|| busy_since.unwrap_or(now));
+            let has_status = |status| matches!(&error, Error::Failed(error) if error.status() == status);
+            busy_since = has_status(Status::FileBusy).then(|| busy_since.unwrap_or(now));
             let is_taken = busy_since.is_some_and(|since| now >= since + BUSY_MAX);
-            attempt = if is_taken { Attempt::LastForName } else { Attempt::Repeated };
+            attempt = match attempt {
+                _ if is_taken => Attempt::LastForName,
+                Attempt::First | Attempt::Repeated if has_status(Status::NoSpace) => Attempt::WithoutJournal,
+                _ => Attempt::Repeated,
+            };
             *self.write_back.failure.lock() = Some((error, *failing_since.get_or_insert(now)));
             runtime.sleep(backoff.next_pause(runtime)).await;
         }
@@ -235,8 +243,12 @@ impl Editor<'_> {
     async fn send(&mut self, attempt: Attempt) -> Result<()> {
         let vfs = self.vfs;
         let id = self.id;
+        let note = |write, length| vfs.note_publication(id, write, length);
         let published = match self.draft_if_any().filter(|draft| draft.is_dirty()) {
-            Some(draft) => draft.try_to_publish(|write, length| vfs.note_publication(id, write, length)).await,
+            Some(draft) if attempt == Attempt::WithoutJournal && draft.length() >= UNJOURNALED_BYTES_MIN => {
+                draft.try_to_store(note).await
+            }
+            Some(draft) => draft.try_to_publish(note).await,
             None => Ok(()),
         };
         let Err(error) = published else {
