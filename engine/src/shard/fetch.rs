@@ -387,6 +387,7 @@ impl Shard {
         let mut crcs = SectorCrcs::with_capacity(length);
         let (mut rest, mut done, mut at) = (into, Vec::new(), 0);
         while at < length {
+            self.pace.wait(&self.executor, length - at).await;
             let read = self.io.read_at(Fd::from(&open.descriptor), rest, offset + at as u64);
             let (count, span) = read.await;
             let count = count.map_err(|error| read_failure(&error, &file.right.path))?;

@@ -11,6 +11,7 @@
 //! | `in_flight` | which readers wait for which fetch (pure) |
 //! | `read` | serves warm and cold reads |
 //! | `fetch` | fetches missing grains into pages |
+//! | `pace` | spreads the reads of local files, so that cached reads go on |
 //! | `relay` | fetches through other workers while this one cannot use an under-store, and does so for them |
 //! | `shared_cache` | the cache of the worker, and the delivery of its commands |
 //! | `cached_block` | tells the cache what happens to a block |
@@ -47,6 +48,7 @@ mod kept;
 mod map;
 mod memory;
 mod message;
+mod pace;
 mod put;
 mod read;
 mod readahead;
@@ -80,6 +82,7 @@ use files::OpenFiles;
 use futures::FutureExt;
 use in_flight::InFlight;
 use kept::KeptBlocks;
+use pace::Pace;
 use shared_block::{SHARED_BLOCKS_MAX, SharedBlocks};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
@@ -159,6 +162,7 @@ pub(crate) struct Shard {
     disk: DiskFiles,
     kept: KeptBlocks,
     in_flight: InFlight,
+    pace: Pace,
     writes: BlockWrites,
     files: OpenFiles,
     is_stopping: Cell<bool>,
@@ -215,6 +219,7 @@ impl Shard {
             disk: DiskFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE, SharedBlocks::new(usize::MAX, duplicate()?)),
             kept: KeptBlocks::default(),
             in_flight: InFlight::default(),
+            pace: Pace::default(),
             writes: BlockWrites::default(),
             files: OpenFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE),
             is_stopping: Cell::new(false),
