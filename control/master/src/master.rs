@@ -56,9 +56,8 @@ const UNAUTHENTICATED_DIVISOR: u64 = 32;
 /// Limits of the unauthenticated connections. With fewer, honest clients could be evicted before they authenticate; more
 /// have no benefit.
 const UNAUTHENTICATED_RANGE: std::ops::RangeInclusive<u64> = 16..=256;
-/// Limits of the RPC connections. A cluster needs at least the minimum, whatever the limit of open files; the few RPC
-/// threads cannot serve more than the maximum well.
-const RPC_CONNECTIONS_RANGE: std::ops::RangeInclusive<u64> = 16..=16_384;
+/// Limits of the RPC connections. A cluster needs at least the minimum, whatever the limit of open files.
+const RPC_CONNECTIONS_RANGE: std::ops::RangeInclusive<u64> = 16..=u32::MAX as u64;
 /// Default time after which an idle connection of the metadata RPC is closed.
 const RPC_IDLE_MS_DEFAULT: u64 = 600_000;
 /// Default validity of a capability.
@@ -131,7 +130,7 @@ pub struct MasterConfig {
     pub cache_entries_max: usize,
     /// The number of RPC threads, at most 4; 0 for half the number of cores.
     pub rpc_threads: usize,
-    /// Limit of authenticated connections of the metadata RPC.
+    /// Limit of authenticated connections of the metadata RPC. The last eighth is for the cluster's token.
     pub rpc_connections_max: usize,
     /// An idle connection of the metadata RPC is closed after this time.
     pub rpc_idle_ms: u64,
@@ -184,8 +183,7 @@ impl MasterConfig {
     /// For a process without a worker, which can spend most of its file descriptors on clients.
     #[must_use]
     pub fn without_worker(self) -> Self {
-        let rpc_connections_max = part_of_open_files(1, 0..=u64::from(u32::MAX)) / 3 * 2;
-        Self { rpc_connections_max: rpc_connections_max.min(*RPC_CONNECTIONS_RANGE.end() as usize), ..self }
+        Self { rpc_connections_max: part_of_open_files(1, RPC_CONNECTIONS_RANGE) / 3 * 2, ..self }
     }
 }
 

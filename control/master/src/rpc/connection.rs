@@ -250,7 +250,7 @@ fn audit_refusal(shared: &Shared, (peer, principal): (&Peer, Option<&Principal>)
 
 fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, Failure> {
     match (target, peer.role) {
-        (Target::Master, _) => Ok(Admitted::Client(peer, take_connection_slot(shared)?)),
+        (Target::Master, _) => take_connection_slot(&peer, shared).map(|slot| Admitted::Client(peer, slot)),
         (Target::SignIn, _) => Ok(Admitted::SignIn(peer)),
         (Target::Shard(_), _) => {
             Err(Failure::new(Status::Protocol, "this is the address of a master, not of a worker"))
@@ -266,13 +266,14 @@ fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, F
     }
 }
 
-fn take_connection_slot(shared: &Shared) -> Result<ConnectionSlot, Failure> {
-    ConnectionSlot::take(&shared.counters, shared.connections_max).ok_or_else(|| {
+fn take_connection_slot(peer: &Peer, shared: &Shared) -> Result<ConnectionSlot, Failure> {
+    let reserved = if peer.is_admin() { 0 } else { shared.connections_max / super::RESERVED_CONNECTIONS_PART };
+    let limit = shared.connections_max - reserved;
+    ConnectionSlot::take(&shared.counters, limit).ok_or_else(|| {
         shared.counters.rejected.fetch_add(1, Relaxed);
         let message = format!(
-            "this master has reached its limit of {} connections, which depends on its limit of open files: close some, \
-             or raise its `ulimit -n`",
-            shared.connections_max
+            "this master has reached its limit of {limit} connections, which depends on its limit of open files: \
+             close some, or raise its `ulimit -n`"
         );
         Failure::new(Status::Busy, message)
     })

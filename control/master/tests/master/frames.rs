@@ -199,6 +199,16 @@ fn oldest_connection_without_hello_is_evicted_for_a_new_one() {
     );
 }
 
+/// Idle clients once took all connections, so that a restarted worker could not join, and nobody could ask why.
+#[test]
+fn clients_leave_connections_to_workers_and_administrators() {
+    let rig = Rig::with(|config| config.rpc_connections_max = 16);
+    let connect = |token, id| Client::connect(rig.master().rpc_address(), &token, id).ok();
+    let clients: Vec<_> = (0..20).map_while(|id| connect(TOKEN.for_clients(), id)).collect();
+    let others: Vec<_> = (20..40).map_while(|id| connect(TOKEN.clone(), id)).collect();
+    assert_eq!([clients.len(), others.len()], [14, 2]);
+}
+
 /// An idle connection, or one without a hello, is closed and frees its slot. An active one is kept.
 #[test]
 fn idle_connections_are_closed() {
