@@ -207,6 +207,22 @@ def test_a_large_file_needs_no_cluster_and_outlasts_its_server(cluster, fast, th
     assert (there / "checkpoint").read_bytes() == content
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_the_rename_of_a_new_file_needs_no_cluster(cluster, fast, there, is_killed):
+    server, names = fast.server(), ["one", "two", 255 * "x"]
+    with without_cluster(cluster, fast):
+        for name in names:
+            (fast / "new.tmp").write_text(name)
+            os.chmod(fast / "new.tmp", 0o755)
+            os.rename(fast / "new.tmp", fast / name)
+            assert (fast / name).read_text() == name and not (fast / "new.tmp").exists()
+        os.kill(server, signal.SIGKILL) if is_killed else None
+    (fast / "new.tmp").write_text("replaced")
+    os.rename(fast / "new.tmp", fast / "one")
+    assert files(there.path) == {name: name for name in names} | {"one": "replaced"}
+    assert (there / "two").stat().st_mode & 0o777 == 0o755
+
+
 def test_a_large_file_is_not_seen_in_part_when_its_lease_is_recalled(fast, there):
     halves = [os.urandom(20 << 20) for _ in range(2)]
     with open(fast / "checkpoint", "wb", buffering=0) as file:

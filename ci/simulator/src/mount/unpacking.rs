@@ -1,4 +1,4 @@
-//! Each host makes and deletes files and directories in a row, mostly in a tree of its own. Now and then it looks into
+//! Each host makes, renames and deletes files in a row, mostly in a tree of its own. Now and then it looks into
 //! the tree of the other one, or takes the name that this has just used.
 //!
 //! With write-back, no closed file may be lost, none may replace another, and the other host must never see one without
@@ -72,10 +72,14 @@ impl Unpacking {
 
     async fn create(&self, host: usize, path: String, fate: Fate) -> Result<()> {
         let flags = OpenFlags { can_write: true, is_exclusive: true, ..OpenFlags::default() };
-        let file = kernel(host).open_or_create(&path, flags).await?;
+        let temporary = (fate == Fate::Kept && chance(30)).then(|| format!("{path}.{}", self.next_number()));
+        let file = kernel(host).open_or_create(temporary.as_ref().unwrap_or(&path), flags).await?;
         let content = format!("<{}>", self.next_number());
         let written = file.write(Some(0), content.clone()).await;
         file.close().await.and(written)?;
+        if let Some(temporary) = temporary {
+            kernel(host).rename(&temporary, &path, false).await?;
+        }
         self.closed[host].lock().push(File { path, content, fate });
         Ok(())
     }

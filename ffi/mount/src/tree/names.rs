@@ -204,6 +204,10 @@ impl Vfs {
     /// Renames a file or directory. Its open files are published first, and stay open.
     pub async fn rename(&self, from: Name<'_>, to: Name<'_>, overwrite: bool, call: Call) -> Result<()> {
         let ([old, new], guard) = self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
+        let may_stay_queued = from.0 == to.0 && !call.is_resent && self.has_no_other_nodes([from, to]);
+        if may_stay_queued && let Some(file) = self.rename_queued(from, &new).await? {
+            return self.move_node(file.id, [from, to], call);
+        }
         self.begin_change(&[&old, &new]).await?;
         self.rename_locked([from, to], [&old, &new], overwrite, call).await?;
         drop(guard);
@@ -229,10 +233,20 @@ impl Vfs {
         Box::pin(self.rename_in_cluster(&change, [old, new], source.metadata.kind(), overwrite)).await?;
         self.finish_removal(to, victim).await?;
         self.follow_move(moved).await;
+        self.move_node(source.node, [from, to], call)
+    }
+
+    /// Whether a rename concerns only the node of its source.
+    fn has_no_other_nodes(&self, names @ [_, to]: [Name<'_>; 2]) -> bool {
+        let nodes = self.nodes.lock();
+        nodes.child(to.0, to.1).is_none() && names.into_iter().all(|name| nodes.older_versions(name).is_empty())
+    }
+
+    fn move_node(&self, id: NodeId, [from, to]: [Name<'_>; 2], call: Call) -> Result<()> {
         let mut nodes = self.nodes.lock();
         let older = nodes.older_versions(from);
-        note_move(&mut nodes, (source.node, older), [from, to], call)?;
-        nodes.relocate(source.node, Some((to.0, to.1.to_owned())));
+        note_move(&mut nodes, (id, older), [from, to], call)?;
+        nodes.relocate(id, Some((to.0, to.1.to_owned())));
         Ok(())
     }
 

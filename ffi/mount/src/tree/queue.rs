@@ -126,6 +126,8 @@ pub(super) struct Queue {
     first_inherited: u64,
     /// Somebody waits for the changes up to this number.
     awaited: u64,
+    /// The cluster may have heard of the changes up to this number.
+    begun: u64,
     /// The newest waiting change of each path, and of the entries of each directory.
     last_at: HashMap<String, u64>,
     last_in: HashMap<String, u64>,
@@ -195,7 +197,6 @@ impl Queue {
     pub(super) fn push(&mut self, queued: Queued, slot: usize, bytes: u64, now: Instant) {
         let Lease::Held(held) = &mut self.lease else { unreachable!("the path is covered") };
         held.used_at = now;
-        let (directory, name) = split(&queued.path);
         match queued.change {
             Change::Mkdir(_) => {
                 let new = Directory { names: Some(HashSet::new()), is_new: true, until: now + KNOWN_FOR };
@@ -203,7 +204,7 @@ impl Queue {
             }
             Change::Delete(_) => {
                 held.known.remove(&queued.path);
-                held.known.get_mut(directory).and_then(|known| known.names.as_mut()).map(|names| names.remove(name));
+                self.forget_name(&queued.path);
             }
             Change::Publish(_) | Change::SetAttributes(_) => {}
         }
@@ -220,7 +221,7 @@ impl Queue {
     }
 
     /// The changes to send next: one, or a run of files. Otherwise how long the first one still rests, if there is one.
-    pub(super) fn next_run(&self, now: Instant) -> Result<Vec<Queued>, Option<Duration>> {
+    pub(super) fn next_run(&mut self, now: Instant) -> Result<Vec<Queued>, Option<Duration>> {
         let newest = self.waiting.back().and_then(|waiting| waiting.joined);
         let rest = |waiting: &Waiting| match waiting.joined.zip(newest) {
             Some((joined, newest)) if waiting.queued.number > self.awaited => {
@@ -235,7 +236,32 @@ impl Queue {
         let is_due_file =
             |waiting: &&Waiting| matches!(waiting.queued.change, Change::Publish(_)) && rest(waiting).is_zero();
         let count = self.waiting.iter().take(RUN_MAX).take_while(is_due_file).count().max(1);
+        self.begun = self.waiting[count - 1].queued.number;
         Ok(self.waiting.iter().take(count).map(|waiting| waiting.queued.clone()).collect())
+    }
+
+    /// Whether a file can still get another name without the cluster. Only the newest change can: the cluster then
+    /// skips one state of the tree, but gets none that the tree never had.
+    pub(super) fn can_rename(&self, id: NodeId) -> bool {
+        self.waiting.back().is_some_and(|Waiting { queued, .. }| {
+            matches!(queued.change, Change::Publish(file) if file == id) && queued.number > self.begun
+        })
+    }
+
+    /// Gives that file a [free](Queue::is_free) name in its directory. Returns its change and slot, to be saved again.
+    pub(super) fn rename_newest(&mut self, path: &str) -> (Queued, usize) {
+        let mut newest = self.waiting.pop_back().expect("it can be renamed");
+        let old = core::mem::replace(&mut newest.queued.path, path.to_owned());
+        self.forget_name(&old);
+        self.note_name(path);
+        match self.waiting.iter().rfind(|earlier| earlier.queued.path == old) {
+            Some(earlier) => self.last_at.insert(old, earlier.queued.number),
+            None => self.last_at.remove(&old),
+        };
+        self.last_at.insert(path.to_owned(), newest.queued.number);
+        let renamed = (newest.queued.clone(), newest.slot);
+        self.waiting.push_back(newest);
+        renamed
     }
 
     /// Empties the changes of the attributes of a directory, which has turned out to be another host's.
@@ -368,11 +394,16 @@ impl Queue {
 
     /// Call this before anything may appear at a path.
     pub(super) fn note_name(&mut self, path: &str) {
-        let Lease::Held(held) = &mut self.lease else { return };
-        let (directory, name) = split(path);
-        if let Some(names) = held.known.get_mut(directory).and_then(|known| known.names.as_mut()) {
-            names.insert(name.to_owned());
-        }
+        self.names_beside(path).map(|names| names.insert(split(path).1.to_owned()));
+    }
+
+    fn forget_name(&mut self, path: &str) {
+        self.names_beside(path).map(|names| names.remove(split(path).1));
+    }
+
+    fn names_beside(&mut self, path: &str) -> Option<&mut HashSet<String>> {
+        let Lease::Held(held) = &mut self.lease else { return None };
+        held.known.get_mut(split(path).0)?.names.as_mut()
     }
 
     /// Call this before a directory moves to or from a path.
@@ -469,6 +500,23 @@ mod tests {
         assert_eq!(queue.next_run(now + DELAY_MAX).unwrap().len(), 1);
         queue.finish_first();
         assert_eq!([0, 1].map(|more| queue.has_room_for(BYTES_MAX - LENGTH + more)), [true, false]);
+    }
+
+    #[test]
+    fn only_the_newest_file_is_renamed_and_only_before_it_is_sent() {
+        let now = Instant::now();
+        let mut queue = leased(now);
+        push(&mut queue, "/a/first", Change::Publish(NodeId(3)), now);
+        push(&mut queue, "/a/old", Change::Delete(None), now);
+        push(&mut queue, "/a/old", Change::Publish(NodeId(4)), now);
+        assert_eq!([3, 4].map(|id| queue.can_rename(NodeId(id))), [false, true]);
+        queue.rename_newest("/a/new");
+        let standing = |path| (queue.is_free(path, now), queue.last_touching(path));
+        assert_eq!(["/a/old", "/a/new"].map(standing), [(true, 2), (false, 3)]);
+        queue.finish_first();
+        queue.finish_first();
+        assert_eq!(queue.next_run(now + REST).unwrap()[0].path, "/a/new");
+        assert!(!queue.can_rename(NodeId(4)));
     }
 
     #[test]

@@ -240,11 +240,11 @@ impl SavedNodes {
         self.write(slot, &rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, buffer).expect(OUT_OF_MEMORY));
     }
 
-    /// Returns its slot; `None` if it is too long for one.
-    pub(super) fn save_queued(&mut self, queued: &Queued) -> Option<usize> {
+    /// Saves a change in the slot that it has, or in a new one. Returns that slot; `None` if it is too long for one.
+    pub(super) fn save_queued(&mut self, queued: &Queued, slot: Option<usize>) -> Option<usize> {
         let mut archive = Vec::with_capacity(SLOT_BYTES);
         let flags = if append_archive(queued, &mut archive) == Layout::Plain { 0 } else { HAS_TABLE };
-        let slot = (2 + archive.len() <= SLOT_BYTES).then(|| self.allocate())?;
+        let slot = (2 + archive.len() <= SLOT_BYTES).then(|| slot.unwrap_or_else(|| self.allocate()))?;
         self.write_with(IS_QUEUED | flags, slot, &archive);
         Some(slot)
     }

@@ -1,5 +1,5 @@
 //! Write-back: under a write lease, the mount answers creates, closes of new files, mkdirs and deletes by itself, and
-//! queues them. `queue` has the rules, and `sending` empties it.
+//! queues them. The newest file can still be renamed. `queue` has the rules, and `sending` empties it.
 //!
 //! Any other change waits until the queue is empty, and a question to the master for the changes that it concerns. So
 //! the cluster only ever has states that the tree has had. A call may wait for the queue with an open file locked,
@@ -233,6 +233,25 @@ impl Vfs {
         Ok(is_queued)
     }
 
+    /// Gives the file that was queued last a free name in its directory, if it can. Returns it locked, so that it is not
+    /// sent before the caller has moved its node. After a crash in between, it is sent under its old name.
+    pub(super) async fn rename_queued(&self, (parent, name): (NodeId, &str), path: &str) -> Result<Option<Editor<'_>>> {
+        let source = self.nodes.lock().child(parent, name).map(|node| node.record.id);
+        let Some(id) = source.filter(|id| self.queue().can_rename(*id) && is_plain(path)) else { return Ok(None) };
+        let mut file = self.edit_even_if_queued(id).await?;
+        {
+            let mut queue = self.queue();
+            if !queue.can_rename(id) || !queue.is_free(path, self.lease_time()) {
+                return Ok(None);
+            }
+            let (queued, slot) = queue.rename_newest(path);
+            self.nodes.lock().saved.save_queued(&queued, Some(slot)).expect("a plain path fits");
+        }
+        self.note_change(path);
+        file.tracked()?.follow_rename(path.to_owned(), false).await;
+        Ok(Some(file))
+    }
+
     /// Queues the attributes of a directory that the mount has just made, as tar sets them, if it is one.
     pub(super) async fn queue_attributes(&self, id: NodeId, path: &str, attributes: &Attributes) -> Result<bool> {
         Ok(self.queue().is_new_directory(path, self.lease_time())
@@ -256,7 +275,7 @@ impl Vfs {
             _ => 0,
         };
         let can_join = queue.covers(path, now) && queue.has_room_for(bytes);
-        let Some(slot) = can_join.then(|| nodes.saved.save_queued(&queued)).flatten() else {
+        let Some(slot) = can_join.then(|| nodes.saved.save_queued(&queued, None)).flatten() else {
             return false;
         };
         if let Change::Publish(id) = queued.change {
