@@ -31,6 +31,9 @@ const SHUFFLED_PAGES_PER_MISS: u32 = 4;
 const DEEPER_DIRECTORIES: u32 = 8;
 /// Pages that one listing of such a walk waits for.
 const SHUFFLED_PAGES_MAX: usize = 32;
+/// The start of the listing of a whole tree. It is before the first subdirectory, because SeaweedFS 4.48 leaves out
+/// all of a directory whose name is the start.
+const FIRST_NAME: &str = "!";
 /// Walks that are followed.
 const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
 
@@ -114,12 +117,6 @@ struct Walk<T> {
     is_shuffled: bool,
 }
 
-/// An estimate of the tree below a directory.
-pub(crate) struct TreeSize {
-    pub(crate) first_subdirectory: String,
-    pub(crate) pages: usize,
-}
-
 /// The listing that may have a directory.
 pub(crate) struct WalkStep<'a, T> {
     pub(crate) top: &'a str,
@@ -135,14 +132,15 @@ impl<T: Clone + Default> Walk<T> {
     fn begin_shuffled(
         &mut self,
         top: &str,
-        size_of: impl Fn(&str) -> Option<TreeSize>,
+        pages_of: impl Fn(&str) -> Option<usize>,
         pages_max: u32,
         until_ms: u64,
     ) -> bool {
-        let size = if self.is_shuffled { None } else { size_of(top) };
-        let Some(size) = size.filter(|size| size.pages <= pages_max as usize) else { return false };
+        if self.is_shuffled || pages_of(top).is_none_or(|pages| pages > pages_max as usize) {
+            return false;
+        }
         *self = Self {
-            first: format!("{top}/{}", size.first_subdirectory),
+            first: format!("{top}/{FIRST_NAME}"),
             directories: WALK_DIRECTORIES,
             credit: pages_max.cast_signed() * WALK_PAGE_COST,
             until_ms,
@@ -175,7 +173,7 @@ impl<T: Clone + Default> Walks<T> {
         &mut self,
         directory: &'a str,
         period_ms: Range<u64>,
-        size_of: impl Fn(&str) -> Option<TreeSize>,
+        pages_of: impl Fn(&str) -> Option<usize>,
     ) -> Option<WalkStep<'a, T>> {
         let covers = |walk: &Walk<T>| walk.credit > 0 && period_ms.start < walk.until_ms && *directory >= *walk.first;
         if let Some(top) = ancestors(directory).find(|top| self.0.get(*top).is_some_and(covers)) {
@@ -187,7 +185,7 @@ impl<T: Clone + Default> Walks<T> {
             walk.deeper_misses += 1;
             let pages_max = DEEPER_DIRECTORIES / WALK_PAGE_COST.cast_unsigned();
             if walk.deeper_misses == DEEPER_DIRECTORIES
-                && walk.begin_shuffled(above, &size_of, pages_max, period_ms.end)
+                && walk.begin_shuffled(above, &pages_of, pages_max, period_ms.end)
             {
                 return Some(walk.step(above));
             }
@@ -200,7 +198,7 @@ impl<T: Clone + Default> Walks<T> {
         let has_doubled =
             walk.misses.is_multiple_of(SHUFFLED_DIRECTORIES) && (walk.misses / SHUFFLED_DIRECTORIES).is_power_of_two();
         let pages_max = walk.misses * SHUFFLED_PAGES_PER_MISS;
-        if has_doubled && walk.begin_shuffled(top, size_of, pages_max, period_ms.end) {
+        if has_doubled && walk.begin_shuffled(top, pages_of, pages_max, period_ms.end) {
             return Some(walk.step(top));
         }
         if walk.directories == WALK_DIRECTORIES || *directory <= *walk.first {
@@ -245,9 +243,9 @@ mod tests {
     fn a_walk_in_any_order_lists_its_whole_tree_the_later_the_larger_that_is() {
         let misses = |pages| {
             let mut walks = Walks::<()>::default();
-            let size = |_: &str| Some(TreeSize { first_subdirectory: "000".into(), pages });
+            let size = |_: &str| Some(pages);
             (1..200).find(|miss| {
-                walks.on_miss(&format!("/top/{}", 999 - miss), 0..1, size).is_some_and(|it| it.first == "/top/000")
+                walks.on_miss(&format!("/top/{}", 999 - miss), 0..1, size).is_some_and(|it| it.first == "/top/!")
             })
         };
         assert_eq!([1, 21, 90, 1000].map(misses), [Some(6), Some(6), Some(24), None]);

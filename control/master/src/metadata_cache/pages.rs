@@ -5,7 +5,6 @@ use std::ops::Range;
 use citius_understore::Entry;
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId};
 
-use super::demand::TreeSize;
 use super::directories::{Directory, ListingStamp, split};
 use super::{Found, MetadataCache, SyncInterval};
 
@@ -60,14 +59,14 @@ impl MetadataCache {
         keep("", entries) | entries.last().is_some_and(|(last, _)| keep(last, &[]))
     }
 
-    /// Estimates a tree from the cached listings of its top and of some subdirectories. `None` unless listing it at once would save half of
-    /// the requests for the other ones.
-    pub(crate) fn tree_size(
+    /// Estimates the pages of a tree from the cached listings of its top and of some subdirectories. `None` unless
+    /// listing it at once would save half of the requests for the other ones.
+    pub(crate) fn tree_pages(
         &self,
         (mount, top): (MountId, &str),
         interval: SyncInterval,
         now_ms: u64,
-    ) -> Option<TreeSize> {
+    ) -> Option<usize> {
         let page = |path: &str, after: &str| Some(self.page((mount, path), after, interval, now_ms)?.entries);
         let entries = std::iter::successors(page(top, ""), |entries| page(top, &entries.last()?.0)).flatten();
         let (files, directories): (Vec<_>, Vec<_>) = entries.partition(|(_, found)| found.file().is_some());
@@ -75,11 +74,8 @@ impl MetadataCache {
         let read = paths.filter(|path| self.is_listed_for_readers((mount, path), interval, now_ms));
         let listed: Vec<_> = read.filter_map(|path| Some(page(&path, "")?.len() + 1)).collect();
         let keys = files.len() + (listed.iter().sum::<usize>() * directories.len()).checked_div(listed.len())?;
-        let size = TreeSize {
-            first_subdirectory: directories.first()?.0.clone(),
-            pages: keys.div_ceil(LIST_PAGE_ENTRIES_MAX),
-        };
-        (2 * size.pages <= directories.len() - listed.len()).then_some(size)
+        let pages = keys.div_ceil(LIST_PAGE_ENTRIES_MAX);
+        (2 * pages <= directories.len() - listed.len()).then_some(pages)
     }
 
     pub(crate) fn end_tree(&self, tree: &ListingStamp) {

@@ -45,7 +45,7 @@ impl Resolver {
             let period_ms = now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2);
             let size = |top: &str| {
                 let top = NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok()?;
-                self.cache.tree_size((mounted.id, top.relative_to(&mounted.path)?), mounted.interval, now_ms)
+                self.cache.tree_pages((mounted.id, top.relative_to(&mounted.path)?), mounted.interval, now_ms)
             };
             let WalkStep { top, first, listing, pages_max } =
                 walks.lock().on_miss(directory.as_str(), period_ms, size)?;
