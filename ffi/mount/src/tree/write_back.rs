@@ -233,8 +233,8 @@ impl Vfs {
         Ok(is_queued)
     }
 
-    /// Gives the file that was queued last a free name in its directory, if it can. Returns it locked, so that it is not
-    /// sent before the caller has moved its node. After a crash in between, it is sent under its old name.
+    /// Gives the file that was queued last a free name in its directory, if it can. Returns it locked, so that it is
+    /// not sent before the caller has moved its node. After a crash in between, it is sent under its old name.
     pub(super) async fn rename_queued(&self, (parent, name): (NodeId, &str), path: &str) -> Result<Option<Editor<'_>>> {
         let source = self.nodes.lock().child(parent, name).map(|node| node.record.id);
         let Some(id) = source.filter(|id| self.queue().can_rename(*id) && is_plain(path)) else { return Ok(None) };
