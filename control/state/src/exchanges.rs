@@ -27,7 +27,8 @@ pub struct Exchange {
     pub mount: MountId,
     /// The paths that change places.
     pub paths: [String; 2],
-    aside: String,
+    /// The path that the first file has in between.
+    pub aside: String,
     caller: Option<Caller>,
     step: Step,
 }
@@ -65,6 +66,11 @@ impl Exchange {
     /// Whether it has changed nothing so far.
     pub fn is_at_start(&self) -> bool {
         self.step == Step::SetAside
+    }
+
+    /// Whether a refusal of its next rename leaves both files at their old paths in the end.
+    pub fn can_be_undone(&self) -> bool {
+        matches!(self.step, Step::SetAside | Step::MoveSecond)
     }
 
     /// Whether an action is its next rename.

@@ -10,6 +10,7 @@ use citius_wire::{Failure, NamespacePath, Status};
 
 use super::Intents;
 use crate::callers::Links;
+use crate::fault::FaultPoint;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
@@ -90,7 +91,8 @@ impl Intents {
             };
             match renamed {
                 Ok(()) => {}
-                Err(failure) if !is_due() || (failure.status.is_retryable() && !exchange.is_at_start()) => {
+                // It waits only if it must: a publication that is in its way needs one of its locks to end.
+                Err(failure) if !is_due() || (failure.status.is_retryable() && !exchange.can_be_undone()) => {
                     return Err(failure);
                 }
                 Err(failure) => {
@@ -104,6 +106,9 @@ impl Intents {
     async fn rename_next(self: &Arc<Self>, exchange: &Exchange, guard: &Arc<LockGuard>) -> Result<(), Failure> {
         let [from, to] = exchange.next_rename().map(NamespacePath::parse);
         let [from, to] = [from?, to?];
+        // The backlog may be persisting the file there. Changes that wait for the directory wait for this exchange too.
+        let aside = [LockRequest { path: NamespacePath::parse(&exchange.aside)?, scope: LockScope::Rename }];
+        let _aside = self.resolver.wait_for_locks(&from, self.resolver.locks.lock_ahead(&aside)).await?;
         self.resolver.stored.load(&[from.as_str(), to.as_str()], Use::Contents).await?;
         let rename = self
             .prepare_rename(
@@ -115,6 +120,7 @@ impl Intents {
                 &BatchCache::new(1, self.leader.key_prefix()),
             )
             .await?;
+        self.leader.crashes_at(FaultPoint::ChangesPrepared);
         let Reply::Intent(intent) = self.leader.propose(None, rename).await? else { unreachable!("it is an intent") };
         self.execute_intents(vec![(intent, current_user().as_deref())], Arc::clone(guard)).await.remove(0)
     }

@@ -130,7 +130,6 @@ impl Service {
             }
             results.extend(self.execute_group(class, group).await);
         }
-        self.writes.abort_late_creates(client, &results).await;
         Ok(BatchReply { results })
     }
 
@@ -293,6 +292,7 @@ impl Service {
                 },
             });
         }
+        self.writes.abort_late_creates(group[0].caller.client, &results).await;
         let with_users = intents.iter().map(|(i, id)| (*id, users[*i].as_deref())).collect();
         let executed = self.intents.execute_intents(with_users, Arc::clone(&guard)).await;
         for ((i, _), result) in intents.into_iter().zip(executed) {

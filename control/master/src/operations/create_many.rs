@@ -94,6 +94,7 @@ impl Service {
             Ok(Ok(Applied { reply: Reply::CreatedMany { count, epoch }, .. })) => {
                 let mut results = if epoch == expected { granted } else { grant(epoch) }.unwrap_or_else(all_fail);
                 results.truncate(count as usize);
+                self.writes.abort_late_creates(first.client, &results).await;
                 Some(results)
             }
             Ok(_) => None,

@@ -67,6 +67,7 @@ impl Writes {
     }
 
     /// Aborts the files that a batch has created, if its client has died. If this fails, their leases end them.
+    /// The caller still holds the locks on their paths, for which the client's successor may be waiting.
     pub(crate) async fn abort_late_creates(&self, client: ClientId, results: &[Result<Outcome, Failure>]) {
         let has_created = results.iter().any(|result| matches!(result, Ok(Outcome::Created(_))));
         if has_created && self.dead_clients.0.lock().contains(&client) {

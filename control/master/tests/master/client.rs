@@ -3,7 +3,7 @@
 use crate::rig::eventually;
 use citius_wire::{
     Batch, BatchReply, ClientHandshake, ClientId, Credentials, Encoder, EntryKind, Failure, FileInfo, Flags,
-    FrameBuffer, List, ListPage, Opened, Operation, Outcome, Request, Serial, Status, Target, Token, WriteType,
+    FrameBuffer, List, ListPage, Login, Opened, Operation, Outcome, Request, Serial, Status, Target, Token, WriteType,
 };
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -38,6 +38,21 @@ impl Client {
         let mut client = Self::connect_raw(address);
         let credentials = Credentials { token: token.clone(), client: ClientId([id; 16]), user: String::new(), target };
         ClientHandshake::new(&credentials, [id; 32]).run(&mut client.stream).map(|_| client)
+    }
+
+    /// Connects as client `id` of a user.
+    pub(crate) fn connect_for(user: &str, address: SocketAddr, token: &Token, id: u8) -> Self {
+        let mut client = Self::connect_raw(address);
+        let credentials = Credentials {
+            token: token.clone(),
+            client: ClientId([id; 16]),
+            user: String::new(),
+            target: Target::Master,
+        };
+        let mut handshake = ClientHandshake::new(&credentials, [id; 32]);
+        handshake.introduce(Login { acts_for: Some(user.to_owned()), ..Login::default() });
+        handshake.run(&mut client.stream).unwrap();
+        client
     }
 
     /// Connects without sending a hello.

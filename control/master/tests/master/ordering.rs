@@ -1,12 +1,14 @@
 //! The order of changes: races between write types, what readers see meanwhile, and `_SUCCESS` after its data.
 
 use crate::client::{Client, status};
-use crate::rig::{Rig, eventually, register};
+use crate::rig::{Rig, TOKEN, eventually, register};
 use crate::writes::{log_publish_intent, publish};
 use citius_control::{FaultHook, FaultPoint};
 use citius_wire::{
-    Failure, FileKey, Incarnation, Operation, Outcome, PersistJob, PersistReport, Status, WorkerId, WriteType,
+    AccessOperation, Attributes, ClientId, Failure, FileKey, Incarnation, Operation, Outcome, PersistJob,
+    PersistReport, Status, User, UserRole, WorkerId, WriteType,
 };
+use std::collections::VecDeque;
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -21,15 +23,16 @@ type Hold = (mpsc::Sender<()>, mpsc::Receiver<()>);
 /// A master that can hold a change between its look at the under-store and its log entry.
 struct Race {
     rig: Rig,
-    hold: Arc<Mutex<Option<Hold>>>,
+    /// For the next changes, in their order. `None` lets one pass.
+    holds: Arc<Mutex<VecDeque<Option<Hold>>>>,
 }
 
 impl Race {
     fn new() -> Self {
-        let hold = Arc::new(Mutex::new(None::<Hold>));
-        let armed = Arc::clone(&hold);
+        let holds = Arc::new(Mutex::new(VecDeque::<Option<Hold>>::new()));
+        let armed = Arc::clone(&holds);
         let hook = FaultHook::new(move |point| {
-            let hold = armed.lock().unwrap().take_if(|_| point == FaultPoint::ChangesPrepared);
+            let hold = armed.lock().unwrap().pop_front_if(|_| point == FaultPoint::ChangesPrepared).flatten();
             if let Some((held, released)) = hold {
                 held.send(()).unwrap();
                 let _ = tokio::task::block_in_place(|| released.recv_timeout(HOLD_TIMEOUT));
@@ -38,14 +41,17 @@ impl Race {
         });
         let rig = Rig::with(|config| config.fault = Some(hook));
         register(&mut rig.client(), 1, 1);
-        Self { rig, hold }
+        Self { rig, holds }
     }
 
     /// Runs `rival` while `operation` is held. Returns whether each succeeded.
     fn run(&self, operation: Operation, rival: impl FnOnce() -> bool) -> (bool, bool) {
+        self.run_as(self.rig.client_as(2), operation, rival)
+    }
+
+    fn run_as(&self, mut client: Client, operation: Operation, rival: impl FnOnce() -> bool) -> (bool, bool) {
         let ((held, is_held), (release, released)) = (mpsc::channel(), mpsc::channel());
-        *self.hold.lock().unwrap() = Some((held, released));
-        let mut client = self.rig.client_as(2);
+        self.holds.lock().unwrap().push_back(Some((held, released)));
         let held = std::thread::spawn(move || client.one(operation).is_ok());
         is_held.recv_timeout(Duration::from_secs(60)).unwrap();
         let has_rival_won = rival();
@@ -100,6 +106,58 @@ fn no_directory_is_made_at_the_path_of_an_unpersisted_file() {
     let results = client.batch(vec![create("/e", WriteType::MustCache), create("/e/f", WriteType::MustCache)]);
     assert!(results[0].is_ok() && results[1].is_err());
     assert!(["a", "b", "c", "e"].iter().all(|name| !race.rig.root().join(name).exists()));
+}
+
+/// The successor of a mount's killed server waited for the lock of that server's create. It got the lock before the
+/// create was aborted, and `cp` of a user who is no superuser failed with `EEXIST`.
+#[test]
+fn a_create_that_waits_for_that_of_a_dead_client_gets_the_path() {
+    let race = Race::new();
+    let add_user = AccessOperation::AddUser(User::new("pod", UserRole::Writer));
+    let attributes = Box::new(Attributes { mode: Some(0o777), ..Attributes::default() });
+    race.rig.client().done(Operation::Access(Box::new(add_user))).unwrap();
+    race.rig.client().done(Operation::SetAttributes { path: "/".into(), attributes }).unwrap();
+    let [dead, mut successor] =
+        [2, 3].map(|id| Client::connect_for("pod", race.rig.master().rpc_address(), &TOKEN, id));
+    let winners = race.run_as(dead, create_through("/f"), || {
+        successor.done(Operation::AbortWrites(ClientId([2; 16]))).unwrap();
+        successor.one(create_through("/f")).is_ok()
+    });
+    assert_eq!(winners, (true, true));
+}
+
+/// The backlog persisted the file that was set aside while its last rename was prepared, and the exchange stopped
+/// halfway. A delete needs the same lock.
+#[test]
+fn an_exchange_locks_the_name_that_it_sets_aside() {
+    let race = Race::new();
+    ["a", "b"].iter().for_each(|name| fs::write(race.rig.root().join(name), name).unwrap());
+    // The exchange itself, and two renames.
+    race.holds.lock().unwrap().extend([None, None, None]);
+    let winners = race.run(Operation::Exchange("/a".into(), "/b".into()), || {
+        let mut names =
+            fs::read_dir(race.rig.root()).unwrap().flat_map(|entry| entry.unwrap().file_name().into_string());
+        let aside = names.find(|name| name.contains("exchange")).unwrap();
+        race.rig.client().delete(&format!("/{aside}"), false).is_ok()
+    });
+    assert_eq!(winners, (true, false));
+}
+
+/// The exchange once kept its locks until the publication had ended, which needed one of them.
+#[test]
+fn an_exchange_gives_way_to_a_publication_at_its_second_path() {
+    let (rig, mut client) = rig_with_worker();
+    ["a", "b"].iter().for_each(|name| fs::write(rig.root().join(name), name).unwrap());
+    let created = client.create_as("/b", WriteType::Through, true, false).unwrap();
+    let (record, condition) = log_publish_intent(&rig, &mut client, "/b", &created, b"new").unwrap();
+    let exchange = || rig.client_as(2).batch_at(500, vec![Operation::Exchange("/a".into(), "/b".into())]).remove(0);
+    assert_eq!(status(exchange()), Status::Unavailable);
+    assert_eq!(fs::read(rig.root().join("a")).unwrap(), b"a");
+
+    let token = rig.runtime.as_ref().unwrap().block_on(rig.root_store().publish(&record, &condition)).unwrap();
+    client.one(Operation::PublishDone { file: created.file, token: token.as_bytes().to_vec() }).unwrap();
+    exchange().unwrap();
+    assert_eq!(["a", "b"].map(|name| fs::read_to_string(rig.root().join(name)).unwrap()), ["new", "a"]);
 }
 
 /// Calls that know nothing of each other share batches, so one of them must not hold up the rest.
