@@ -93,7 +93,7 @@ test("settings show their source, and can be filtered and sorted", {}, async (us
   await user.follow("Configuration");
   for (const [filter, source] of [
     ["3GiB", "file"],
-    ["keep-memory", "environment"],
+    ["cached data stays", "environment"],
     ["http-listen", "flag"],
     ["reuse", "default"],
   ]) {
