@@ -35,7 +35,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with ExitStack() as stack:
         folder, sent = Path(stack.enter_context(tempfile.TemporaryDirectory())), multiprocessing.Value("q")
-        bucket = stack.enter_context(delayed(stack.enter_context(seaweedfs(folder)), 0.02, sent))
+        bucket = stack.enter_context(delayed(stack.enter_context(seaweedfs(folder)), 0.02, sent=sent))
         citius = stack.enter_context(citius_local(folder, 1024))
         citius.mount("/s3", bucket, sync_interval=None)
         (folder / "log").write_bytes(os.urandom(arguments.mib * MIB))

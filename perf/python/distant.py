@@ -52,7 +52,7 @@ class Rig:
         self.options, self.requests, self.copies = options, multiprocessing.Value("q"), multiprocessing.Value("q")
         self.folder, self.tmpfs = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
         self.near = stack.enter_context(seaweedfs(self.folder))
-        self.bucket = stack.enter_context(delayed(self.near, STORE_DELAY, None, self.requests, CONNECTION_BYTES_PER_SECOND, self.copies))
+        self.bucket = stack.enter_context(delayed(self.near, STORE_DELAY, CONNECTION_BYTES_PER_SECOND, requests=self.requests, copies=self.copies))
         self.boto3, self.stack = client(self.bucket, RANGES_IN_FLIGHT), stack.enter_context(ExitStack())
         # No ACLs, as in every new bucket at Amazon. With them, each copy takes a request more.
         ownership = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}

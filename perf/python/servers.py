@@ -119,17 +119,30 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
         yield bucket
 
 
+@dataclass
+class Watch:
+    """The counters and the switches of a proxy. Each that is wanted is a `multiprocessing.Value`."""
+
+    sent: object = None  # Counts the bytes to the store.
+    requests: object = None
+    copies: object = None  # Counts the requests that copy an object.
+    fetches: object = None  # Counts those that read one, but for attribute objects.
+    attribute_fetches: object = None
+    refuses: object = None  # While it is set, each request gets 403.
+    hangs: object = None  # While it is set, no request is answered.
+    hangs_after_puts: object = None  # The store executes the puts of files and directories, but their answers wait.
+
+
 @contextlib.contextmanager
-def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_second: float = math.inf, copies=None,
-            fetches=None, address: str = "127.0.0.1", refuses=None, hangs=None, attribute_fetches=None,
-            hangs_after_puts=None) -> Iterator[Bucket]:
+def delayed(bucket: Bucket, seconds: float, bytes_per_second: float = math.inf, address: str = "127.0.0.1", **watched) -> Iterator[Bucket]:
     """The bucket behind a proxy that delays the start of each response, and limits the speed of each connection.
 
-    `sent`, `requests`, `copies` and `fetches`, each a `multiprocessing.Value`, count the bytes, the requests, and those that copy or read an object.
-    `attribute_fetches` counts the reads of attribute objects, which `fetches` leaves out.
-    While `refuses`, another one, is set, the proxy answers each request with 403. While `hangs` is, it answers none.
-    While `hangs_after_puts` is, the store executes the puts of files and directories, but their answers wait.
+    Further arguments are the fields of `Watch`.
     """
+    watch = Watch(**watched)
+
+    def is_set(switch) -> bool:
+        return switch is not None and switch.value
 
     def count(counter, amount: int) -> None:
         if counter is not None:
@@ -142,29 +155,29 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             previous, due, is_put = None, 0.0, False
             while data := (source := select.select([client, store], [], [])[0][0]).recv(1 << 20):
-                if source is client and refuses is not None and refuses.value:
+                if source is client and is_set(watch.refuses):
                     return client.sendall(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n<Error><Code>AccessDenied</Code></Error>")
-                while hangs is not None and hangs.value:
+                while is_set(watch.hangs):
                     time.sleep(0.1)
-                while source is store and is_put and hangs_after_puts is not None and hangs_after_puts.value:
+                while source is store and is_put and is_set(watch.hangs_after_puts):
                     time.sleep(0.1)
                 if source is not previous:
                     is_put = data.startswith(b"PUT ") and b"/.citius-attributes/" not in data[:4096]
                     due = time.monotonic()
                     if source is store and not data.startswith(b"HTTP/1.1 100"):
                         due += seconds
-                        count(requests, 1)
+                        count(watch.requests, 1)
                     elif b"\r\nx-amz-copy-source:" in data[:4096].lower():
-                        count(copies, 1)
+                        count(watch.copies, 1)
                     elif data.startswith(b"GET ") and b"?" not in (line := data.split(b"\r")[0]):
-                        count(attribute_fetches if b"/.citius-attributes/" in line else fetches, 1)
+                        count(watch.attribute_fetches if b"/.citius-attributes/" in line else watch.fetches, 1)
                 due += len(data) / bytes_per_second
                 if (pause := due - time.monotonic()) > 0.001:
                     time.sleep(pause)
                 (client if source is store else store).sendall(data)
                 previous = source
                 if source is client:
-                    count(sent, len(data))
+                    count(watch.sent, len(data))
 
     class Proxy(socketserver.ThreadingTCPServer):
         daemon_threads, request_queue_size = True, 128
