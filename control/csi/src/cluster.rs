@@ -38,8 +38,7 @@ impl Cluster {
         let config = Config {
             acts_for: Some(user.to_owned()),
             cached_names_max: CACHED_NAMES_MAX,
-            is_async_through: write_type == WriteType::AsyncThrough,
-            ..self.config.clone()
+            ..self.config.clone().for_mount(write_type)
         };
         match Box::pin(AsyncClient::connect(own.endpoint(), config)).await {
             Err(error) if error.status() == Unauthenticated => {}

@@ -2,7 +2,7 @@
 
 use crate::cluster::wait::WaitObserver;
 use citius_rpc::{Dialer, Runtime, System, TlsMode};
-use citius_wire::{ClientId, ReadType, Token};
+use citius_wire::{ClientId, ReadType, Token, WriteType};
 use core::net::IpAddr;
 use core::time::Duration;
 
@@ -109,6 +109,12 @@ impl Config {
     /// short-lived ones, whose leases would outlive them.
     pub fn without_leases() -> Self {
         Self { cached_names_max: 0, cached_listings: false, ..Self::default() }
+    }
+
+    /// This configuration for a POSIX mount whose changes have this write type.
+    #[must_use]
+    pub fn for_mount(self, write_type: WriteType) -> Self {
+        Self { is_async_through: write_type == WriteType::AsyncThrough, ..self }
     }
 
     pub(crate) fn dialer(&self, token: Token, client: ClientId) -> Dialer {

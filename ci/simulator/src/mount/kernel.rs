@@ -192,10 +192,8 @@ impl Kernel {
 pub(crate) async fn serve(host: usize) {
     let kernel = kernel(host);
     let config = kernel.config();
-    let is_async_through = config.write_type == WriteType::AsyncThrough;
-    let program =
-        citius_client::Config { interface: citius_wire::MOUNT_INTERFACE, is_async_through, ..Default::default() };
-    let client = Client::connect_as(program, LONG_TIMEOUT).await.0;
+    let program = citius_client::Config { interface: citius_wire::MOUNT_INTERFACE, ..Default::default() };
+    let client = Client::connect_as(program.for_mount(config.write_type), LONG_TIMEOUT).await.0;
     let saved_nodes = kernel.saved_nodes.try_clone().expect("a descriptor is free");
     let vfs = Vfs::new(client, config, saved_nodes).expect("the saved nodes can be read");
     if vfs.is_taken_over() {

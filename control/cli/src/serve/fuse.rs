@@ -66,8 +66,7 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
             }
             error.is_unavailable()
         };
-        let is_async_through = config.write_type == WriteType::AsyncThrough;
-        let attempt = || connect(global, Config { is_async_through, ..Config::default() });
+        let attempt = || connect(global, Config::default().for_mount(config.write_type));
         let client = connect_patiently(Config::default().runtime, Duration::MAX, attempt, is_absence).await?;
         Ok(citius_mount::serve_supervised(client, config).await?)
     })
