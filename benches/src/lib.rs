@@ -33,6 +33,7 @@ pub fn ring(workers: usize) -> Ring {
         host: format!("host-{i}"),
         shards: 16,
         weight: (1 + i as u64 % 4) << 36,
+        disk_weight: 0,
     });
     Ring { epoch: Epoch(1), members: members.collect() }
 }

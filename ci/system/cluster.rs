@@ -62,8 +62,9 @@ pub(crate) fn worker(master: &Process) -> Process {
 pub(crate) fn worker_with(master: &Process, program: Option<&str>, more_flags: &[&str]) -> Process {
     let (endpoint, token) = (master.endpoint(), master.home.join("token").display().to_string());
     let reach = ["--master", &endpoint, "--token-file", &token];
-    let flags = ["--data-listen", "127.0.0.1:0", "--memory", "256MiB", "--shards", "1"];
-    Process::start_program(program, &[&["worker"], &reach[..], &flags, more_flags].concat())
+    let flags = ["--data-listen", "127.0.0.1:0", "--shards", "1"];
+    let memory: &[&str] = if more_flags.contains(&"--memory") { &[] } else { &["--memory", "256MiB"] };
+    Process::start_program(program, &[&["worker"], &reach[..], &flags, memory, more_flags].concat())
 }
 
 fn client(master: &Process, local: Local) -> Client {

@@ -96,7 +96,7 @@ impl Distant {
     }
 }
 
-fn relay(from: &TcpStream, to: &TcpStream, on_first_line: impl Fn(&str) + Send + 'static) {
+pub(crate) fn relay(from: &TcpStream, to: &TcpStream, on_first_line: impl Fn(&str) + Send + 'static) {
     let (mut from, mut to, mut buffer) = (from.try_clone().unwrap(), to.try_clone().unwrap(), vec![0; 1 << 18]);
     to.set_nodelay(true).unwrap();
     std::thread::spawn(move || {

@@ -49,6 +49,7 @@ mod semantics;
 mod settings;
 mod sign_in;
 mod slow_log;
+mod spread;
 mod support;
 mod systems;
 mod tiers;

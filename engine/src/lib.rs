@@ -16,6 +16,7 @@
 //! | `tier` | block storage: memory and disks |
 //! | `index` | index of a shard's blocks, checksums (pure) |
 //! | `shard` | the event loop of a shard; reads, writes, fetches and maps blocks |
+//! | `spread` | decides how a hot block reaches many hosts (pure) |
 //! | `net` | listeners, connections, replies |
 //! | `agent` | registration, heartbeats, publishing to under-stores, copies for other workers, draining |
 //! | `journal` | durable copies of `async-through` blocks, until they are persisted |
@@ -38,6 +39,7 @@ pub mod io_queue;
 mod journal;
 mod net;
 mod shard;
+mod spread;
 pub mod tier;
 mod warm_restart;
 mod worker;

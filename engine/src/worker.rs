@@ -185,6 +185,7 @@ impl Worker {
             .map_err(|error| Error::Memory(error.to_string()))?;
         let Shards { threads, inboxes: shards, mut memory, cache, .. } =
             start_shards(&config, &grant, &journal, &runtime).await?;
+        let disk_weight = cache.disk_bytes() / PAGE_BYTES as u64;
         let member = Member {
             worker: WorkerId(config.worker),
             incarnation: Incarnation(config.incarnation),
@@ -195,7 +196,8 @@ impl Worker {
             socket_path: socket_name(socket_path.as_deref()),
             host: config.host.clone(),
             shards: config.shards,
-            weight: (memory.bytes / PAGE_BYTES as u64).max(1),
+            weight: (memory.bytes / PAGE_BYTES as u64).max(1) + disk_weight,
+            disk_weight,
         };
         let node = Node::new(NodeConfig {
             spill_dir: clear_spill_dir(&config),
@@ -288,9 +290,13 @@ impl Worker {
         Pins(Arc::clone(&self.node))
     }
 
-    /// Waits until `citius workers drain` has saved all files of this worker, which should then stop.
+    /// Waits until `citius workers drain` has saved all files of this worker, and hands its cache on to the others. The
+    /// worker should then stop.
     pub async fn released(&self) {
         self.node.released.notified().await;
+        // Memory comes last, so that its blocks are the newest at their next owners too.
+        self.node.hand_on(self.node.cache.blocks_to_hand_on()).await;
+        self.node.hand_on(Inboxes(self.shards.clone()).blocks_to_hand_on().await).await;
     }
 
     /// Has the files that only this worker holds copied or persisted, until `limit` ends; not at all without one. Then waits,

@@ -46,6 +46,7 @@ impl Worker {
             host: machine.to_string(),
             shards: 1,
             weight: MEMORY_PAGES,
+            disk_weight: 0,
         };
         let config = AgentConfig {
             member: member.clone(),

@@ -10,6 +10,7 @@ const CHECK: &str = "purity";
 const PURE_ROOMS: &[&str] = &[
     "engine/wire/src",
     "engine/src/index",
+    "engine/src/spread",
     "control/state/src",
     "ffi/client/src/draft/state",
     "ffi/client/src/draft/attempts",

@@ -2,7 +2,7 @@
 
 use crate::attempt::Attempt;
 use crate::{share, shortfall};
-use citius_client::{BacklogInfo, CacheRuleInfo, Error, FileInfo, Status};
+use citius_client::{BacklogInfo, CacheRuleInfo, Error, FileInfo, LoadScope, Status};
 use citius_wire::{JobOperation, Share, Tally, is_at_or_below};
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -13,6 +13,7 @@ pub(crate) fn load(attempt: &Attempt, turn: &Mutex<()>) -> Result<(), Error> {
     let mut files = share::list(attempt, &|_| Ok(()))?.into_iter();
     let turn = turn.lock();
     attempt.client.load_all_while(
+        if attempt.job.is_everywhere { LoadScope::Everywhere } else { LoadScope::Owners },
         attempt.job.parallelism.into(),
         |_| files.next().filter(|_| attempt.may_begin_file()),
         |_, loaded| attempt.record(loaded),

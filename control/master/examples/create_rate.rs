@@ -145,6 +145,7 @@ impl Client {
             host: String::new(),
             shards: 1,
             weight: 1,
+            disk_weight: 0,
         };
         self.ask(&Register { member, backing: String::new(), memory_bytes: 1 });
     }

@@ -108,6 +108,7 @@ fn set_up() -> State {
         host: "here".to_owned(),
         shards: 1,
         weight: 1,
+        disk_weight: 0,
     };
     let mut state = State::new();
     for change in [

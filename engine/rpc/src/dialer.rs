@@ -35,6 +35,8 @@ pub struct Dialer {
     pub forwarded_for: Option<IpAddr>,
     /// See [`Login::is_async_through`].
     pub is_async_through: bool,
+    /// See [`Login::follows_redirections`].
+    pub follows_redirections: bool,
     /// Certificates in PEM, one of which must have signed the server's. Only a caller without a secret token needs them.
     pub authorities: Option<Vec<u8>>,
     /// Time limit of one attempt to connect, including authentication.
@@ -59,6 +61,7 @@ impl Dialer {
             interface: "",
             forwarded_for: None,
             is_async_through: false,
+            follows_redirections: false,
             authorities: None,
             connect_timeout,
             connections_max: 1,
@@ -134,6 +137,7 @@ impl Dialer {
             interface: self.interface.to_owned(),
             forwarded_for: self.forwarded_for,
             is_async_through: self.is_async_through,
+            follows_redirections: self.follows_redirections,
         });
         let (mut input, mut output) = (FrameBuffer::new(HELLO_FRAME_BYTES_MAX), Vec::new());
         loop {

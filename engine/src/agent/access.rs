@@ -137,7 +137,7 @@ impl Node {
         let request = PeerRequest { right, key: self.signing_key()?, mode, timeout: PEER_TIMEOUT };
         let deadline = Instant::now() + PEER_TIMEOUT;
         for member in others.into_iter().take(RELAYS_MAX) {
-            let peer = Peer::at(member, member.shard_of(right.place, index));
+            let peer = Peer::for_block(member, right, index);
             match self.peers.read(&peer, &request, range.clone()).await {
                 Err(failure) if !matches!(failure.status, Status::VersionChanged | Status::NoSpace) => {
                     tracing::debug!(%failure, "another worker cannot relay a read");

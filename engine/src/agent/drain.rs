@@ -178,6 +178,7 @@ mod tests {
             host: String::new(),
             shards: 1,
             weight: 1,
+            disk_weight: 0,
         };
         let is_over = |state, holdings: &Holdings, writes, seconds| {
             let (member, journal, time) = (member.clone(), JournalUsage::default(), Duration::from_secs(seconds));

@@ -8,6 +8,8 @@ mod clock;
 mod copy;
 mod drain;
 mod group_commit;
+mod handover;
+mod holders;
 mod master;
 mod peers;
 mod persist;
@@ -22,6 +24,8 @@ mod view;
 pub(crate) use access::run_access_checks;
 pub(crate) use clock::report_wall_clock;
 pub(crate) use copy::run_copier;
+pub(crate) use handover::HeldBlock;
+pub(crate) use holders::Holder;
 pub(crate) use persist::run_persister;
 pub(crate) use publication::{CopiedRange, CopySource};
 pub(crate) use publish::{Publisher, Step};
@@ -42,12 +46,10 @@ use citius_wire::{
 };
 use clock::MasterClock;
 use master::{MasterClient, unexpected_outcome};
-pub(crate) use peers::Peer;
-use peers::{PeerRequest, Peers};
+use peers::{Peer, PeerRequest, Peers};
 use publication::SharedSyncs;
 use round_robin::RoundRobin;
 use std::collections::HashMap;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -62,11 +64,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a read from another worker.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time limit for a read from the former owner of a block. After that the under-store is asked.
-const FORMER_OWNER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long after its start a worker asks the former owners of its blocks. They evict these blocks over time, and
-/// asking in vain costs a round trip more before the fetch from the under-store.
-const FORMER_OWNER_PERIOD: Duration = Duration::from_secs(3600);
 /// Rings of past epochs that are cached.
 const RINGS_MAX: usize = 64;
 /// How long a file may be dirty here before the master is asked whether it still exists.
@@ -104,6 +101,7 @@ pub(crate) struct Node {
     view_update: Mutex<()>,
     rings: Mutex<HashMap<Epoch, Arc<Ring>>>,
     peers: Peers,
+    departures: holders::Departures,
     task_done: AtomicU64,
     pub(crate) clock: MasterClock,
     is_leaving: AtomicBool,
@@ -160,6 +158,7 @@ impl Node {
             view_update: Mutex::default(),
             rings: Mutex::new(HashMap::new()),
             peers: Peers::new(config.network, config.token, worker),
+            departures: holders::Departures::default(),
             task_done: AtomicU64::new(0),
             clock: MasterClock::default(),
             is_leaving: AtomicBool::new(false),
@@ -338,6 +337,7 @@ impl Node {
         let view_update = self.view_update.lock().unwrap_or_else(PoisonError::into_inner);
         let next = Arc::new(self.view().next(cluster));
         let epoch = next.ring.epoch.0;
+        self.departures.follow(&self.view().ring, &next.ring);
         // Before a heartbeat reports this version, which `citius pin` waits for.
         self.cache.send([Event::Rules(next.rules_of(self.worker))]);
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = next;
@@ -425,31 +425,6 @@ impl Node {
         if let Err(failure) = self.peers.notify_staged(&peer, &request, index).await {
             tracing::debug!(%failure, "cannot tell a worker that its block is staged");
         }
-    }
-
-    /// Another worker that may hold the block at `offset`: its owner, or the one that owned it before this worker joined.
-    pub(crate) fn other_holder(&self, right: &Right, offset: u64) -> Option<Peer> {
-        let index = u32::try_from(offset / u64::from(right.block_bytes)).ok()?;
-        let view = self.view();
-        let owner = view.ring.owner(right.place, index)?;
-        if view.ring.members[owner.member].worker != self.worker {
-            return Some(Peer::of(&view.ring, owner));
-        }
-        if self.joined.elapsed() > FORMER_OWNER_PERIOD {
-            return None;
-        }
-        let owner = view.ring.owner_before(self.worker, right.place, index)?;
-        Some(Peer::of(&view.ring, owner))
-    }
-
-    /// Reads a range of an under-store file from a peer, if the peer has it in memory.
-    ///
-    /// # Errors
-    /// `NotFound` if the peer does not have the whole range; or the reason why it did not answer.
-    pub(crate) async fn read_resident(&self, peer: &Peer, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let request =
-            PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Resident, timeout: FORMER_OWNER_TIMEOUT };
-        self.peers.read(peer, &request, range).await
     }
 
     /// The newest key, which signs capabilities.

@@ -1,4 +1,4 @@
-//! Other workers: this worker reads blocks from them, to publish a file or because it owns the blocks now.
+//! Other workers: this worker reads blocks from them, to publish a file or to cache them.
 //!
 //! There is one connection to each shard that was asked. This worker signs the
 //! capability that it shows to a peer itself, because workers have the master's keys.
@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use citius_rpc::{Address, Channel, Checkout, Deadline, Dialer, Fault, Runtime, Tokio, Usage};
 use citius_wire::{
-    Attach, ClientId, Detach, Failure, Handle, MacKey, Member, Owner, Read, ReadMode, Right, Ring, Staged,
-    TRANSFER_BYTES_MAX, Token, WorkerId,
+    Attach, ClientId, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Owner, Read, ReadAhead,
+    ReadMode, Request, Right, Ring, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
 };
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,8 +30,12 @@ impl Peer {
         Self::at(&ring.members[owner.member], owner.shard)
     }
 
-    /// A shard of a member.
-    pub(super) fn at(member: &Member, shard: u16) -> Self {
+    /// The shard of a member that would hold a block.
+    pub(super) fn for_block(member: &Member, right: &Right, index: u32) -> Self {
+        Self::at(member, member.shard_of(right.place, index))
+    }
+
+    fn at(member: &Member, shard: u16) -> Self {
         Self { worker: member.worker, address: member.data_address.clone(), shard }
     }
 }
@@ -96,13 +100,47 @@ impl Peers {
         detach(channel, handle, request, staged.map(drop)).await
     }
 
+    /// Has a peer fetch a range of one block.
+    pub(super) async fn read_ahead(
+        &self,
+        peer: &Peer,
+        request: &PeerRequest<'_>,
+        range: Range<u64>,
+    ) -> Result<(), Failure> {
+        let (mut channel, handle) = Box::pin(self.attach(peer, request)).await?;
+        let ahead = ReadAhead { handle, offset: range.start, length: (range.end - range.start) as u32 };
+        let fetched = request.deadline().limit(channel.call(&ahead)).await;
+        detach(channel, handle, request, fetched.map(drop)).await
+    }
+
+    /// The outer error says that the peer has not answered. It may wait for its under-store, so there is no time limit.
+    pub(super) async fn find_source(
+        &self,
+        peer: &Peer,
+        request: &FindSource,
+    ) -> Result<Result<FoundSource, Failure>, Failure> {
+        Ok(self.call_first(peer, request, Deadline::on(&Tokio, Duration::MAX)).await?.1)
+    }
+
     /// The handle is not shared with other requests, whose rights to the same file may differ.
     async fn attach(&self, peer: &Peer, request: &PeerRequest<'_>) -> Result<(Checkout, Handle), Failure> {
-        let (attach, deadline) = (Attach { capability: request.right.sign(&request.key) }, request.deadline());
+        let attach = Attach { capability: request.right.sign(&request.key) };
+        let (channel, attached) = self.call_first(peer, &attach, request.deadline()).await?;
+        Ok((channel, attached?.handle))
+    }
+
+    /// Takes a channel, and returns it with the answer to its first request.
+    async fn call_first<R: Request + Sync>(
+        &self,
+        peer: &Peer,
+        request: &R,
+        deadline: Deadline,
+    ) -> Result<(Checkout, Result<R::Reply, Failure>), Failure> {
         loop {
             let mut channel = self.checkout(peer).await?;
-            match deadline.limit(channel.call(&attach)).await {
-                Ok(attached) => return Ok((channel, attached.handle)),
+            match deadline.limit(channel.call(request)).await {
+                Ok(reply) => return Ok((channel, Ok(reply))),
+                Err(Fault::Failed(failure)) => return Ok((channel, Err(failure))),
                 // It may have ended long ago: nobody reads an idle connection.
                 Err(Fault::Broken(_)) if channel.was_idle() && deadline.remaining().is_some() => {}
                 Err(fault) => return Err(fault.into_failure(&peer.address)),

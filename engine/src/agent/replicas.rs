@@ -133,8 +133,7 @@ impl Node {
     }
 
     async fn read_copy_of(&self, member: &Member, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let shard = member.shard_of(right.place, locate(right, &range).0.index);
-        let peer = Peer::at(member, shard);
+        let peer = Peer::for_block(member, right, locate(right, &range).0.index);
         let request = PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Resident, timeout: PEER_TIMEOUT };
         self.peers.read(&peer, &request, range).await
     }

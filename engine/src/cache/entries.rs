@@ -68,6 +68,8 @@ pub(super) struct Entry {
     pub(super) is_held: bool,
     /// See `file_maps`.
     pub(super) is_in_file_map: bool,
+    /// See `extras`.
+    pub(super) is_extra: bool,
     pub(super) is_pinned: bool,
     /// [`PinState::serial`] when it last got its pin, or grew with it.
     pub(super) pinned_at: u64,
@@ -120,6 +122,10 @@ pub(super) struct Totals {
     pub(super) leaving: u64,
     /// Bytes of held blocks that do not wait for memory, and will therefore be released.
     pub(super) busy_bytes: u64,
+    /// The part of them in extra copies.
+    pub(super) busy_extra_bytes: u64,
+    /// Bytes of the extra copies that are victims once they are not held.
+    pub(super) extra_bytes: u64,
 }
 
 impl Totals {
@@ -139,6 +145,11 @@ impl Totals {
         self.all() - self.of(Class::Leaving)
     }
 
+    /// The busy bytes that a load may wait for. An extra copy may itself be waiting for a load of its owner.
+    pub(super) fn own_busy_bytes(&self) -> u64 {
+        self.busy_bytes - self.busy_extra_bytes
+    }
+
     /// Adds a copy (`sign` 1) or subtracts it (-1).
     pub(super) fn count(&mut self, entry: &Entry, sign: i64) {
         let add = |sum: &mut u64, value: u64| {
@@ -149,7 +160,12 @@ impl Totals {
         add(&mut self.file_map_bytes[class as usize], if entry.is_in_file_map { entry.size.bytes } else { 0 });
         add(&mut self.files, u64::from(entry.size.has_file && class != Class::Leaving));
         add(&mut self.leaving, u64::from(class == Class::Leaving));
-        add(&mut self.busy_bytes, if entry.is_held && entry.requests == 0 { entry.size.bytes } else { 0 });
+        let busy_bytes = if entry.is_held && entry.requests == 0 { entry.size.bytes } else { 0 };
+        add(&mut self.busy_bytes, busy_bytes);
+        if entry.is_extra {
+            add(&mut self.busy_extra_bytes, busy_bytes);
+            add(&mut self.extra_bytes, if can_be_victim(entry) { entry.size.bytes } else { 0 });
+        }
     }
 }
 
@@ -181,6 +197,8 @@ pub(super) struct Entries {
     pin_state: PinState,
     /// The possible victims in memory, by [`Entry::idle_from_ms`].
     by_idle_time: BTreeSet<(u64, EntryId)>,
+    /// The extra copies among them, by [`Entry::used_at`]. The policy knows no extra copies.
+    extras: BTreeSet<(u64, EntryId)>,
     /// The current version at each path that has copies. Only it is pinned.
     versions: BTreeMap<FilePath, FileKey>,
     rules: Rules,
@@ -201,8 +219,12 @@ fn is_movable_pin(entry: &Entry) -> bool {
     is_pin_in_memory(entry) && (entry.can_demote || !entry.has_unstored_bytes)
 }
 
+fn can_be_victim(entry: &Entry) -> bool {
+    entry.class() == Class::Evictable && !entry.is_preloaded
+}
+
 fn can_become_idle(entry: &Entry) -> bool {
-    entry.class() == Class::Evictable && !entry.is_held && !entry.is_preloaded && space_of(entry.location) == 0
+    can_be_victim(entry) && !entry.is_held && space_of(entry.location) == 0
 }
 
 fn number_pin(entry: &mut Entry, state: &mut PinState) {
@@ -227,6 +249,7 @@ impl Entries {
             pins_by_age: BTreeSet::new(),
             pin_state: PinState::default(),
             by_idle_time: BTreeSet::new(),
+            extras: BTreeSet::new(),
             versions: BTreeMap::new(),
             rules: Rules::default(),
         }
@@ -375,6 +398,9 @@ impl Entries {
                 return Some(id);
             }
         }
+        if let (None, Some((_, id))) = (device, self.extras.first()) {
+            return Some(*id);
+        }
         self.spaces[space].policy.evict(&|id| !self.by_id[&EntryId(id)].is_held).map(EntryId)
     }
 
@@ -392,7 +418,7 @@ impl Entries {
     /// Pins a copy if a rule says so and `is_wanted`; otherwise it is an ordinary one.
     pub(super) fn set_pinned(&mut self, id: EntryId, is_wanted: bool) {
         let Some(entry) = self.get(id) else { return };
-        let is_pinned = is_wanted && self.rules.is_pinned(&entry.rules);
+        let is_pinned = is_wanted && !entry.is_extra && self.rules.is_pinned(&entry.rules);
         if entry.is_pinned != is_pinned || entry.is_over_pin_limit {
             self.update(id, |entry| (entry.is_pinned, entry.is_over_pin_limit) = (is_pinned, false));
         }
@@ -471,6 +497,7 @@ impl Entries {
             }
             if can_become_idle(entry) {
                 set_member(&mut self.by_idle_time, (entry.idle_from_ms, id), sign > 0);
+                set_member(&mut self.extras, (entry.used_at, id), sign > 0 && entry.is_extra);
             }
             if is_pin_in_memory(entry) {
                 set_member(&mut self.pins_by_age, (entry.pinned_at, id), sign > 0);
@@ -479,7 +506,7 @@ impl Entries {
                 set_member(&mut self.pinned, (entry.has_unstored_bytes, entry.used_at, id), sign > 0);
             }
         }
-        match [old, new].map(|entry| entry.filter(|entry| entry.class() == Class::Evictable && !entry.is_preloaded)) {
+        match [old, new].map(|entry| entry.filter(|entry| can_be_victim(entry) && !entry.is_extra)) {
             [None, Some(new)] => {
                 space.policy.insert(Item { id: id.0, key: key_hash::of_block(new.block), bytes: new.size.bytes });
             }
@@ -499,6 +526,7 @@ impl Entries {
             assert_eq!(self.pinned.contains(&(entry.has_unstored_bytes, entry.used_at, *id)), is_movable_pin(entry));
             assert_eq!(self.pins_by_age.contains(&(entry.pinned_at, *id)), is_pin_in_memory(entry));
             assert_eq!(self.by_idle_time.contains(&(entry.idle_from_ms, *id)), can_become_idle(entry));
+            assert_eq!(self.extras.contains(&(entry.used_at, *id)), can_become_idle(entry) && entry.is_extra);
             if entry.stored_on().is_some() {
                 assert_eq!(self.stored(entry.block).map(|(first, _)| first), Some(*id), "one file for each block");
             }

@@ -63,6 +63,8 @@ pub(crate) struct Size {
     pub(crate) bytes: u64,
     /// Whether it has a memfd or a file of its own. Their number is limited too.
     pub(crate) has_file: bool,
+    /// Whether it is a part of a joined file, whose memory is freed only as a whole.
+    pub(crate) is_joined: bool,
 }
 
 /// How a block enters memory.
@@ -185,6 +187,8 @@ pub(crate) enum Event {
     /// A block is in use and must stay (true), or no longer (false).
     Held(EntryId, bool),
     Retained(EntryId, Retention),
+    /// Another worker owns this block (true), or no longer does (false).
+    Extra(EntryId, bool),
     /// Answers [`Command::Evict`]: the block is in use again, and stays.
     Spared(EntryId),
     /// A client may hold a block with its whole file, and would not give it back (true); or no client does any more

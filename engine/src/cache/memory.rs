@@ -4,7 +4,7 @@
 //! only estimate what an eviction will free: small blocks share pages, and a reply may still be sent from an evicted block.
 
 use super::Cache;
-use super::entries::{Class, Entry, Location};
+use super::entries::{Class, Entry};
 use super::event::{Command, EntryId, MemoryUsage, Purpose, Refusal, Ticket};
 use super::writers::{Growth, WriteRequest};
 use citius_wire::FileKey;
@@ -58,6 +58,11 @@ impl Budget {
 
     fn free_bytes(&self) -> u64 {
         self.capacity_bytes - self.granted_bytes
+    }
+
+    /// The bytes that reads and loads are waiting for.
+    pub(super) fn awaited_bytes(&self) -> u64 {
+        self.reads.iter().map(|request| request.bytes).sum()
     }
 
     pub(super) fn release(&mut self, bytes: u64) {
@@ -222,11 +227,11 @@ impl Cache {
         }
     }
 
-    /// Takes the clean blocks of a file out of memory. If only some have fitted below the limit of pins, they go too, and are loaded
+    /// Takes the clean parts of a joined file out of memory. If only some have fitted below the limit of pins, they go too, and are loaded
     /// again: they would hold the memory of all.
     pub(super) fn demote_file(&mut self, file: FileKey) {
         let can_go = |(_, entry): &(EntryId, &Entry)| {
-            matches!((entry.location, entry.class()), (Location::Memory { .. }, Class::Evictable | Class::Pinned))
+            entry.size.is_joined && matches!(entry.class(), Class::Evictable | Class::Pinned)
         };
         let blocks = self.entries.of_file(file).filter(can_go);
         let blocks: Vec<_> = blocks.map(|(id, entry)| (id, entry.is_pinned && !self.can_leave_memory(entry))).collect();
@@ -241,7 +246,7 @@ impl Cache {
     /// Bytes of the requests that are next in line.
     fn demand(&self, is_speculative: bool) -> u64 {
         let capacity = self.budget.capacity_bytes;
-        let may_load = self.entries.memory().busy_bytes < capacity / FETCHING_PART;
+        let may_load = self.entries.memory().own_busy_bytes() < capacity / FETCHING_PART;
         let reads =
             self.budget.reads.iter().take_while(|it| (may_load || !it.is_load) && it.is_speculative == is_speculative);
         let mut demand = 0;
@@ -306,7 +311,7 @@ impl Cache {
 
     fn hopeless_read(&self) -> Option<Ticket> {
         let is_evicting = self.is_evicting();
-        let is_releasing = is_evicting || self.entries.memory().busy_bytes > 0;
+        let is_releasing = is_evicting || self.entries.memory().own_busy_bytes() > 0;
         let load_timeout_ms = if is_releasing { WAIT_TIMEOUT_MS } else { UNMAP_TIMEOUT_MS };
         let ends_ms = |request: &ReadRequest| match request.is_load {
             true => request.since_ms.max(self.budget.read_granted_ms) + load_timeout_ms,

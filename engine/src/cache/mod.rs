@@ -15,6 +15,7 @@
 //! | `writers` | which unfinished block may grow |
 //! | `spill` | which unfinished block moves to disk |
 //! | [`policy`] | which block is the next victim |
+//! | `extras` | how much room the copies of other workers' blocks may take |
 //! | `idle` | which blocks a speculative load may displace |
 //! | `preload` | how long the blocks of `citius load` are no victims |
 //! | `tiers` | where a victim goes |
@@ -33,6 +34,7 @@
 
 mod entries;
 mod event;
+mod extras;
 mod file_maps;
 mod heat;
 mod idle;
@@ -201,6 +203,7 @@ impl Cache {
             Event::Read(id) => self.touch(id),
             Event::Held(id, is_held) => self.entries.update(id, |entry| entry.is_held = is_held),
             Event::Retained(id, retention) => self.entries.update(id, |entry| entry.retention = retention),
+            Event::Extra(id, is_extra) => self.set_extra(id, is_extra),
             Event::Spared(id) => self.entries.update(id, |entry| entry.state = State::Resident),
             Event::InFileMap(id, is_in_map) => self.entries.update(id, |entry| entry.is_in_file_map = is_in_map),
             Event::Mapped(id) => self.entries.update(id, |entry| entry.state = State::Mapped),
@@ -212,7 +215,7 @@ impl Cache {
             Event::JoinedFileLeaving(file) => self.demote_file(file),
             Event::Rekeyed { from, to } => self.rekey(from, to),
             Event::Restored { id, device, block, file, bytes } => {
-                let size = Size { bytes, has_file: true };
+                let size = Size { bytes, has_file: true, is_joined: false };
                 self.entries.insert(id, self.new_entry(block, file, Location::Device(device), size));
                 self.remove_other_files(id);
                 self.entries.confirm_version(id);
@@ -258,6 +261,7 @@ impl Cache {
             requests: 0,
             is_held: false,
             is_in_file_map: false,
+            is_extra: false,
             is_pinned: false,
             pinned_at: 0,
             is_over_pin_limit: false,

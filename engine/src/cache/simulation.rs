@@ -290,7 +290,7 @@ impl Simulation {
             Purpose::Read(id) | Purpose::Load(id) | Purpose::Speculation(id) => {
                 let block = self.block(id?);
                 (block.pages, block.usage) = (block.pages + pages, Use::Fetching);
-                Some(Event::Resized(id?, Size { bytes: block.pages * PAGE, has_file: true }))
+                Some(Event::Resized(id?, Size { bytes: block.pages * PAGE, has_file: true, is_joined: false }))
             }
             Purpose::Write { writer, .. } | Purpose::MapWrite(writer) => {
                 let writer = self.model.writers.get_mut(&writer)?;
@@ -327,7 +327,7 @@ impl Simulation {
             Arrival::Written(_, retention) => (retention, Use::Idle, true),
         };
         self.model.blocks.insert(id, Block { name, shard, pages, retention, usage, is_filled: is_written });
-        let size = Size { bytes: pages * PAGE, has_file: true };
+        let size = Size { bytes: pages * PAGE, has_file: true, is_joined: false };
         self.send(Event::Inserted { id, shard, block: name.block(is_written), file: name.path(), size, arrival });
         id
     }

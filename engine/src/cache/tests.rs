@@ -92,8 +92,11 @@ impl Rig {
     fn load(&mut self, key: u8, path: &str) {
         let is_stored = self.cache.stored(block(key)).is_some();
         assert_eq!(self.request(BLOCK, Purpose::Load(None)), Some(Ok(())));
-        let (id, file, size) =
-            (EntryId(self.numbers), FilePath::new(MountId(1), path), Size { bytes: BLOCK, has_file: true });
+        let (id, file, size) = (
+            EntryId(self.numbers),
+            FilePath::new(MountId(1), path),
+            Size { bytes: BLOCK, has_file: true, is_joined: false },
+        );
         self.send([Event::Inserted {
             id,
             shard: 0,
@@ -416,4 +419,21 @@ fn a_speculative_load_displaces_only_idle_blocks() {
         assert_eq!(rig.request(BLOCK, Purpose::Speculation(None)).map(|answer| answer.is_ok()), Some(is_granted));
         assert_eq!([1, 2].map(|key| rig.locations(key).len()), copies, "at {now_ms} ms");
     }
+}
+
+#[test]
+fn extra_copies_go_first_and_neither_to_a_device_nor_under_a_pin() {
+    let mut rig = Rig::new(5 * 64, &[1024]);
+    rig.send([rule("pinned", true, None)]);
+    rig.load(1, "own");
+    for key in [2, 3] {
+        assert!(rig.cache.has_room_for_extra(BLOCK));
+        rig.load(key, &format!("pinned/{key}"));
+        rig.send([Event::Extra(EntryId(rig.numbers), true)]);
+    }
+    // Its owner has left.
+    rig.send([Event::Extra(EntryId(rig.numbers), false)]);
+    rig.scan(4..6);
+    assert_eq!([1, 2, 3].map(|key| rig.locations(key)), [vec![MEMORY], vec![], vec![MEMORY]]);
+    assert!(rig.cache.is_pinned(block(3).file) && !rig.cache.has_room_for_extra(BLOCK));
 }

@@ -120,7 +120,7 @@ impl Cache {
         let stored_on = || self.entries.stored(entry.block).and_then(|(_, file)| file.stored_on());
         let gains =
             |tier| entry.has_unstored_bytes || stored_on().is_some_and(|old| self.tiers.devices[old].tier > tier);
-        if !entry.can_demote || !best_tier.is_some_and(gains) {
+        if !entry.can_demote || entry.is_extra || !best_tier.is_some_and(gains) {
             return self.discard(id);
         }
         let below = self.tiers.below(entry.location);
@@ -205,7 +205,7 @@ impl Cache {
             .update(source, |entry| (entry.state, entry.has_unstored_bytes) = (State::Moving, memory.is_none()));
         let copy = Entry {
             location: Location::Device(device),
-            size: Size { bytes, has_file: true },
+            size: Size { bytes, has_file: true, is_joined: false },
             state: State::Writing,
             retention: Retention::Clean,
             requests: 0,

@@ -7,8 +7,8 @@
 use crate::shard::{ShardInbox, ShardMessage};
 use citius_rpc::{Stream, TlsSession};
 use citius_wire::{
-    Authenticated, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Nonce, Protection, ServerHandshake,
-    Status, Target, Token, Welcome, WorkerId,
+    Authenticated, ClientId, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Nonce, Protection, Role,
+    ServerHandshake, Status, Target, Token, Welcome, WorkerId,
 };
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -36,8 +36,17 @@ pub(crate) struct Accepted {
     pub(crate) socket: OwnedFd,
     pub(crate) tls: Option<Box<TlsSession>>,
     pub(crate) transport: Transport,
+    pub(crate) caller: Caller,
     /// Counts the connection as open until dropped.
     pub(crate) permit: ConnectionPermit,
+}
+
+/// The other end of a connection, as its handshake has shown it.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller {
+    pub(crate) client: ClientId,
+    pub(crate) role: Role,
+    pub(crate) follows_redirections: bool,
 }
 
 /// The transport of a connection.
@@ -122,16 +131,17 @@ impl Acceptor {
     async fn admit_tcp(self: Arc<Self>, socket: TcpStream) -> Result<(), Failure> {
         let deadline = Instant::now() + HELLO_TIMEOUT;
         let (mut stream, protection) = self.tls.accept_rpc(socket, deadline).await.map_err(disconnected)?;
-        let (permit, shard) = self.handshake(&mut stream, protection, deadline).await?;
+        let (caller, permit, shard) = self.handshake(&mut stream, protection, deadline).await?;
         let Stream { socket, tls } = stream;
         let socket = socket.into_std().map_err(disconnected)?.into();
-        hand_over(shard, Accepted { socket, tls, transport: Transport::Tcp, permit })
+        hand_over(shard, Accepted { socket, tls, transport: Transport::Tcp, caller, permit })
     }
 
     async fn admit_unix(self: Arc<Self>, mut socket: UnixStream) -> Result<(), Failure> {
-        let (permit, shard) = self.handshake(&mut socket, Protection::Plain, Instant::now() + HELLO_TIMEOUT).await?;
+        let (caller, permit, shard) =
+            self.handshake(&mut socket, Protection::Plain, Instant::now() + HELLO_TIMEOUT).await?;
         let socket = socket.into_std().map_err(disconnected)?.into();
-        hand_over(shard, Accepted { socket, tls: None, transport: Transport::Unix, permit })
+        hand_over(shard, Accepted { socket, tls: None, transport: Transport::Unix, caller, permit })
     }
 
     async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
@@ -139,7 +149,7 @@ impl Acceptor {
         stream: &mut S,
         protection: Protection,
         deadline: Instant,
-    ) -> Result<(ConnectionPermit, &Arc<ShardInbox>), Failure> {
+    ) -> Result<(Caller, ConnectionPermit, &Arc<ShardInbox>), Failure> {
         let mut nonce = Nonce::default();
         getrandom::fill(&mut nonce)
             .map_err(|error| Failure::new(Status::Internal, format!("the kernel gives no random bytes: {error}")))?;
@@ -165,7 +175,8 @@ impl Acceptor {
         };
         client.welcome(welcome, &[], &mut answer);
         stream.write_all(&answer).await.map_err(disconnected)?;
-        Ok((permit, shard))
+        let follows_redirections = client.hello.login.follows_redirections;
+        Ok((Caller { client: client.hello.client, role: client.role, follows_redirections }, permit, shard))
     }
 
     fn reserve(&self, target: Target) -> Result<(ConnectionPermit, &Arc<ShardInbox>), Failure> {

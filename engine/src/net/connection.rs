@@ -11,7 +11,7 @@
 
 use crate::executor::{catch_panic, catch_panic_sync};
 use crate::io_queue::Fd;
-use crate::net::acceptor::{Accepted, Transport};
+use crate::net::acceptor::{Accepted, Caller, Transport};
 use crate::net::outbox::{Outbox, Progress};
 use crate::net::stream::Stream;
 use crate::shard::{AttachedFile, Handles};
@@ -19,9 +19,9 @@ use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Detach, Done,
-    Failure, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapFile, MapWrite, PATCH_BYTES_MAX,
+    Failure, FindSource, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapFile, MapWrite, PATCH_BYTES_MAX,
     PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Patched, Publish, Put, Read, ReadAhead,
-    Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Write,
+    Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -55,6 +55,7 @@ pub(crate) struct Connection {
     /// The socket for sending. A [`Stream`] receives from it.
     socket: Rc<OwnedFd>,
     transport: Transport,
+    caller: Caller,
     pub(crate) handles: RefCell<Handles>,
     outbox: RefCell<Outbox>,
     /// Located warm reads, which the next send answers. Empty while any task waits.
@@ -75,12 +76,13 @@ pub(crate) struct Connection {
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
-    let Accepted { socket, tls, transport, permit } = accepted;
+    let Accepted { socket, tls, transport, caller, permit } = accepted;
     let (socket, tls) = (Rc::new(socket), tls.map(|tls| Rc::new(RefCell::new(*tls))));
     let mut stream = Stream::new(Rc::clone(&socket), tls.clone(), shard.io.clone(), shard.executor.clone());
     let connection = Rc::new(Connection {
         socket,
         transport,
+        caller,
         handles: RefCell::default(),
         outbox: RefCell::new(Outbox::new(tls)),
         warm_reads: RefCell::default(),
@@ -202,7 +204,13 @@ impl Connection {
 
     #[inline(always)]
     fn read_file(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, file: Result<&Rc<AttachedFile>, Failure>, read: Read) {
-        match file.and_then(|file| Ok((file, shard.locate_warm(file, &read, id)?))) {
+        let locate = |file: &Rc<AttachedFile>| {
+            if self.caller.follows_redirections && self.transport == Transport::Tcp {
+                shard.admit_read(self.caller.client, file, &read)?;
+            }
+            shard.locate_warm(file, &read, id)
+        };
+        match file.and_then(|file| Ok((file, locate(file)?))) {
             Ok((_, Some(found))) => {
                 let mut batch = self.warm_reads.borrow_mut();
                 batch.push(found);
@@ -337,6 +345,7 @@ impl Connection {
                 |shard, file, _| async move { Ok(shard.resident(&file)) },
             ),
             Kind::ReadAhead => self.read_ahead(shard, id, head.read()?),
+            Kind::FindSource if self.caller.role == Role::Administrator => self.find_source(shard, id, head.read()?),
             Kind::MapFile if self.transport == Transport::Unix => self.map_file(shard, id, head.read()?),
             Kind::Map if self.transport == Transport::Unix => self.map(shard, id, head.read()?),
             Kind::MapWrite if self.transport == Transport::Unix => self.map_write(shard, id, head.read()?),
@@ -404,6 +413,12 @@ impl Connection {
             |request| request.handle,
             |shard, file, request| async move { shard.read_ahead(&file, request).await.map(|()| Done {}) },
         );
+    }
+
+    fn find_source(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: FindSource) {
+        self.spawn_task(shard, Kind::FindSource, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
+            this.answer::<FindSource>(&shard, id, &shard.find_source(&request).await);
+        });
     }
 
     fn map_file(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: MapFile) {
@@ -546,7 +561,10 @@ impl Connection {
 
     fn fail(&self, shard: &Shard, kind: Kind, id: u64, failure: &Failure) {
         increment(&shard.counters.requests);
-        increment(&shard.counters.failures);
+        // These two only send a reader to another worker.
+        if !matches!((kind, failure.status), (Kind::Read, Status::NotFound | Status::Redirected)) {
+            increment(&shard.counters.failures);
+        }
         if failure.status == Status::WrongEpoch {
             increment(&shard.counters.wrong_epochs);
         }

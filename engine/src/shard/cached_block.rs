@@ -18,6 +18,8 @@ pub(super) struct CacheLink {
     entries: RefCell<HashMap<EntryId, Weak<CacheEntry>>>,
     /// Blocks that a client may hold with their whole file. Such a mapping cannot be recalled.
     in_file_maps: RefCell<BTreeSet<EntryId>>,
+    /// Blocks that other workers own.
+    extras: RefCell<BTreeSet<EntryId>>,
     /// Blocks that were read again since the last event. Has capacity for all, so that a warm read allocates nothing.
     reread: RefCell<Vec<EntryId>>,
     /// Counts how often `reread` was sent.
@@ -42,6 +44,7 @@ impl CacheLink {
             shard,
             entries: RefCell::default(),
             in_file_maps: RefCell::default(),
+            extras: RefCell::default(),
             reread: RefCell::default(),
             batch: Cell::new(1),
             unused: Unused::default(),
@@ -67,6 +70,10 @@ impl CacheLink {
 
     pub(super) fn in_file_maps(&self) -> Vec<EntryId> {
         self.in_file_maps.borrow().iter().copied().collect()
+    }
+
+    pub(super) fn extras(&self) -> Vec<Rc<CacheEntry>> {
+        self.extras.borrow().iter().filter_map(|id| self.entry(*id)).collect()
     }
 
     /// Enters a block that a reader is about to fill.
@@ -124,7 +131,11 @@ impl CacheLink {
 }
 
 fn size_of(memory: &Memory) -> Size {
-    Size { bytes: memory.bytes_allocated(), has_file: !matches!(memory, Memory::Object(_)) }
+    Size {
+        bytes: memory.bytes_allocated(),
+        has_file: !matches!(memory, Memory::Object(_)),
+        is_joined: matches!(memory, Memory::Part(_)),
+    }
 }
 
 /// A block in the index. The memory is dropped first, so its pages are on their way back when the cache hears of it.
@@ -220,6 +231,18 @@ impl CacheEntry {
         has_changed
     }
 
+    pub(super) fn is_extra(&self) -> bool {
+        self.link.extras.borrow().contains(&self.id)
+    }
+
+    pub(super) fn set_extra(&self, is_extra: bool) {
+        let mut ids = self.link.extras.borrow_mut();
+        let has_changed = if is_extra { ids.insert(self.id) } else { ids.remove(&self.id) };
+        if has_changed {
+            self.link.send([Event::Extra(self.id, is_extra)]);
+        }
+    }
+
     pub(super) fn is_dirty(&self) -> bool {
         self.retention.get() != Retention::Clean
     }
@@ -267,6 +290,7 @@ impl Drop for CacheEntry {
     fn drop(&mut self) {
         self.link.entries.borrow_mut().remove(&self.id);
         self.link.in_file_maps.borrow_mut().remove(&self.id);
+        self.link.extras.borrow_mut().remove(&self.id);
         self.link.send([Event::Removed(self.id)]);
     }
 }

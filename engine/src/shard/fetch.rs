@@ -8,8 +8,7 @@
 //! Only a file system on this machine counts as local. One that asks a server is treated like a network store, because
 //! neither this core nor the kernel threads of its I/O queue may wait for a server: other files need them.
 //!
-//! A worker that joined recently first asks the former owner of a block of a remote store, and one that copies a block
-//! of another worker asks that worker. A local store is as fast as any peer.
+//! Other workers are asked before a remote store (`peer_fetch`). A local store is as fast as any peer.
 //!
 //! A fetch belongs to the shard and not to the reader that caused it: it continues if the reader disconnects.
 
@@ -21,7 +20,7 @@ use super::relay::explain;
 use super::write::stopping;
 use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
-use crate::agent::{Node, Peer, subject_of};
+use crate::agent::subject_of;
 use crate::cache::{EntryId, Event, FilePath, Purpose};
 use crate::executor::catch_panic;
 use crate::fault;
@@ -29,13 +28,12 @@ use crate::index::{Fetch, SectorCrcs};
 use crate::io_queue::{Fd, SpanMut};
 use crate::tier::mem::{self, Memory};
 use citius_slow_log::Timer;
-use citius_understore::{Bridge, FetchJob, ReadSink, Rejected, Stability, UnderStore};
+use citius_understore::{FetchJob, ReadSink, Stability, UnderStore};
 use citius_wire::units::GRAIN_BYTES;
-use citius_wire::{BlockId, Failure, Origin, Right, Status};
+use citius_wire::{BlockId, Failure, Origin, Status};
 use rustix::io::Errno;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
@@ -62,6 +60,8 @@ pub(super) enum Fill {
     Load,
     /// A reader who maps them, and therefore waits for room too.
     Map,
+    /// A reader of an extra copy. All of the block is fetched, and the reader waits only for its own bytes.
+    Copy,
     /// A reader who has not asked for them yet.
     Ahead(fn(Option<EntryId>) -> Purpose),
 }
@@ -70,7 +70,7 @@ impl Fill {
     fn purpose(self, block: Option<EntryId>) -> Purpose {
         match self {
             Self::Read { .. } => Purpose::Read(block),
-            Self::Load | Self::Map => Purpose::Load(block),
+            Self::Load | Self::Map | Self::Copy => Purpose::Load(block),
             Self::Ahead(purpose) => purpose(block),
         }
     }
@@ -109,7 +109,12 @@ impl Shard {
                 {
                     store.traffic().count_saved(1);
                 }
-                self.start_fetches(file, store.is_some_and(|store| store.local().is_some()), wanted, range, fill);
+                let is_store_local = store.is_some_and(|store| store.local().is_some());
+                if hold.is_extra() && file.token.is_some() && !is_store_local && self.disk_file(wanted).is_none() {
+                    self.start_copy(FetchTask::new(file, wanted, memory, hold.hold()), wanted);
+                } else {
+                    self.start_fetches(file, is_store_local, wanted, range, fill);
+                }
                 self.wait_for_fetches(wanted).await?;
             }
             if self.is_cached(wanted) && self.indexed(hold.id).is_some() {
@@ -128,7 +133,7 @@ impl Shard {
         wanted: &BlockRange,
     ) -> Result<(), Failure> {
         let is_read_locally =
-            store.capabilities().descriptors && !file.is_pending() && self.disk_file(wanted).is_none();
+            store.capabilities().descriptors && file.token.is_some() && self.disk_file(wanted).is_none();
         if !is_read_locally {
             return Ok(());
         }
@@ -161,6 +166,7 @@ impl Shard {
                 FilePath::new(file.right.mount, &file.right.path),
                 &memory,
             );
+            self.mark_if_extra(&hold);
             let cached = CachedBlock { memory: memory.clone(), entry: Rc::clone(&hold) };
             let inserted = self.blocks.borrow_mut().insert(wanted.block, wanted.block_length, cached);
             debug_assert!(inserted.is_ok(), "it was not found");
@@ -182,11 +188,12 @@ impl Shard {
                 return Err(Failure::new(Status::NoSpace, "a load of the block is waiting for memory"));
             }
             Fill::Read { ahead } => ahead,
-            Fill::Load | Fill::Map | Fill::Ahead(_) => 0,
+            Fill::Load | Fill::Map | Fill::Copy | Fill::Ahead(_) => 0,
         };
         let _growing = hold.growing.lock().await;
         hold.is_load_waiting.set(matches!(fill.purpose(None), Purpose::Load(_)));
-        let Range { start, end } = wanted.range;
+        let Range { start, end } =
+            if matches!(fill, Fill::Copy) { 0..wanted.block_length } else { wanted.range.clone() };
         let take = async |end: u32| {
             let allocate = async || memory.begin_allocation(start as usize..end as usize);
             self.with_pages(fill.purpose(Some(hold.id)), allocate).await.map(|()| start..end)
@@ -205,7 +212,7 @@ impl Shard {
     /// # Errors
     /// The reason why a part of the range is missing. Failures outside the range, such as in the read-ahead, are
     /// ignored.
-    async fn wait_for_fetches(&self, wanted: &BlockRange) -> Result<(), Failure> {
+    pub(super) async fn wait_for_fetches(&self, wanted: &BlockRange) -> Result<(), Failure> {
         let mut failed = Ok(());
         while let Some(waiter) = self.in_flight.waiter(wanted.block) {
             if !self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone()) {
@@ -225,7 +232,7 @@ impl Shard {
     }
 
     /// Starts fetches for all parts of `range` that are neither valid nor in flight.
-    fn start_fetches(
+    pub(super) fn start_fetches(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
         is_store_local: bool,
@@ -254,28 +261,27 @@ impl Shard {
                 add(&self.counters.read_ahead_requests, is_ahead.into());
                 entry.count_fetch(piece.len());
             }
-            let task = FetchTask {
-                file: Rc::clone(file),
-                block: wanted.block,
-                block_start: wanted.block_start,
-                memory,
-                hold: entry.hold(),
-                disk_file: on_disk(&piece).cloned(),
-            };
+            let task =
+                FetchTask { disk_file: on_disk(&piece).cloned(), ..FetchTask::new(file, wanted, memory, entry.hold()) };
             let this = Rc::clone(self);
             self.executor.spawn(async move { this.run_fetch(&task, fetch).await });
         }
     }
 
     async fn run_fetch(self: &Rc<Self>, task: &FetchTask, fetch: Fetch) {
-        let range = fetch.bytes();
-        let fetched = catch_panic(self.fetch(task, range.clone())).await.unwrap_or_else(|| {
+        let fetched = catch_panic(self.fetch(task, fetch.bytes())).await.unwrap_or_else(|| {
             Err(Failure::new(Status::Internal, "a fetch failed because of a bug in the worker: see its log"))
         });
+        self.end_fetch(task, fetch, fetched);
+    }
+
+    /// Makes the bytes of a fetch valid, if it has brought their checksums, and wakes its readers.
+    pub(super) fn end_fetch(&self, task: &FetchTask, fetch: Fetch, fetched: Result<Vec<u32>, Failure>) {
+        let range = fetch.bytes();
         let result = match fetched {
             Ok(crcs) => {
                 self.blocks.borrow_mut().complete_fetch(fetch, &crcs);
-                if task.file.token.is_some() {
+                if !task.file.is_pending() {
                     self.keep_fetched(task.block, &task.memory, range.start, &crcs);
                 }
                 Ok(())
@@ -290,13 +296,8 @@ impl Shard {
 
     /// Fetches a range of a block into its memory, and returns the checksums of its sectors.
     async fn fetch(self: &Rc<Self>, task: &FetchTask, range: Range<u32>) -> Result<Vec<u32>, Failure> {
-        let within = range.start as usize..range.end as usize;
-        self.with_pages(Purpose::Read(Some(task.hold.id)), async || task.memory.allocate(within.clone()).await).await?;
-        task.hold.resize(&task.memory);
-        let into = || {
-            let span = task.memory.span_mut(within.clone());
-            span.map_err(|error| Failure::new(Status::Internal, format!("{error}: grains {range:?} of {}", task.block)))
-        };
+        self.allocate_for(task, &range).await?;
+        let into = || task.span(&range);
         if let Some(disk_file) = &task.disk_file
             && let Some(crcs) = self.promote_from_disk(disk_file, &range, into()?).await
         {
@@ -309,6 +310,13 @@ impl Shard {
         Ok(crcs)
     }
 
+    pub(super) async fn allocate_for(&self, task: &FetchTask, range: &Range<u32>) -> Result<(), Failure> {
+        let allocate = async || task.memory.allocate(range.start as usize..range.end as usize).await;
+        self.with_pages(Purpose::Read(Some(task.hold.id)), allocate).await?;
+        task.hold.resize(&task.memory);
+        Ok(())
+    }
+
     /// Fetches into any memory, and returns its pieces with the checksums. `into` gives that memory to each attempt.
     pub(super) async fn fetch_into(
         self: &Rc<Self>,
@@ -317,11 +325,21 @@ impl Shard {
         into: impl Fn() -> Result<SpanMut, Failure>,
         purpose: Use,
     ) -> Result<Fetched, Failure> {
-        let span = into()?;
+        let mut span = into()?;
         let (length, mount) = (span.len(), file.right.mount);
         let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.right)));
         if file.is_pending() {
             return self.fetch_unpersisted(file, offset, span).await;
+        }
+        if let Some(holder) = self.former_owner(file, offset..offset + length as u64).await {
+            match self.fetch_from(holder, file, offset, span).await {
+                Some(fetched) => return Ok(fetched),
+                None => span = into()?,
+            }
+        }
+        if file.is_handed_on() {
+            // A reader who shares this fetch tries again.
+            return Err(Failure::new(Status::Busy, format!("a draining worker has not sent {}", file.right.path)));
         }
         if let Some(fault) = self.view().fault(mount) {
             if let Some(relayed) = self.fetch_relayed(file, offset, span, purpose).await {
@@ -475,7 +493,6 @@ impl Shard {
         let (loaned, loan) = self.loans.lend(into).map_err(|_| busy())?;
         let crcs = Arc::new(Mutex::new(Vec::new()));
         let (sender, receiver) = oneshot::channel();
-        let from_peer = Arc::new(AtomicBool::new(false));
         let job = FetchJob {
             store: Arc::clone(store),
             path: file.path.clone(),
@@ -485,19 +502,7 @@ impl Shard {
             sink: Box::new(PageSink::new(loaned, offset, &crcs)),
             done: Box::new(move |result| drop(sender.send(result))),
         };
-        let node = self.node()?;
-        match node.other_holder(&file.right, offset) {
-            Some(holder) => {
-                let (shared_node, right, bridge) = (Arc::clone(node), Arc::clone(&file.right), self.bridge.clone());
-                let set_from_peer = Arc::clone(&from_peer);
-                node.runtime.spawn(async move {
-                    if let Some(job) = read_from_holder(&shared_node, &holder, &right, job, &set_from_peer).await {
-                        submit_job(&bridge, job);
-                    }
-                });
-            }
-            None => self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.right.path))?,
-        }
+        self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.right.path))?;
         receiver
             .await
             .map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
@@ -506,47 +511,9 @@ impl Shard {
             .reclaim()
             .map_err(|_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use"))?;
         let crcs = std::mem::take(&mut *crcs.lock().unwrap_or_else(PoisonError::into_inner));
-        let from_peer = from_peer.load(Ordering::Relaxed);
-        add(if from_peer { &self.counters.moved_bytes } else { &self.counters.fetched_bytes }, length);
+        add(&self.counters.fetched_bytes, length);
         Ok((span, crcs))
     }
-}
-
-/// Reads the bytes of a job from a worker that may hold the block. Returns the job if that fails.
-async fn read_from_holder(
-    node: &Node,
-    holder: &Peer,
-    right: &Right,
-    mut job: FetchJob,
-    from_peer: &AtomicBool,
-) -> Option<FetchJob> {
-    match node.read_resident(holder, right, job.range.clone()).await {
-        Ok(bytes) => {
-            job.sink.receive(job.range.start, &bytes);
-            from_peer.store(true, Ordering::Relaxed);
-            finish_job(job, Ok(()));
-            None
-        }
-        Err(failure) => {
-            tracing::debug!(%failure, "another worker cannot serve a block");
-            Some(job)
-        }
-    }
-}
-
-/// Submits a job to the under-store. If its queue is full, the job fails with that error.
-fn submit_job(bridge: &Bridge, job: FetchJob) {
-    if let Err(Rejected { job, error }) = bridge.fetch(job) {
-        finish_job(*job, Err(error));
-    }
-}
-
-/// Reports the result of a job. The sink is dropped first, because the shard takes its pages back when it gets the
-/// result.
-fn finish_job(job: FetchJob, result: citius_understore::Result<()>) {
-    let FetchJob { sink, done, .. } = job;
-    drop(sink);
-    done(result);
 }
 
 /// The pieces of the memory that a fetch has filled, and the checksums of their sectors.
@@ -562,14 +529,27 @@ pub(super) enum Use {
 }
 
 /// A fetch into a block.
-struct FetchTask {
-    file: Rc<AttachedFile>,
+pub(super) struct FetchTask {
+    pub(super) file: Rc<AttachedFile>,
     block: BlockId,
-    block_start: u64,
+    pub(super) block_start: u64,
     memory: Memory,
-    hold: Hold,
+    pub(super) hold: Hold,
     /// A file in a disk tier that has the bytes.
     disk_file: Option<Rc<DiskFile>>,
+}
+
+impl FetchTask {
+    fn new(file: &Rc<AttachedFile>, wanted: &BlockRange, memory: Memory, hold: Hold) -> Self {
+        let BlockRange { block, block_start, .. } = *wanted;
+        Self { file: Rc::clone(file), block, block_start, memory, hold, disk_file: None }
+    }
+
+    /// The memory of a range whose pages are allocated.
+    pub(super) fn span(&self, range: &Range<u32>) -> Result<SpanMut, Failure> {
+        let span = self.memory.span_mut(range.start as usize..range.end as usize);
+        span.map_err(|error| Failure::new(Status::Internal, format!("{error}: grains {range:?} of {}", self.block)))
+    }
 }
 
 /// Receives bytes from a network: copies them once into the page and computes their checksums, on tokio's thread.
@@ -648,7 +628,7 @@ pub(super) fn no_source_failure(file: &AttachedFile, block: BlockId) -> Failure 
         Origin::Writer { .. } => {
             Failure::new(Status::NotFound, format!("block {} of {} is not written yet", block.index, file.right.path))
         }
-        Origin::Memory { .. } | Origin::Backlog { .. } | Origin::UnderStore { .. } => Failure::new(
+        Origin::Memory { .. } | Origin::Backlog { .. } | Origin::UnderStore { .. } | Origin::Handover => Failure::new(
             Status::DataLost,
             format!("{} was only in memory and is lost: delete it or write it again", file.right.path),
         ),

@@ -119,7 +119,7 @@ impl AttachedFile {
             Origin::UnderStore { token } => {
                 Some(VersionToken::new(token).map_err(|error| store_failure(&right, &error))?)
             }
-            Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } => None,
+            Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover => None,
         };
         Ok(Self { right: Arc::new(right), path, token, readahead: Readahead::default() })
     }
@@ -129,9 +129,14 @@ impl AttachedFile {
         matches!(self.right.origin, Origin::Backlog { .. })
     }
 
+    /// Whether a draining worker offers its blocks.
+    pub(crate) fn is_handed_on(&self) -> bool {
+        self.right.origin == Origin::Handover
+    }
+
     /// Whether blocks that are not cached can be fetched.
     pub(crate) fn has_source(&self) -> bool {
-        self.token.is_some() || self.is_pending()
+        self.token.is_some() || self.is_pending() || self.is_handed_on()
     }
 
     /// The right to write the file.
@@ -196,7 +201,7 @@ impl AttachedFile {
         let block = BlockId { file: right.file, index };
         let block_length = match right.origin {
             Origin::Writer { .. } => block_length_known(block).unwrap_or(0),
-            Origin::UnderStore { .. } | Origin::Memory { .. } | Origin::Backlog { .. } => {
+            Origin::UnderStore { .. } | Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Handover => {
                 block_length(right.length, right.block_bytes, index)
             }
         };

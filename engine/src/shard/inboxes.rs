@@ -1,7 +1,7 @@
 //! Turns the calls of the agent into messages to the shards.
 
 use super::{ShardInbox, ShardMessage};
-use crate::agent::{SealedBlock, Shards};
+use crate::agent::{HeldBlock, SealedBlock, Shards};
 use bytes::Bytes;
 use citius_wire::{BlockId, Counters, Failure, FileKey, Status};
 use futures::future::BoxFuture;
@@ -67,6 +67,11 @@ impl Shards for Inboxes {
 }
 
 impl Inboxes {
+    /// Those in memory.
+    pub(crate) async fn blocks_to_hand_on(&self) -> Vec<HeldBlock> {
+        self.query(ShardMessage::BlocksToHandOn).await.into_iter().flatten().collect()
+    }
+
     /// Sends a message to every shard. Returns false if a shard did not get it, because its inbox is full.
     fn broadcast(&self, message: impl Fn() -> ShardMessage) -> bool {
         let sent = self.0.iter().filter(|shard| shard.send(message()).is_ok()).count();

@@ -1,12 +1,15 @@
 //! Moves the blocks of a cached file into one memfd, because FUSE passes a file through to exactly one other.
 //!
 //! ```text
-//!  the shard of block 0:     Find ──all in one memfd?── no ──▶ Lend ──▶ reserve, copy, verify, seal ──▶ Move ──▶ Mark
-//!  the shard of each block:  answers these four steps                   (on other threads)
+//!  the shard of block 0:     Find ──all in one memfd?── no ──▶ Lend ──▶ reserve, copy, verify, seal ──▶ Move ──▶ Open, Mark
+//!  the shard of each block:  answers these five steps                   (on other threads)
 //! ```
 //!
 //! Budget: the first request copies the file, and needs its size in memory again until then. Later ones cost two
 //! messages for each block.
+//!
+//! A joined file leaves memory as a whole, and extra copies leave first. So if a file has any, only they move into it.
+//! The blocks that this worker owns keep their own memory too.
 //!
 //! Rejected: fetching into one memfd from the start. It could not be sealed before the last block has arrived, so no client could map
 //! the others, and files that are never passed through would lose eviction by blocks.
@@ -15,7 +18,7 @@ use super::map::no_descriptor;
 use super::memory::failure_of;
 use super::write::stopping;
 use super::{AttachedFile, BlockRange, Shard, ShardMessage, SharedBlock, add};
-use crate::cache::{Event, Purpose};
+use crate::cache::{Cache, Event, Purpose};
 use crate::tier::mem::{Backing, FilePart, JoinedFile, Memory};
 use citius_wire::units::{PAGE_BYTES, block_count};
 use citius_wire::{BlockId, Failure, Status};
@@ -28,14 +31,21 @@ use tokio::sync::oneshot::{self, Sender};
 
 /// A request to the shard of a block. It drops the sender unless it has all of the block in memory.
 pub(crate) enum JoinStep {
-    /// Asks for the inode of the joined file that the block is in, if any.
-    Find(Sender<Option<u64>>),
+    /// Asks where it is.
+    Find(Sender<FoundBlock>),
+    /// Asks for a descriptor of the joined file that it is in.
+    Open(Sender<Result<OwnedFd, Failure>>),
     /// Asks for its bytes. It is not evicted while they are lent.
     Lend(Sender<SharedBlock>),
     /// Makes a range of a joined file its memory.
     Move(Arc<JoinedFile>, Range<usize>, Sender<()>),
     /// Says whether a client holds the joined file, and asks whether that is a change.
     Mark(bool, Sender<bool>),
+}
+
+pub(crate) struct FoundBlock {
+    joined_inode: Option<u64>,
+    is_extra: bool,
 }
 
 impl Shard {
@@ -46,16 +56,18 @@ impl Shard {
     pub(crate) async fn map_file(self: &Rc<Self>, file: &AttachedFile) -> Result<OwnedFd, Failure> {
         let first = file.whole_block(0)?.block;
         self.verify_kept(first).await;
-        let cached = || self.blocks.borrow().memory(first).cloned().ok_or_else(|| not_cached(file));
-        let hold = cached()?.entry.hold();
+        let hold = self.blocks.borrow().memory(first).ok_or_else(|| not_cached(file))?.entry.hold();
         // Further requests for the file wait here, and then find it joined.
         let _joining = hold.growing.lock().await;
-        let inodes = self.ask_shards(file, |_, reply| JoinStep::Find(reply)).await?;
-        if inodes.iter().any(|inode| inode.is_none() || *inode != inodes[0]) {
-            self.join(file).await?;
+        let found = self.ask_shards(file, |_, reply| JoinStep::Find(reply)).await?;
+        let has_extras = found.iter().any(|block| block.is_extra);
+        let moves = |index: &u32| found[*index as usize].is_extra == has_extras;
+        let parts: Vec<_> = (0..found.len() as u32).filter(moves).collect();
+        let inode_of = |index: u32| found[index as usize].joined_inode;
+        if parts.iter().any(|index| inode_of(*index).is_none() || inode_of(*index) != inode_of(parts[0])) {
+            self.join(file, &parts, has_extras).await?;
         }
-        let Memory::Part(part) = cached()?.memory else { return Err(not_cached(file)) };
-        let descriptor = part.file().descriptor().map_err(|error| no_descriptor(&error))?;
+        let descriptor = self.ask_shards_of(file, &parts[..1], |_, reply| JoinStep::Open(reply)).await?.remove(0)?;
         self.mark_as_file_map(file).await?;
         add(&self.counters.maps, 1);
         add(&self.counters.hits, 1);
@@ -76,9 +88,10 @@ impl Shard {
         Ok(())
     }
 
-    async fn join(&self, file: &AttachedFile) -> Result<(), Failure> {
+    /// `parts` are the blocks that move.
+    async fn join(&self, file: &AttachedFile, parts: &[u32], is_extra: bool) -> Result<(), Failure> {
         let bytes = file.right.length.next_multiple_of(PAGE_BYTES as u64);
-        self.check_joinable(file, bytes)?;
+        self.check_joinable(file, bytes, is_extra)?;
         self.check_file_map_limit(file, bytes).await?;
         let blocks = self.ask_shards(file, |_, reply| JoinStep::Lend(reply)).await?;
         // Like a reader, the mount can do without, so it waits only for evictions.
@@ -94,11 +107,11 @@ impl Shard {
             let start = block.block_start as usize;
             JoinStep::Move(Arc::clone(owner.file()), start..start + block.block_length as usize, reply)
         };
-        self.ask_shards(file, step).await.map(drop)
+        self.ask_shards_of(file, parts, step).await.map(drop)
     }
 
     /// Makes sure that nothing is evicted for a copy that cannot be made.
-    fn check_joinable(&self, file: &AttachedFile, bytes: u64) -> Result<(), Failure> {
+    fn check_joinable(&self, file: &AttachedFile, bytes: u64, is_extra: bool) -> Result<(), Failure> {
         if self.pool.backing() == Backing::Hugetlb || !JoinedFile::is_supported() {
             let text = "passthrough needs a worker with --hugepage-pool=false, and the sysctl fs.leases-enable=1";
             return Err(Failure::new(Status::Unsupported, text));
@@ -107,7 +120,8 @@ impl Shard {
             self.cache.shared.ask(|cache| (cache.memory_usage(), cache.is_pinned(file.right.file)));
         let fixed_bytes = usage.written_bytes() + usage.pinned_bytes + usage.mapped_bytes;
         let evictable_bytes = if is_pinned || !file.has_source() { 0 } else { bytes };
-        if fixed_bytes + evictable_bytes + bytes > usage.capacity_bytes {
+        let displaces_own = is_extra && self.cache.shared.ask(Cache::room_for_extras) < 2 * bytes;
+        if fixed_bytes + evictable_bytes + bytes > usage.capacity_bytes || displaces_own {
             let text = format!("{} does not fit into memory twice: give the worker more --memory", file.right.path);
             return Err(Failure::new(Status::NoSpace, text));
         }
@@ -136,13 +150,26 @@ impl Shard {
         file: &AttachedFile,
         step: impl Fn(&BlockRange, Sender<T>) -> JoinStep,
     ) -> Result<Vec<T>, Failure> {
+        if file.right.length > self.cache.shared.memory_bytes {
+            return Err(not_cached(file));
+        }
+        let all = Vec::from_iter(0..block_count(file.right.length, file.right.block_bytes) as u32);
+        self.ask_shards_of(file, &all, step).await
+    }
+
+    /// The same for some blocks.
+    async fn ask_shards_of<T>(
+        &self,
+        file: &AttachedFile,
+        indexes: &[u32],
+        step: impl Fn(&BlockRange, Sender<T>) -> JoinStep,
+    ) -> Result<Vec<T>, Failure> {
         let (right, view, worker, inboxes) =
             (&file.right, self.view(), self.node()?.worker, self.cache.shared.shards());
         let member = view.ring.members.iter().position(|member| member.worker == worker);
-        let member =
-            member.filter(|_| right.length <= self.cache.shared.memory_bytes).ok_or_else(|| not_cached(file))?;
+        let member = member.ok_or_else(|| not_cached(file))?;
         let mut answers = Vec::new();
-        for index in 0..block_count(right.length, right.block_bytes) as u32 {
+        for &index in indexes {
             let (block, (reply, answer)) = (file.whole_block(index)?, oneshot::channel());
             if let Some(inbox) = inboxes.get(usize::from(view.ring.copy_holder(member, right.place, index).shard)) {
                 drop(inbox.send(ShardMessage::Join(block.block, step(&block, reply))));
@@ -163,7 +190,12 @@ impl Shard {
                     // The reads of a mount are invisible here, so its open counts as one.
                     cached.entry.record_read(cached.memory.length() as u32);
                 }
-                let _ = reply.send(inode);
+                let _ = reply.send(FoundBlock { joined_inode: inode, is_extra: cached.entry.is_extra() });
+            }
+            JoinStep::Open(reply) => {
+                if let Some(Memory::Part(part)) = self.blocks.borrow().memory(block).map(|cached| &cached.memory) {
+                    drop(reply.send(part.file().descriptor().map_err(|error| no_descriptor(&error))));
+                }
             }
             JoinStep::Mark(is_in_map, reply) => {
                 if let Some(cached) = self.blocks.borrow().memory(block) {

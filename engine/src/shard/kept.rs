@@ -158,6 +158,7 @@ impl Shard {
         if is_immutable(memory) {
             blocks.set_exported(block);
         }
+        self.mark_if_extra(&hold);
         self.cache.send([Event::Filled(hold.id)]);
     }
 }

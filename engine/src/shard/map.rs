@@ -3,6 +3,7 @@
 use super::cached_block::Hold;
 use super::fetch::{Fill, keeps_being_freed};
 use super::memory::failure_of;
+use super::read::not_cached;
 use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
 use crate::cache::{Event, FilePath, Purpose};
@@ -34,7 +35,8 @@ impl Shard {
         let wanted = file.whole_block(index)?;
         self.verify_kept(wanted.block).await;
         // Accesses to the mapping are invisible here, so a map counts as one read of the whole block.
-        let outcome = if self.is_cached(&wanted) {
+        // The owner counts the miss of an extra copy.
+        let outcome = if self.is_cached(&wanted) || mode == MapMode::CopyIfRoom {
             &self.counters.hits
         } else if self.disk_file(&wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
             &self.counters.disk_hits
@@ -43,14 +45,14 @@ impl Shard {
         };
         for _ in 0..ATTEMPTS_MAX {
             if mode == MapMode::Resident && self.blocks.borrow().crcs(wanted.block).is_none() {
-                self.check_owner(file, index).await?;
-                return Err(Failure::new(
-                    Status::NotFound,
-                    format!("block {} is not completely in memory", wanted.block),
-                ));
+                return Err(not_cached(&wanted));
             }
             let hold = match mode {
                 MapMode::Copy => self.load_rested(file, &wanted, mode, Fill::Map).await?,
+                MapMode::CopyIfRoom if !self.has_room_for_extra(&wanted) => {
+                    return Err(Failure::new(Status::NoSpace, "the worker of this host has no room for an extra copy"));
+                }
+                MapMode::CopyIfRoom => self.load_whole(file, &wanted, MapMode::Copy, Fill::Map).await?,
                 MapMode::Resident | MapMode::Complete => self.load_whole(file, &wanted, mode, Fill::Map).await?,
             };
             if let Some(exported) = self.export(&hold, accepts_offset).await? {
@@ -82,14 +84,13 @@ impl Shard {
         reason: LoadReason,
     ) -> Result<(), Failure> {
         let wanted = file.whole_block(index)?;
-        match reason {
-            LoadReason::Requested => {}
+        let mode = match reason {
+            LoadReason::Requested => MapMode::Complete,
+            LoadReason::Copy => MapMode::Copy,
             LoadReason::Upcoming => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Read)).await,
             LoadReason::Speculative => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Speculation)).await,
-        }
-        let hold = self
-            .retry_after_refresh(async || self.load_rested(file, &wanted, MapMode::Complete, Fill::Load).await)
-            .await?;
+        };
+        let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
         self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)).map_or(Ok(()), |refusal| Err(failure_of(&refusal)))
     }

@@ -3,7 +3,7 @@
 use super::join::JoinStep;
 use super::shared_block::SharedBlock;
 use super::shared_cache::Move;
-use crate::agent::Node;
+use crate::agent::{HeldBlock, Node};
 use crate::cache::{EntryId, WriterId};
 use crate::inbox::Inbox;
 use crate::net::acceptor::Accepted;
@@ -64,6 +64,8 @@ pub(crate) enum ShardMessage {
     MemoryOnly {
         reply: oneshot::Sender<Vec<String>>,
     },
+    /// The worker is drained.
+    BlocksToHandOn(oneshot::Sender<Vec<HeldBlock>>),
     /// Commands of the cache: see [`Command`](crate::cache::Command).
     Evict(EntryId),
     Spill(WriterId),

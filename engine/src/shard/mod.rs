@@ -11,6 +11,8 @@
 //! | `in_flight` | which readers wait for which fetch (pure) |
 //! | `read` | serves warm and cold reads |
 //! | `fetch` | fetches missing grains into pages |
+//! | `peer_fetch` | fetches them from other workers that have them |
+//! | `extras` | keeps copies of other workers' blocks, and spreads its own |
 //! | `pace` | spreads the reads of local files, so that cached reads go on |
 //! | `relay` | fetches through other workers while this one cannot use an under-store, and does so for them |
 //! | `shared_cache` | the cache of the worker, and the delivery of its commands |
@@ -37,6 +39,7 @@ mod cached_block;
 mod compact;
 mod disk;
 mod evict;
+mod extras;
 mod fetch;
 mod file_maps;
 mod files;
@@ -49,6 +52,7 @@ mod map;
 mod memory;
 mod message;
 mod pace;
+mod peer_fetch;
 mod put;
 mod read;
 mod readahead;
@@ -78,6 +82,7 @@ use cached_block::{CacheLink, CachedBlock};
 use citius_understore::{Bridge, UnderStore};
 use citius_wire::{Counters, Failure, MountId, Status};
 use disk::DiskFiles;
+use extras::Spreading;
 use files::OpenFiles;
 use futures::FutureExt;
 use in_flight::InFlight;
@@ -163,6 +168,7 @@ pub(crate) struct Shard {
     kept: KeptBlocks,
     in_flight: InFlight,
     pace: Pace,
+    spreading: RefCell<Spreading>,
     writes: BlockWrites,
     files: OpenFiles,
     is_stopping: Cell<bool>,
@@ -220,6 +226,7 @@ impl Shard {
             kept: KeptBlocks::default(),
             in_flight: InFlight::default(),
             pace: Pace::default(),
+            spreading: RefCell::default(),
             writes: BlockWrites::default(),
             files: OpenFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE),
             is_stopping: Cell::new(false),
@@ -314,6 +321,7 @@ impl Shard {
             }
             ShardMessage::Dirty { age, reply } => drop(reply.send(self.writes.older_than(age, self.now_ms()))),
             ShardMessage::MemoryOnly { reply } => drop(reply.send(self.writes.memory_only_files())),
+            ShardMessage::BlocksToHandOn(reply) => drop(reply.send(self.blocks_to_hand_on())),
             ShardMessage::Stop => self.is_stopping.set(true),
         }
     }
@@ -383,6 +391,9 @@ impl Shard {
     fn update_view(&self) {
         let Some(node) = self.node.get() else { return };
         let old = self.view.replace(node.view());
+        if old.ring.epoch != self.view().ring.epoch {
+            self.cache.extras().iter().for_each(|entry| self.mark_if_extra(entry));
+        }
         // Dropping the last reference to a view closes the under-stores that only this view uses.
         drop(old);
     }

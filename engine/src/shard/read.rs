@@ -119,7 +119,10 @@ impl Shard {
             return self.read_own_copy(file, &wanted).await;
         }
         if read.mode == ReadMode::Resident {
-            return Err(Failure::new(Status::NotFound, format!("block {} is not completely cached", wanted.block)));
+            return Err(not_cached(&wanted));
+        }
+        if matches!(read.mode, ReadMode::IfCopied | ReadMode::Copy) {
+            return Box::pin(self.read_extra(file, &wanted, read.mode)).await;
         }
         if matches!(read.mode, ReadMode::Relay | ReadMode::RelayToCache) {
             return Box::pin(self.relay(file, &wanted, read.mode)).await;
@@ -137,7 +140,7 @@ impl Shard {
         // The range begins with the sector of the offset, but the length counts from the offset itself.
         let end = (ahead.offset - wanted.block_start) as u32 + ahead.length.clamp(1, wanted.block_length);
         wanted.range.end = end.next_multiple_of(SECTOR_BYTES as u32).min(wanted.block_length);
-        self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Load)).await
+        self.fetch_ahead(file, &wanted, if file.is_handed_on() { Fill::Load } else { Fill::Ahead(Purpose::Load) }).await
     }
 
     /// Fetches a range unless a tier has it.
@@ -147,12 +150,15 @@ impl Shard {
         wanted: &BlockRange,
         fill: Fill,
     ) -> Result<(), Failure> {
-        if self.is_cached(wanted) || self.disk_file(wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range))
-        {
+        if self.is_in_a_tier(wanted) {
             return Ok(());
         }
         self.check_owner(file, wanted.block.index).await?;
         self.fetch_missing(file, wanted, fill).await.map(drop)
+    }
+
+    pub(super) fn is_in_a_tier(self: &Rc<Self>, wanted: &BlockRange) -> bool {
+        self.is_cached(wanted) || self.disk_file(wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range))
     }
 
     /// Serves a read whose bytes are in a disk tier, and moves them up if the mode or the use of the block asks for it.
@@ -215,7 +221,7 @@ impl Shard {
         }
     }
 
-    fn read_cached(&self, wanted: &BlockRange) -> Option<ColdReply> {
+    pub(super) fn read_cached(&self, wanted: &BlockRange) -> Option<ColdReply> {
         let blocks = self.blocks.borrow();
         let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start).ok()?;
         let range = hit.range.start as usize..hit.range.end as usize;
@@ -268,4 +274,8 @@ impl Shard {
         self.remove_block(wanted.block);
         Ok(())
     }
+}
+
+pub(super) fn not_cached(wanted: &BlockRange) -> Failure {
+    Failure::new(Status::NotFound, format!("block {} is not completely cached", wanted.block))
 }

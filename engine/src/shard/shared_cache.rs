@@ -4,13 +4,14 @@
 //! file of a device. Nothing blocks under it.
 
 use super::{ShardInbox, ShardMessage};
+use crate::agent::HeldBlock;
 use crate::cache::policy::Eviction;
 use crate::cache::{
     Cache, CacheConfig, Command, DeviceLimits, DeviceRead, EntryId, Event, FilePath, Heat, Purpose, Refusal, Ticket,
 };
 use crate::error::{Error, Result};
 use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store, TierConfig};
-use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceUsage, FileKey, Recalled};
+use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceUsage, FileKey, Place, Recalled};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -291,6 +292,22 @@ impl SharedCache {
 impl SharedCache {
     pub(super) fn has_devices(&self) -> bool {
         !self.disks.is_empty()
+    }
+
+    /// The capacity of the devices that have not failed.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.disks.iter().filter(|disk| disk.failure.get().is_none()).map(|disk| disk.config.capacity_bytes).sum()
+    }
+
+    /// Those on devices. A device does not record the place of a renamed file, whose blocks may go to the wrong worker.
+    pub(crate) fn blocks_to_hand_on(&self) -> Vec<HeldBlock> {
+        let state = self.lock();
+        let describe = |stored: &Arc<StoredBlock>| {
+            let (block, file) = state.cache.block_to_hand_on(stored.id)?;
+            let place = Place::of_path(file.mount, &file.path);
+            Some(HeldBlock { block, file, place, length: stored.file.length, ranges: stored.file.ranges.clone() })
+        };
+        state.stored.values().filter_map(describe).collect()
     }
 
     fn devices(&self) -> impl Iterator<Item = &Device> {

@@ -76,6 +76,9 @@ pub enum Origin {
         /// The epoch of the ring that placed the blocks.
         epoch: Epoch,
     },
+    /// The cache of a draining worker, which has signed the capability itself. The file is in an under-store, but the
+    /// worker does not know its token, nor its length beyond the block that it hands on.
+    Handover,
 }
 
 /// Where a written file is stored when `close` returns.

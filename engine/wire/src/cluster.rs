@@ -226,7 +226,7 @@ counters! {
     written_bytes,
     /// Bytes fetched from under-stores.
     fetched_bytes,
-    /// Bytes fetched from the former owners of blocks that this worker has owned since it joined.
+    /// Bytes fetched from other workers: for extra copies, and from the former owners of blocks.
     moved_bytes,
     /// Bytes moved from disk tiers to memory.
     promoted_bytes,

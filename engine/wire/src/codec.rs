@@ -645,6 +645,7 @@ mod tests {
             host: "h".into(),
             shards: 1,
             weight: 1,
+            disk_weight: 0,
         };
         let failure = Failure::wrong_epoch(Ring { epoch: Epoch(3), members: vec![member] });
         let mut bytes = Vec::new();

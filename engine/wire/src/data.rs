@@ -17,7 +17,7 @@ use crate::capability::Redacted;
 use crate::cluster::Counters as CountersReply;
 use crate::codec::Request;
 use crate::frame::Kind;
-use crate::ids::{FileKey, Handle, Incarnation};
+use crate::ids::{FileKey, Handle, Incarnation, WorkerId};
 use crate::writes::Closing;
 use core::fmt;
 use core::ops::Range;
@@ -136,6 +136,11 @@ pub enum ReadMode {
     Relay = 6,
     /// Like `Relay`, for a worker that caches the bytes: those of a file that is being changed are refused with `NoSpace`.
     RelayToCache = 7,
+    /// Reads an extra copy, and waits for bytes that are on their way. Others are `NotFound`, until enough of the block
+    /// has been asked for: a worker with room to spare then copies it.
+    IfCopied = 8,
+    /// Like `IfCopied`, but the worker makes room and copies the block at once. It follows a redirection.
+    Copy = 9,
 }
 
 /// Answers [`Read`]. The payload contains the bytes from `offset` on.
@@ -177,6 +182,34 @@ pub struct ReadAhead {
 impl Request for ReadAhead {
     const KIND: Kind = Kind::ReadAhead;
     type Reply = Done;
+}
+
+/// Asks the owner of a block for a worker to copy it from, and offers the sender as a source for later ones. The reply
+/// comes when the owner has all of the block. Only for the cluster's token.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct FindSource {
+    /// The file.
+    pub file: Attach,
+    /// The block.
+    pub index: u32,
+    /// The sender.
+    pub copier: WorkerId,
+    /// The sources that have failed it so far.
+    pub failed: Vec<WorkerId>,
+}
+
+/// Answers [`FindSource`].
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FoundSource {
+    /// A worker that has the block, or is getting it.
+    pub worker: WorkerId,
+    /// The number of links that the block crosses on its way to that worker; 0 for the owner.
+    pub depth: u16,
+}
+
+impl Request for FindSource {
+    const KIND: Kind = Kind::FindSource;
+    type Reply = FoundSource;
 }
 
 /// Appends the payload to one block of a file being written. Each byte is written once, from the start of the block to
@@ -418,6 +451,8 @@ pub enum LoadReason {
     Upcoming,
     /// A reader may want it at some time. It displaces only idle blocks, and otherwise fails with `NoSpace`.
     Speculative,
+    /// A user wants it on the host of this worker, whoever owns it.
+    Copy,
 }
 
 impl fmt::Debug for Load {
@@ -514,6 +549,8 @@ pub enum MapMode {
     Complete = 2,
     /// Like `Complete`, but also for blocks of other workers. It keeps a copy, which the clients of its host share.
     Copy = 3,
+    /// Like `Copy`, for a reader who can do without: `NoSpace` if the copy would displace a block that the worker owns.
+    CopyIfRoom = 4,
 }
 
 /// Answers [`Map`]. The descriptor is sent with this frame: a sealed memfd of the block or of its whole file, which never changes.

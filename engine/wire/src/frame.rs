@@ -131,6 +131,8 @@ kinds! {
     MapFile = 42,
     /// Fetches bytes that a sequential reader will need soon.
     ReadAhead = 43,
+    /// Asks the owner of a block for a worker to copy it from.
+    FindSource = 44,
 }
 
 /// Flag bits of a frame.

@@ -97,7 +97,7 @@ pub struct Hello {
 /// The [`Login::interface`] of POSIX mounts.
 pub const MOUNT_INTERFACE: &str = "mount";
 
-/// The part of a hello that masters need to find its user.
+/// The part of a hello that tells who a client is, and what kind of program.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Login {
     /// The id of the token, if it is that of a user.
@@ -112,6 +112,9 @@ pub struct Login {
     /// Whether all of its changes are `async-through`, so that no call should wait for an under-store.
     #[rkyv(with = crate::Added<50>)]
     pub is_async_through: bool,
+    /// Whether a worker may answer its reads with [`Status::Redirected`].
+    #[rkyv(with = crate::Added<51>)]
+    pub follows_redirections: bool,
 }
 
 /// Answers [`Hello`].

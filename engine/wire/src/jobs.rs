@@ -91,6 +91,9 @@ pub struct JobSpec {
     pub ttl: Option<Ttl>,
     /// If set, only workers that announce this ability get its tasks.
     pub ability: Option<String>,
+    /// Whether a load puts the files on every host that has a worker.
+    #[rkyv(with = crate::Added<52>)]
+    pub is_everywhere: bool,
 }
 
 impl JobSpec {
@@ -107,6 +110,7 @@ impl JobSpec {
             timeout_ms: 60_000,
             ttl: None,
             ability: None,
+            is_everywhere: false,
         }
     }
 }

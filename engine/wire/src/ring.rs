@@ -8,6 +8,7 @@
 //! and not the logarithm of the platform's math library.
 
 use crate::ids::{Epoch, Incarnation, Place, WorkerId};
+use crate::units::PAGE_BYTES;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The most workers in a ring.
@@ -28,11 +29,24 @@ pub struct Member {
     pub host: String,
     /// Number of shards.
     pub shards: u16,
-    /// Its share of the blocks relative to the other workers: the size of its memory tier in pages of 2 MiB.
+    /// Its share of the blocks relative to the other workers: the size of all its tiers in pages of 2 MiB.
     pub weight: u64,
+    /// The part of `weight` that is on disks.
+    #[rkyv(with = crate::Added<53>)]
+    pub disk_weight: u64,
 }
 
 impl Member {
+    /// The size of its memory tier.
+    pub fn memory_bytes(&self) -> u64 {
+        self.weight.saturating_sub(self.disk_weight).saturating_mul(PAGE_BYTES as u64)
+    }
+
+    /// Its score for a block. The member with the highest one owns the block.
+    pub fn score(&self, place: Place, index: u32) -> f64 {
+        score(mix(block_hash(place, index) ^ mix(self.worker.0)), self.weight)
+    }
+
     /// The shard that holds a block if this worker does.
     pub fn shard_of(&self, place: Place, index: u32) -> u16 {
         shard_of(block_hash(place, index), self.shards)
@@ -69,6 +83,13 @@ impl Ring {
         self.owner_among(|member| member.worker != joined, place, index)
     }
 
+    /// All members in the order in which they would own a block if the earlier ones left.
+    pub fn ranking(&self, place: Place, index: u32) -> impl Iterator<Item = &Member> {
+        let mut scored: Vec<_> = self.members.iter().map(|member| (member.score(place, index), member)).collect();
+        scored.sort_by(|one, other| other.0.total_cmp(&one.0));
+        scored.into_iter().map(|(_, member)| member)
+    }
+
     /// The holder of the second copy of an `async-through` block: the best worker on another host than the owner, or
     /// else the second best. `None` with fewer than two workers.
     pub fn replica(&self, place: Place, index: u32) -> Option<Owner> {
@@ -87,7 +108,7 @@ impl Ring {
                     if !is_eligible(member) {
                         continue;
                     }
-                    let score = score(mix(block ^ mix(member.worker.0)), member.weight);
+                    let score = member.score(place, index);
                     if score > best.1 {
                         best = (Some(i), score);
                     }
@@ -185,6 +206,7 @@ mod tests {
                     host: String::new(),
                     shards: 3,
                     weight,
+                    disk_weight: 0,
                 })
                 .collect(),
         }

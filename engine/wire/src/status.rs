@@ -74,6 +74,8 @@ pub enum Status {
     /// The log of this master stopped at an error of its disk, and a person must restart it. Asking the same master again
     /// is in vain; whether a change that was under way happened shows after the restart.
     LogStopped = 31,
+    /// Many clients read this block, so this one should read a copy. The client handles it; no program sees it.
+    Redirected = 32,
 }
 
 /// Exit codes of the command line; one meaning each, for scripts.
@@ -129,7 +131,7 @@ pub struct Failure {
     pub status: Status,
     /// The failed action, its object, the reason, and what to do. Never contains a secret.
     pub message: String,
-    /// With [`Status::WrongEpoch`]: the ring to route by.
+    /// With [`Status::WrongEpoch`]: the ring to route by. With [`Status::Redirected`]: its one member to ask.
     pub ring: Option<Box<Ring>>,
 }
 

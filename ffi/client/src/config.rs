@@ -126,6 +126,7 @@ impl Config {
         (dialer.acts_for, dialer.interface) = (self.acts_for.clone(), self.interface);
         dialer.forwarded_for = self.forwarded_for;
         dialer.is_async_through = self.is_async_through;
+        dialer.follows_redirections = true;
         dialer
     }
 }

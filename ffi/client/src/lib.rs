@@ -72,6 +72,7 @@ pub use namespace::watch::Lease;
 pub use read::file::{AsyncFile, BlockLocation, BlockResidence};
 pub use stats::ClientStats;
 pub use transfer::copy::CopyTarget;
+pub use transfer::loader::LoadScope;
 pub use transfer::persist::Uploads;
 pub use transfer::residency::{Cached, EvictionMark};
 pub use write::writer::{AsyncWriter, CreateOptions, Written};

@@ -26,6 +26,9 @@ pub(crate) struct LoadArgs {
     /// Number of blocks that each worker requests in parallel; a small file is one block.
     #[arg(long, short, value_name = "N", default_value_t = citius_api::cache::BLOCKS_IN_FLIGHT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub(crate) jobs: u16,
+    /// Put a copy into the memory of every host that has a worker. The under-store is still read once.
+    #[arg(long)]
+    pub(crate) everywhere: bool,
     /// Drop the files from the cache again after this time, such as 12h or 7d.
     #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
     pub(crate) ttl: Option<Duration>,

@@ -14,7 +14,8 @@ use citius_client::{Client, JobKind, JobSpec};
 pub(crate) fn load(client: &Client, global: &GlobalArgs, args: &LoadArgs) -> Result<(), CliError> {
     let paths = expand(client, global, &args.paths, Matches::Outermost)?;
     let ttl = args.ttl.map(|duration| TtlActionFlag::Free.after(duration));
-    let spec = JobSpec { parallelism: args.jobs, ttl, ..JobSpec::new(JobKind::Load, paths) };
+    let spec =
+        JobSpec { parallelism: args.jobs, ttl, is_everywhere: args.everywhere, ..JobSpec::new(JobKind::Load, paths) };
     job::submit(client, global, &args.job, spec)
 }
 

@@ -69,6 +69,13 @@ fn drain(client: &Client, global: &GlobalArgs, listed: WorkerStatus) -> Result<W
     if listed.state == WorkerState::Down {
         return Err(down("is not running"));
     }
+    // While it hands its cache on, the other workers read from it.
+    let mut served_bytes = None;
+    let mut has_served_more = || {
+        let worker = client.cluster()?.workers.into_iter().find(|worker| worker.worker == id);
+        let bytes = worker.map(|worker| worker.counters.read_bytes);
+        Ok::<_, CliError>(std::mem::replace(&mut served_bytes, bytes) != bytes)
+    };
     let (mut status, mut noticed, mut busy) = (listed, Instant::now(), Instant::now());
     loop {
         status = client.drain_worker(&status)?;
@@ -77,6 +84,7 @@ fn drain(client: &Client, global: &GlobalArgs, listed: WorkerStatus) -> Result<W
             WorkerState::Down if status.holdings.files == 0 => return Ok(status),
             WorkerState::Down => return Err(down(&format!("has stopped before {files} ({bytes}) were saved"))),
             _ if status.holdings.files + status.writes + status.journal.unsynced_bytes > 0 => busy = Instant::now(),
+            _ if busy.elapsed() > global.timeout && has_served_more()? => busy = Instant::now(),
             _ if busy.elapsed() > global.timeout => {
                 let text = format!("no file needs worker {id}, but it has not stopped by itself: stop its process");
                 return Err(CliError::unavailable(text));
@@ -86,7 +94,10 @@ fn drain(client: &Client, global: &GlobalArgs, listed: WorkerStatus) -> Result<W
         if noticed.elapsed() >= NOTICE_INTERVAL && !global.quiet && !global.json {
             let failure = status.holdings.failure.as_ref().map(|failure| format!("; retrying after: {failure}"));
             let (writes, failure) = (counted(status.writes, "open file"), failure.unwrap_or_default());
-            eprint_line!("waiting for {files} ({bytes}) and {writes}{}", escape_unprintable(&failure));
+            match status.holdings.files + status.writes {
+                0 => eprint_line!("handing the cache on to the other workers"),
+                _ => eprint_line!("waiting for {files} ({bytes}) and {writes}{}", escape_unprintable(&failure)),
+            }
             noticed = Instant::now();
         }
         std::thread::sleep(DRAIN_POLL_INTERVAL);

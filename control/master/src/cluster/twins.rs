@@ -74,6 +74,7 @@ mod tests {
             host: "node".into(),
             shards: 1,
             weight: 1,
+            disk_weight: 0,
         };
         let here = Some([10, 0, 0, 1].into());
         let there = Some([10, 0, 0, 2].into());

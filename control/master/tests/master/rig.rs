@@ -123,6 +123,7 @@ pub(crate) fn member(worker: u64, incarnation: u64) -> Member {
         host: "here".into(),
         shards: 2,
         weight: 1 << 30,
+        disk_weight: 0,
     }
 }
 

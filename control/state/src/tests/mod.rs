@@ -67,6 +67,7 @@ fn member(worker: u64, incarnation: u64) -> Member {
         host: "host".to_owned(),
         shards: 2,
         weight: 1 << 30,
+        disk_weight: 0,
     }
 }
 

@@ -7,6 +7,7 @@ const TTL: Ttl = Ttl { duration_ms: 86_400_000, action: TtlAction::Delete };
 
 fn spec() -> JobSpec {
     JobSpec {
+        is_everywhere: false,
         targets: vec!["/b".into()],
         write_type: Some(WriteType::Through),
         read_type: Some(ReadType::CachePromote),

@@ -62,6 +62,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Resident => either::<Resident>(head),
         Kind::Map => either::<Map>(head),
         Kind::MapFile => either::<MapFile>(head),
+        Kind::FindSource => either::<FindSource>(head),
         Kind::ReadAhead => either::<ReadAhead>(head),
         Kind::MapWrite => either::<MapWrite>(head),
         Kind::Counters => either::<CountersRequest>(head),
@@ -321,6 +322,11 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<MapFile>("map_file", Ok(Done {}), &[]);
     s.ask("read_ahead", &ReadAhead { handle, length: 8192, offset: 4096 }, &[]);
     s.answer::<ReadAhead>("read_ahead", Ok(Done {}), &[]);
+    let file = Attach { capability: vec![7; 40] };
+    s.ask("find_source", &FindSource { file, index: 1, copier: WorkerId(2), failed: vec![WorkerId(3)] }, &[]);
+    s.answer::<FindSource>("find_source", Ok(FoundSource { worker: WorkerId(4), depth: 5 }), &[]);
+    s.ask("read.if_copied", &Read { mode: ReadMode::IfCopied, ..read() }, &[]);
+    s.ask("read.copy", &Read { mode: ReadMode::Copy, ..read() }, &[]);
     s.ask("map_write", &MapWrite { handle, index: 1 }, &[]);
     s.answer::<MapWrite>("map_write", Ok(Done {}), &[]);
     s.ask("counters", &CountersRequest {}, &[]);
@@ -405,6 +411,7 @@ fn member(worker: u64) -> Member {
         host: "host-1".into(),
         shards: 3,
         weight: 1 << 30,
+        disk_weight: 0,
     }
 }
 

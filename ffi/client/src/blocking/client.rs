@@ -243,13 +243,14 @@ impl Client {
         next: impl FnMut(bool) -> Option<T>,
         done: impl FnMut(T, Result<u64, Error>),
     ) {
-        self.load_all_while(blocks_in_flight_max, next, done, &|| true);
+        self.load_all_while(crate::LoadScope::Owners, blocks_in_flight_max, next, done, &|| true);
     }
 
     /// As [`Client::load_all`], but returns as soon as `should_continue` is false, also in the middle of a file. `done` is
     /// not called for unfinished files.
     pub fn load_all_while<T: AsRef<str>>(
         &self,
+        scope: crate::LoadScope,
         blocks_in_flight_max: usize,
         mut next: impl FnMut(bool) -> Option<T>,
         mut done: impl FnMut(T, Result<u64, Error>),
@@ -268,7 +269,7 @@ impl Client {
                 pause = None;
             }
         });
-        let load = self.0.load_all(blocks_in_flight_max, paths).for_each(|(file, loaded)| {
+        let load = self.0.load_all_in(scope, blocks_in_flight_max, paths).for_each(|(file, loaded)| {
             unfinished.update(|count| count - 1);
             done(file, loaded);
             future::ready(())

@@ -2,11 +2,10 @@
 
 use crate::config::{Local, RINGS_MAX};
 use citius_rpc::{Address, Checkout, Deadline, Fault, Peer, Peers, Usage};
-use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Epoch, Member, Owner, Place, Ring, WorkerId};
 use core::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{Mutex, RwLock};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -81,14 +80,37 @@ impl Routes {
         self.members[owner.member].is_local.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn has_local_owner(&self, place: Place, index: u32) -> bool {
+        self.owner(place, index).is_some_and(|owner| self.is_local(owner))
+    }
+
     /// A worker whose Unix socket is used.
     pub(crate) fn local_member(&self) -> Option<usize> {
         self.members.iter().position(|member| member.is_local.load(Ordering::Relaxed))
     }
 
+    /// The worker of this host that would keep an extra copy of a block; `None` if there is none, or the owner is here.
+    pub(crate) fn local_copier(&self, place: Place, index: u32) -> Option<WorkerId> {
+        let member = self.local_member()?;
+        (!self.has_local_owner(place, index)).then(|| self.ring.members[member].worker)
+    }
+
+    /// The shards that the clients of each host ask for an extra copy of a block.
+    pub(crate) fn copiers(&self, place: Place, index: u32) -> impl Iterator<Item = (WorkerId, u16)> {
+        let mut hosts =
+            BTreeSet::from_iter(self.owner(place, index).map(|owner| &self.ring.members[owner.member].host));
+        let first_of_hosts = self.ring.members.iter().filter(move |member| hosts.insert(&member.host));
+        first_of_hosts.map(move |member| (member.worker, member.shard_of(place, index)))
+    }
+
+    /// The shard of a worker that would hold a block, if the worker is a member.
+    pub(crate) fn copy_holder(&self, worker: WorkerId, place: Place, index: u32) -> Option<Owner> {
+        Some(self.ring.copy_holder(self.shard(worker, 0)?.member, place, index))
+    }
+
     /// Memory of all workers.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.ring.members.iter().map(|member| member.weight * PAGE_BYTES as u64).sum()
+        self.ring.members.iter().map(Member::memory_bytes).sum()
     }
 
     /// Memory of the workers whose Unix sockets are used.
@@ -96,7 +118,7 @@ impl Routes {
         let members = self.ring.members.iter().zip(&self.members);
         members
             .filter(|(_, routes)| routes.is_local.load(Ordering::Relaxed))
-            .map(|(member, _)| member.weight * PAGE_BYTES as u64)
+            .map(|(member, _)| member.memory_bytes())
             .sum()
     }
 
@@ -208,6 +230,7 @@ mod tests {
                 host: host.into(),
                 shards: 2,
                 weight: 1,
+                disk_weight: 0,
             }],
         }
     }

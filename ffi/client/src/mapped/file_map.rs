@@ -15,7 +15,7 @@ use crate::config::{MAPS_IN_FLIGHT_MAX, READ_PIECE_BYTES};
 use crate::error::Error;
 use crate::mapped::mapping::{PlaceError, Region, Reservation};
 use crate::mapped::reads::map_error;
-use crate::read::dispatch::{Tracked, dispatch};
+use crate::read::dispatch::{Target, Tracked, dispatch};
 use crate::read::file::{AsyncFile, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
 use crate::read::version::Version;
@@ -184,10 +184,10 @@ impl FileState {
     async fn request_shared(&self, version: &Version, index: u32) -> Result<Option<(OwnedFd, Mapped)>, Error> {
         let client = &*self.client;
         let routes = version.routes(client, client.deadline()).await?;
-        let is_local = routes.owner(version.place(), index).is_some_and(|owner| routes.is_local(owner));
-        let (mode, holder) = match (is_local, version.is_in_memory_only()) {
-            (true, true) => (MapMode::Complete, None),
-            (true, false) => (MapMode::Copy, None),
+        let is_local = routes.has_local_owner(version.place(), index);
+        let (mode, target) = match (is_local, version.is_in_memory_only()) {
+            (true, true) => (MapMode::Complete, Target::Block(index)),
+            (true, false) => (MapMode::Copy, Target::Block(index)),
             (false, true) => return Ok(None),
             (false, false) => {
                 let member = routes.local_member().ok_or_else(|| {
@@ -197,10 +197,10 @@ impl FileState {
                     )
                 })?;
                 let shard = routes.ring().copy_holder(member, version.place(), index).shard;
-                (MapMode::Copy, Some((routes.ring().members[member].worker, shard)))
+                (MapMode::Copy, Target::Shard(routes.ring().members[member].worker, shard))
             }
         };
-        let request = MapRequest { index, mode, holder, mapped: None };
+        let request = MapRequest { index, mode, target, mapped: None };
         self.request_memory(version, request, client.transfer_deadline()).await
     }
 }

@@ -7,7 +7,7 @@ use crate::mapped::access_pattern::{AccessPattern, MAP_BYTES_MIN, ReadMethod, wa
 use crate::mapped::blocks::Slot;
 use crate::mapped::mapping::{BadSector, MapError, MappedBlock, Touch};
 use crate::mapped::view::View;
-use crate::read::dispatch::{Tracked, dispatch};
+use crate::read::dispatch::{Target, Tracked, dispatch};
 use crate::read::file::{BlockSpan, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
 use crate::read::version::Version;
@@ -322,7 +322,8 @@ impl FileState {
         }
         *last_failure = None;
         let mapped = self.request_map(version, index, slot, MapMode::Complete, deadline).await;
-        let absent = || Error::new(Status::Internal, "the worker mapped a block but sent no descriptor");
+        let absent =
+            || Error::new(Status::Unsupported, "cannot map: the worker of this host has no copy; use a read instead");
         mapped.and_then(|block| block.ok_or_else(absent)).inspect_err(|error| {
             // A timeout of this call says nothing about calls with later deadlines.
             if deadline.remaining().is_some() {
@@ -349,8 +350,8 @@ impl FileState {
         }
     }
 
-    /// Maps a block. Returns `None` if the worker does not hold all of it in [`MapMode::Resident`]. The caller holds
-    /// `map_lock`.
+    /// Maps a block. Returns `None` if the worker does not hold all of it in [`MapMode::Resident`], or makes no extra
+    /// copy of it. The caller holds `map_lock`.
     async fn request_map(
         &self,
         version: &Version,
@@ -359,7 +360,10 @@ impl FileState {
         mode: MapMode,
         deadline: Deadline,
     ) -> Result<Option<Arc<MappedBlock>>, Error> {
-        let request = MapRequest { index, mode, holder: None, mapped: None };
+        let copier = version.local_copier(&*version.routes(&self.client, deadline).await?, index);
+        let mode = if copier.is_some() && mode == MapMode::Complete { MapMode::CopyIfRoom } else { mode };
+        let target = copier.map_or(Target::Block(index), |worker| Target::Copy(worker, index));
+        let request = MapRequest { index, mode, target, mapped: None };
         let Some((descriptor, mapped)) = self.request_memory(version, request, deadline).await? else {
             return Ok(None);
         };
@@ -372,8 +376,8 @@ impl FileState {
         let block = Arc::new(block);
         self.client.blocks.insert(slot, block.clone(), &self.client.stats);
         let routes = version.routes(&self.client, deadline).await?;
-        if let Some(owner) = routes.owner(version.place(), index).filter(|owner| routes.is_local(*owner)) {
-            self.client.listen_for_recalls(routes.peer(owner, &self.client.peers));
+        if let Some(holder) = target.shard(&routes, version).filter(|holder| routes.is_local(*holder)) {
+            self.client.listen_for_recalls(routes.peer(holder, &self.client.peers));
         }
         Ok(Some(block))
     }
@@ -424,16 +428,17 @@ impl FileState {
         }
     }
 
-    /// Whether this client maps the block at an offset, once it reads much of it.
+    /// Whether this client maps the block at an offset from its owner, once it reads much of it.
     pub(crate) async fn can_map(&self, version: &Version, offset: u64) -> Result<bool, Error> {
         let index = (offset / u64::from(version.info.block_bytes)) as u32;
-        Ok(self.client.config.map && self.is_local(version, index, self.client.deadline()).await?)
+        let routes = version.routes(&self.client, self.client.deadline()).await?;
+        Ok(self.client.config.map && routes.has_local_owner(version.place(), index))
     }
 
-    /// Whether requests to the owner of a block use its Unix socket.
+    /// Whether a worker whose Unix socket is used owns a block, or may copy it.
     async fn is_local(&self, version: &Version, index: u32, deadline: Deadline) -> Result<bool, Error> {
         let routes = version.routes(&self.client, deadline).await?;
-        Ok(routes.owner(version.place(), index).is_some_and(|owner| routes.is_local(owner)))
+        Ok(routes.has_local_owner(version.place(), index) || version.local_copier(&routes, index).is_some())
     }
 }
 

@@ -143,7 +143,7 @@ impl ClientInner {
     async fn load_siblings(&self, directory: &NamespacePath, names: &[String], reason: LoadReason) {
         let paths = names.iter().map(|name| Ok(directory.join(name)?)).collect();
         let load = |opened: Result<Version, _>| async move {
-            let request = vec![Tracked::new(LoadRequest { index: 0, reason })];
+            let request = vec![Tracked::new(LoadRequest::at_owner(0, reason))];
             let loaded = async { dispatch(self, &opened?, request, self.deadline()).await }.await;
             let mut prefetcher = self.prefetcher.lock();
             prefetcher.files_in_flight -= 1;

@@ -30,6 +30,23 @@ pub(crate) enum Target {
     Block(u32),
     /// This shard. The request is dropped if its worker left the ring.
     Shard(WorkerId, u16),
+    /// This worker, for an extra copy of this block. It gets one attempt, whose failure is no error.
+    Copy(WorkerId, u32),
+}
+
+impl Target {
+    /// `None` if the ring lacks it.
+    pub(crate) fn shard(self, routes: &Routes, version: &Version) -> Option<Owner> {
+        match self {
+            Self::Block(index) => routes.owner(version.place(), index),
+            Self::Shard(worker, shard) => routes.shard(worker, shard),
+            Self::Copy(worker, index) => routes.copy_holder(worker, version.place(), index),
+        }
+    }
+
+    fn is_copy(self) -> bool {
+        matches!(self, Self::Copy(..))
+    }
 }
 
 /// A request to one shard, and what to do with the reply.
@@ -42,7 +59,20 @@ pub(crate) trait ShardRequest: Send {
         true
     }
 
+    /// Called before each attempt.
+    fn choose_target(&mut self, _: &Routes, _: &Version) {}
+
     fn target(&self) -> Target;
+
+    /// Called after `Redirected`. Returns whether to send the request again, to its new target.
+    fn redirect(&mut self, _: &Routes, _: &Version, _holder: WorkerId) -> bool {
+        false
+    }
+
+    /// Called after a [`Target::Copy`] has failed. Returns whether to send the request to the owner; else it is dropped.
+    fn turn_to_owner(&mut self, _: &Version) -> bool {
+        false
+    }
 
     /// Queues exactly one frame.
     fn queue(&self, channel: &mut Channel, handle: Handle, capability: &[u8]);
@@ -66,13 +96,21 @@ pub(crate) trait ShardRequest: Send {
 pub(crate) struct Tracked<R> {
     request: R,
     owner: Owner,
+    /// Whether this attempt is the one that a [`Target::Copy`] gets.
+    is_at_copy: bool,
     is_in_flight: bool,
     is_done: bool,
 }
 
 impl<R> Tracked<R> {
     pub(crate) fn new(request: R) -> Self {
-        Self { request, owner: Owner { member: usize::MAX, shard: 0 }, is_in_flight: false, is_done: false }
+        Self {
+            request,
+            owner: Owner { member: usize::MAX, shard: 0 },
+            is_at_copy: false,
+            is_in_flight: false,
+            is_done: false,
+        }
     }
 }
 
@@ -131,15 +169,21 @@ pub(crate) fn no_worker_running() -> Error {
 fn assign<R: ShardRequest>(routes: &Routes, version: &Version, requests: &mut [Tracked<R>]) -> Option<usize> {
     for tracked in requests.iter_mut().filter(|tracked| !tracked.is_done) {
         tracked.is_in_flight = false;
-        match tracked.request.target() {
-            Target::Block(index) => tracked.owner = routes.owner(version.place(), index)?,
-            Target::Shard(worker, shard) => match routes.shard(worker, shard) {
-                Some(owner) => tracked.owner = owner,
-                None => tracked.is_done = true,
-            },
+        tracked.request.choose_target(routes, version);
+        // Either its copy has failed it, or its worker has left.
+        let has_no_copy = |target: Target| target.is_copy() && target.shard(routes, version).is_none();
+        if tracked.is_at_copy || has_no_copy(tracked.request.target()) {
+            tracked.is_done = !tracked.request.turn_to_owner(version);
+        }
+        let target = tracked.request.target();
+        tracked.is_at_copy = target.is_copy();
+        match (target.shard(routes, version), target) {
+            (Some(owner), _) => tracked.owner = owner,
+            (None, Target::Block(_)) => return None,
+            (None, _) => tracked.is_done = true,
         }
     }
-    requests.sort_by_key(|tracked| (tracked.is_done, tracked.owner.member, tracked.owner.shard));
+    requests.sort_by_key(|tracked| (tracked.is_done, tracked.owner.member, tracked.owner.shard, tracked.is_at_copy));
     Some(requests.partition_point(|tracked| !tracked.is_done))
 }
 
@@ -159,7 +203,9 @@ impl Attempt<'_> {
             return self.run_pipeline(requests, deadline).await;
         }
         let mut pipelines = Vec::new();
-        for of_owner in requests.chunk_by_mut(|one, other| one.owner == other.owner) {
+        for of_owner in
+            requests.chunk_by_mut(|one, other| one.owner == other.owner && one.is_at_copy == other.is_at_copy)
+        {
             pipelines.push(self.run_pipeline(of_owner, deadline));
         }
         join_all(pipelines).await;
@@ -175,16 +221,18 @@ impl Attempt<'_> {
             let message = format!("the worker at {name} is not on this host: its blocks cannot be mapped");
             Error::new(Status::Unsupported, message)
         };
+        let of_copy = Mutex::default();
+        let errors = if requests[0].is_at_copy { &of_copy } else { &self.outcome };
         match self.routes.checkout(owner, peers, usage, deadline).await {
             _ if R::LOCAL_ONLY && !self.routes.is_local(owner) => {
-                self.outcome.lock().fatal.get_or_insert_with(not_local);
+                errors.lock().fatal.get_or_insert_with(not_local);
             }
             Ok(mut channel) => {
                 if let Err(fault) = self.exchange(&mut channel, requests, deadline).await {
-                    self.outcome.lock().record(fault, channel.peer(), channel.was_idle());
+                    errors.lock().record(fault, channel.peer(), channel.was_idle());
                 }
             }
-            Err(fault) => self.outcome.lock().record(fault, &self.routes.peer(owner, peers), false),
+            Err(fault) => errors.lock().record(fault, &self.routes.peer(owner, peers), false),
         }
     }
 
@@ -230,13 +278,21 @@ impl Attempt<'_> {
                     (tracked.is_done, deadline) = (true, deadline.renewed());
                     self.outcome.lock().renewed_deadline = Some(deadline);
                 }
-                Err(Fault::Corrupt { .. }) if tracked.request.prepare_refetch() => add(&self.client.stats.refetches, 1),
+                Err(Fault::Corrupt { .. }) if tracked.request.prepare_refetch() => {
+                    tracked.is_at_copy = false;
+                    add(&self.client.stats.refetches, 1);
+                }
+                Err(Fault::Failed(Failure { status: Status::Redirected, ring: Some(ring), .. }))
+                    if let [holder] = &ring.members[..]
+                        && tracked.request.redirect(self.routes, self.version, holder.worker) => {}
                 Err(fault) if fault.is_answer() => {
                     if fault.status() == Status::CapabilityExpired {
                         channel.forget(self.version.handle_key());
                     }
                     add(&self.client.stats.wrong_epochs, (fault.status() == Status::WrongEpoch).into());
-                    self.outcome.lock().record(fault, channel.peer(), false);
+                    if !tracked.is_at_copy || fault.status() == Status::CapabilityExpired {
+                        self.outcome.lock().record(fault, channel.peer(), false);
+                    }
                 }
                 Err(fault) => return Err(fault),
             }

@@ -653,7 +653,7 @@ fn split_by_blocks<'a>(
 pub(crate) async fn load_blocks(client: &ClientInner, version: &Version, indexes: Vec<u32>) -> Result<(), Error> {
     for part in indexes.chunks(LOAD_BLOCKS_MAX) {
         let requests =
-            part.iter().map(|&index| Tracked::new(LoadRequest { index, reason: LoadReason::Requested })).collect();
+            part.iter().map(|&index| Tracked::new(LoadRequest::at_owner(index, LoadReason::Requested))).collect();
         dispatch(client, version, requests, client.transfer_deadline()).await?;
     }
     Ok(())

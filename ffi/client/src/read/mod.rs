@@ -4,6 +4,7 @@ pub(crate) mod dispatch;
 pub(crate) mod file;
 mod pieces;
 mod posix;
+pub(crate) mod route;
 pub(crate) mod shard_requests;
 pub(crate) mod stale_versions;
 pub(crate) mod version;

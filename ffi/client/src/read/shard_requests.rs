@@ -1,6 +1,8 @@
 //! The requests that files send to shards: reading, mapping, loading and freeing blocks, and listing what is resident.
 
+use crate::cluster::routes::Routes;
 use crate::read::dispatch::{ShardRequest, Target};
+use crate::read::route::Route;
 use crate::read::version::Version;
 use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Fault};
@@ -23,6 +25,8 @@ pub(crate) struct ReadRequest<'a> {
     buffer: &'a mut [u8],
     mode: ReadMode,
     is_whole_file: bool,
+    /// `None` until the first attempt.
+    route: Option<Route>,
 }
 
 impl<'a> ReadRequest<'a> {
@@ -35,7 +39,27 @@ impl<'a> ReadRequest<'a> {
         debug_assert!(offset + buffer.len() as u64 <= block_end);
         let index = (offset / u64::from(version.info.block_bytes)) as u32;
         let is_whole_file = buffer.len() as u64 == version.info.length;
-        Self { stats, index, start, end, skip_bytes: (offset - start) as usize, buffer, mode, is_whole_file }
+        Self {
+            stats,
+            index,
+            start,
+            end,
+            skip_bytes: (offset - start) as usize,
+            buffer,
+            mode,
+            is_whole_file,
+            route: None,
+        }
+    }
+
+    fn route(&self) -> Route {
+        self.route.unwrap_or(Route::Owner)
+    }
+
+    /// Later reads of the block take this route too.
+    fn keep_route(&mut self, version: &Version, route: Route) {
+        self.route = Some(route);
+        version.redirections.lock().insert(self.index, route);
     }
 
     fn length(&self) -> u32 {
@@ -44,8 +68,29 @@ impl<'a> ReadRequest<'a> {
 }
 
 impl ShardRequest for ReadRequest<'_> {
+    fn choose_target(&mut self, routes: &Routes, version: &Version) {
+        self.route.get_or_insert_with(|| {
+            let redirected = version.redirections.lock().get(&self.index).copied();
+            redirected.or_else(|| version.local_copier(routes, self.index).map(Route::OwnHost)).unwrap_or(Route::Owner)
+        });
+    }
+
     fn target(&self) -> Target {
-        Target::Block(self.index)
+        self.route().target(self.index)
+    }
+
+    fn redirect(&mut self, routes: &Routes, version: &Version, holder: WorkerId) -> bool {
+        let is_expected = self.route() == Route::Owner;
+        self.keep_route(version, Route::Holder(version.local_copier(routes, self.index).unwrap_or(holder)));
+        is_expected
+    }
+
+    fn turn_to_owner(&mut self, version: &Version) -> bool {
+        match self.route() {
+            Route::Holder(_) => self.keep_route(version, Route::OwnerAfterAll),
+            _ => self.route = Some(Route::Owner),
+        }
+        true
     }
 
     fn needs_handle(&self) -> bool {
@@ -53,7 +98,8 @@ impl ShardRequest for ReadRequest<'_> {
     }
 
     fn queue(&self, channel: &mut Channel, handle: Handle, capability: &[u8]) {
-        let (length, mode) = (self.length(), self.mode);
+        let length = self.length();
+        let mode = self.route().mode(self.mode);
         if self.is_whole_file {
             channel.queue(&Get { file: Attach { capability: capability.to_vec() }, length, mode });
         } else {
@@ -82,12 +128,12 @@ impl ShardRequest for ReadRequest<'_> {
     }
 }
 
-/// Maps a block. `mapped` stays `None` if the worker does not hold all of it in [`MapMode::Resident`], or left the ring.
+/// Maps a block. `mapped` stays `None` if the worker does not hold all of it in [`MapMode::Resident`], has left the
+/// ring, or cannot serve a [`Target::Copy`].
 pub(crate) struct MapRequest {
     pub(crate) index: u32,
     pub(crate) mode: MapMode,
-    /// The shard that keeps a copy, in [`MapMode::Copy`]. Otherwise the owner is asked.
-    pub(crate) holder: Option<(WorkerId, u16)>,
+    pub(crate) target: Target,
     pub(crate) mapped: Option<(OwnedFd, Mapped)>,
 }
 
@@ -95,7 +141,7 @@ impl ShardRequest for MapRequest {
     const LOCAL_ONLY: bool = true;
 
     fn target(&self) -> Target {
-        self.holder.map_or(Target::Block(self.index), |(worker, shard)| Target::Shard(worker, shard))
+        self.target
     }
 
     fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
@@ -116,6 +162,13 @@ impl ShardRequest for MapRequest {
 pub(crate) struct LoadRequest {
     pub(crate) index: u32,
     pub(crate) reason: LoadReason,
+    pub(crate) target: Target,
+}
+
+impl LoadRequest {
+    pub(crate) fn at_owner(index: u32, reason: LoadReason) -> Self {
+        Self { index, reason, target: Target::Block(index) }
+    }
 }
 
 impl ShardRequest for LoadRequest {
@@ -124,7 +177,7 @@ impl ShardRequest for LoadRequest {
     }
 
     fn target(&self) -> Target {
-        Target::Block(self.index)
+        self.target
     }
 
     fn queue(&self, channel: &mut Channel, _: Handle, capability: &[u8]) {

@@ -5,6 +5,7 @@ use crate::cluster::routes::Routes;
 use crate::error::Error;
 use crate::mapped::blocks::SlotTable;
 use crate::namespace::cache::Query;
+use crate::read::route::Route;
 use crate::stats::add;
 use citius_rpc::Deadline;
 use citius_wire::units::{block_count, block_length, is_block_bytes};
@@ -14,6 +15,7 @@ use citius_wire::{
 };
 use core::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 /// A version of a file, and its replacement if the file changed before any byte of this version was returned.
@@ -30,6 +32,8 @@ pub(crate) struct Version {
     pub(crate) is_pinned: AtomicBool,
     /// The newer version that readers switched to.
     pub(crate) replacement: OnceLock<Box<Version>>,
+    /// By block: where reads go since its owner has redirected one.
+    pub(crate) redirections: Mutex<BTreeMap<u32, Route>>,
     place: Place,
     access: Mutex<ReadAccess>,
 }
@@ -94,6 +98,7 @@ impl Version {
             is_in_bucket: opened.is_in_bucket,
             is_pinned: AtomicBool::new(false),
             replacement: OnceLock::new(),
+            redirections: Mutex::default(),
             place: opened.place,
             access: Mutex::new(access),
         })
@@ -134,6 +139,12 @@ impl Version {
     /// Whether the file is `must-cache`. Its blocks are then located by the ring of its epoch, not by the newest.
     pub(crate) fn is_in_memory_only(&self) -> bool {
         !matches!(self.access.lock().persistence, Persistence::Persisted | Persistence::Pending)
+    }
+
+    /// As [`Routes::local_copier`], if reading this version may make extra copies.
+    pub(crate) fn local_copier(&self, routes: &Routes, index: u32) -> Option<WorkerId> {
+        let may_copy = self.info.persistence == Persistence::Persisted && self.read_type != ReadType::NoCache;
+        may_copy.then(|| routes.local_copier(self.place, index))?
     }
 
     /// The ring that locates the blocks.

@@ -11,13 +11,13 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::retry::Retry;
 use crate::error::Error;
 use crate::namespace::parse_path;
-use crate::read::dispatch::{Tracked, dispatch_retrying};
+use crate::read::dispatch::{Target, Tracked, dispatch, dispatch_retrying};
 use crate::read::file::AsyncFile;
 use crate::read::shard_requests::LoadRequest;
 use crate::read::version::Version;
-use citius_wire::{LoadReason, Status};
+use citius_wire::{LoadReason, Persistence, Status};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use futures::{Stream, StreamExt as _, future, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -25,6 +25,17 @@ use std::sync::Arc;
 const OPENS_MAX: usize = 128;
 /// Blocks requested at the same time, whatever the caller allows. More would only wait in the sockets.
 const BLOCKS_IN_FLIGHT_MAX: usize = 1024;
+/// Blocks of one file that go to every host at the same time. Each takes a connection to every host.
+const SPREADING_BLOCKS_MAX: usize = 4;
+
+/// The workers that a load fills.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoadScope {
+    /// The owner of each block.
+    Owners,
+    /// Also one worker on every other host. A file that is not persisted fails with `Unsupported`.
+    Everywhere,
+}
 
 impl AsyncClient {
     /// Loads many files into the memory of their workers, with at most `blocks_in_flight_max` blocks requested at the same time.
@@ -36,7 +47,18 @@ impl AsyncClient {
         blocks_in_flight_max: usize,
         paths: Paths,
     ) -> impl Stream<Item = (T, Result<u64, Error>)> + use<T, Paths> {
-        let loader = Arc::new(Loader { client: Arc::clone(&self.0), loaded: 0.into(), is_cluster_down: false.into() });
+        self.load_all_in(LoadScope::Owners, blocks_in_flight_max, paths)
+    }
+
+    /// As [`AsyncClient::load_all`], with a choice of the workers.
+    pub fn load_all_in<T: AsRef<str>, Paths: Stream<Item = T>>(
+        &self,
+        scope: LoadScope,
+        blocks_in_flight_max: usize,
+        paths: Paths,
+    ) -> impl Stream<Item = (T, Result<u64, Error>)> + use<T, Paths> {
+        let loader =
+            Arc::new(Loader { client: Arc::clone(&self.0), scope, loaded: 0.into(), is_cluster_down: false.into() });
         paths
             .ready_chunks(OPENS_MAX)
             .then(move |files| Arc::clone(&loader).open(files))
@@ -52,6 +74,7 @@ impl AsyncClient {
 /// The state that the files of one call share.
 struct Loader {
     client: Arc<ClientInner>,
+    scope: LoadScope,
     /// Blocks loaded so far.
     loaded: AtomicU64,
     /// Whether the last block has used up its retries. Then the next get none, or thousands of files would each wait as long.
@@ -94,7 +117,7 @@ impl Loader {
             let result = dispatch_retrying(
                 client,
                 version,
-                vec![Tracked::new(LoadRequest { index, reason: LoadReason::Requested })],
+                vec![Tracked::new(LoadRequest::at_owner(index, LoadReason::Requested))],
                 retry,
             )
             .await;
@@ -106,6 +129,23 @@ impl Loader {
                 return result.map(drop);
             }
         }
+    }
+
+    /// Has every host copy the blocks of a file that its owners have loaded.
+    async fn spread(&self, version: &Version) -> Result<(), Error> {
+        let client = &self.client;
+        if version.info.persistence != Persistence::Persisted {
+            let message = "only persisted files are copied to every host: run `citius persist` first";
+            return Err(Error::new(Status::Unsupported, message).with_path(&version.path));
+        }
+        let routes = &version.routes(client, client.deadline()).await?;
+        let spread_block = |index| async move {
+            let copy =
+                |(worker, shard)| LoadRequest { index, reason: LoadReason::Copy, target: Target::Shard(worker, shard) };
+            let requests = routes.copiers(version.place(), index).map(copy).map(Tracked::new).collect();
+            dispatch(client, version, requests, client.transfer_deadline()).await.map(drop)
+        };
+        stream::iter(0..version.block_count()).map(Ok).try_for_each_concurrent(SPREADING_BLOCKS_MAX, spread_block).await
     }
 }
 
@@ -136,6 +176,11 @@ impl<T> FileLoad<T> {
             (_, Some(error)) => Err(error),
             (file, None) => file.as_ref().map(AsyncFile::len).map_err(Error::clone),
         };
-        Some((item, result))
+        match (&self.file, result, self.loader.scope) {
+            (Ok(file), Ok(length), LoadScope::Everywhere) => {
+                Some((item, self.loader.spread(file.0.current()).await.map(|()| length)))
+            }
+            (_, result, _) => Some((item, result)),
+        }
     }
 }

@@ -137,6 +137,7 @@ impl Server {
                 host: host.to_owned(),
                 shards: SHARDS,
                 weight: MEMORY_BYTES / PAGE_BYTES as u64,
+                disk_weight: 0,
             });
         }
         let server = Self { state, master, members, _dir: dir };
@@ -503,7 +504,7 @@ impl Session<'_> {
         assert!(self.is_unix);
         let right = self.right(map.handle);
         let stored = match map.mode {
-            MapMode::Copy => self.content(&right)?,
+            MapMode::Copy | MapMode::CopyIfRoom => self.content(&right)?,
             MapMode::Resident | MapMode::Complete => self.stored(&right, map.index)?,
         };
         let mut partial = self.state.partial.lock().unwrap();

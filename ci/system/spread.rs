@@ -1,0 +1,225 @@
+//! Extra copies on the hosts of readers, and a cache that follows the cluster. Hosts differ by their names only.
+
+use crate::bucket::Prefix;
+use crate::cluster::worker_with;
+use crate::distant::relay;
+use crate::support::{Process, noise, poll, random};
+use citius_client::{Client, Config, Local};
+use std::collections::BTreeSet;
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+const MIB: usize = 1 << 20;
+/// Two blocks, which take five requests.
+const MODEL_BYTES: usize = 70 * MIB + 5;
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A bucket at `/lake`, and workers on the hosts `h0`, `h1` and so on.
+struct Hosts {
+    workers: Vec<Process>,
+    master: Process,
+    files: Vec<Vec<u8>>,
+    /// The requests for the content of these files.
+    fetches: Arc<AtomicUsize>,
+    _prefix: Prefix,
+}
+
+impl Hosts {
+    fn new(name: &str, hosts: usize, lengths: &[usize]) -> Self {
+        let prefix = Prefix::new(name);
+        let files: Vec<_> = lengths.iter().zip(0..).map(|(length, seed)| noise(*length, seed)).collect();
+        prefix.put_all(files.iter().enumerate().map(|(number, bytes)| (format!("file{number}"), bytes.clone())));
+        let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+        let fetches = Arc::default();
+        let endpoint = count_fetches(prefix.endpoint().replace("http://", ""), Arc::clone(&fetches));
+        prefix.mount_through(&endpoint, &master, "/lake", &[]);
+        let mut this = Self { workers: Vec::new(), master, files, fetches, _prefix: prefix };
+        this.add_workers(hosts, &[]);
+        this
+    }
+
+    /// Returns when all workers know each other.
+    fn add_workers(&mut self, count: usize, flags: &[&str]) {
+        for _ in 0..count {
+            let host = format!("--host-name=h{}", self.workers.len());
+            self.workers.push(worker_with(&self.master, None, &[&[&*host], flags].concat()));
+        }
+        let client = self.master.client();
+        poll("the workers have one view", || {
+            let workers = client.cluster().unwrap().workers.into_iter().filter(|worker| worker.live);
+            let versions: BTreeSet<_> = workers.map(|worker| worker.view_version).collect();
+            if versions.len() == 1 { Ok(()) } else { Err(format!("{versions:?}")) }
+        });
+    }
+
+    /// A new client on a host; `None` for one without a worker.
+    fn client(&self, host: Option<usize>) -> Client {
+        let local = if host.is_some() { Local::Auto } else { Local::Never };
+        let host_name = host.map(|host| format!("h{host}"));
+        self.master.client_with(Config { local, host_name, timeout: TIMEOUT, ..Config::default() })
+    }
+
+    fn read(&self, client: &Client, number: usize) {
+        let file = client.open(&format!("/lake/file{number}")).unwrap();
+        for (expected, offset) in self.files[number].chunks(MIB).zip((0..).step_by(MIB)) {
+            let mut bytes = vec![0; expected.len()];
+            file.read_exact_at(&mut bytes, offset).unwrap();
+            assert!(bytes == expected, "file {number} at {offset}");
+        }
+    }
+
+    /// Reads all files with a new client, and returns the bytes that it has got from other hosts.
+    fn read_all(&self, host: Option<usize>) -> u64 {
+        let client = self.client(host);
+        (0..self.files.len()).for_each(|number| self.read(&client, number));
+        client.stats().tcp_bytes
+    }
+
+    /// Those since the last call.
+    fn fetches(&self) -> usize {
+        self.fetches.swap(0, Relaxed)
+    }
+
+    fn load(&self) {
+        self.master.run(&["load", "/lake"]);
+        assert!(self.fetches() >= self.files.len());
+    }
+
+    /// The hosts that do not own the first block of the first file.
+    fn others(&self) -> Vec<usize> {
+        let owner = self.client(None).open("/lake/file0").unwrap().locations(0..1).unwrap().remove(0).host;
+        (0..self.workers.len()).filter(|host| format!("h{host}") != owner).collect()
+    }
+}
+
+/// Starts a proxy, and returns its endpoint.
+fn count_fetches(store: String, fetches: Arc<AtomicUsize>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let store = TcpStream::connect(&store).unwrap();
+            let fetches = Arc::clone(&fetches);
+            relay(&store, &client, |_| {});
+            relay(&client, &store, move |line| {
+                let is_fetch = line.starts_with("GET ") && line.contains("/file") && !line.contains('?');
+                fetches.fetch_add(is_fetch.into(), Relaxed);
+            });
+        }
+    });
+    endpoint
+}
+
+#[test]
+fn a_host_keeps_what_it_reads() {
+    let hosts = Hosts::new("keeps", 3, &[MODEL_BYTES, 100_000, 3 * MIB]);
+    hosts.load();
+    for host in hosts.others() {
+        assert!((1..MODEL_BYTES as u64 / 4).contains(&hosts.read_all(Some(host))));
+        // This copies the small file.
+        hosts.read_all(Some(host));
+        assert_eq!(hosts.read_all(Some(host)), 0);
+    }
+    assert_eq!(hosts.fetches(), 0);
+}
+
+#[test]
+fn a_load_everywhere_reads_the_store_once() {
+    let hosts = Hosts::new("everywhere", 3, &[MODEL_BYTES, 1000, 0]);
+    hosts.master.run(&["load", "--everywhere", "/lake"]);
+    assert_eq!([0, 1, 2].map(|host| hosts.read_all(Some(host))), [0; 3]);
+    assert_eq!(hosts.fetches(), 6);
+}
+
+#[test]
+fn hosts_that_map_a_cold_model_together_read_the_store_once() {
+    let hosts = &Hosts::new("together", 4, &[MODEL_BYTES]);
+    std::thread::scope(|scope| {
+        for client in (0..4).map(|host| hosts.client(Some(host))) {
+            scope.spawn(move || assert!(*client.open("/lake/file0").unwrap().map().unwrap() == *hosts.files[0]));
+        }
+    });
+    assert_eq!(hosts.fetches(), 5);
+}
+
+#[test]
+fn a_copier_gets_past_a_source_that_hangs_and_one_that_is_dead() {
+    let mut hosts = Hosts::new("sources", 4, &[10 * MIB]);
+    hosts.load();
+    let [first, second, third] = hosts.others()[..] else { panic!("one host is the owner") };
+    [first, second].into_iter().for_each(|host| _ = hosts.read_all(Some(host)));
+    hosts.workers[first].kill();
+    hosts.workers[second].signal("STOP");
+    hosts.read_all(Some(third));
+    assert_eq!(hosts.read_all(Some(third)), 0);
+    assert_eq!(hosts.read_all(Some(first)), 10 * MIB as u64, "a host without its worker reads from the owner");
+    assert_eq!(hosts.fetches(), 0);
+    hosts.workers[second].kill();
+}
+
+#[test]
+fn clients_without_a_worker_spread_over_copies_and_outlive_them() {
+    let mut hosts = Hosts::new("crowd", 3, &[20 * MIB]);
+    hosts.load();
+    let file = hosts.client(None).open("/lake/file0").unwrap();
+    poll("all workers have the block", || {
+        hosts.read_all(None);
+        let holders = file.resident().unwrap().len();
+        if holders == 3 { Ok(()) } else { Err(holders.to_string()) }
+    });
+    hosts.others().into_iter().for_each(|host| hosts.workers[host].kill());
+    (0..8).for_each(|_| _ = hosts.read_all(None));
+    assert_eq!(hosts.fetches(), 0);
+}
+
+#[test]
+fn extra_copies_displace_no_block_of_a_data_set_that_fits_into_the_cluster() {
+    let mut hosts = Hosts::new("epochs", 4, &[2 * MIB; 80]);
+    let client = hosts.client(None);
+    let owner_of =
+        |number| client.open(&format!("/lake/file{number}")).unwrap().locations(0..1).unwrap().remove(0).host;
+    let owners: Vec<_> = (0..80).map(owner_of).collect();
+    let largest_share = owners.iter().map(|host| owners.iter().filter(|other| *other == host).count()).max().unwrap();
+    for worker in &mut hosts.workers {
+        worker.terminate();
+        worker.set_flag("--memory", &format!("{}MiB", 2 * largest_share + 2));
+        worker.restart();
+    }
+    hosts.load();
+    let clients = [0, 1, 2, 3].map(|host| hosts.client(Some(host)));
+    let mut seed = 1;
+    for _ in 0..3 * 80 {
+        hosts.read(&clients[random(&mut seed) as usize % 4], random(&mut seed) as usize % 80);
+    }
+    assert!(hosts.fetches() <= 3 * 80 / 20);
+}
+
+#[test]
+fn the_cache_survives_workers_that_join_together_and_their_drains() {
+    let mut hosts = Hosts::new("elastic", 4, &[[MODEL_BYTES].as_slice(), &[50_000; 60]].concat());
+    hosts.load();
+    hosts.add_workers(4, &[]);
+    hosts.read_all(None);
+    assert_eq!(hosts.fetches(), 0, "after the joins");
+    for host in ["h0", "h5", "h2", "h7"] {
+        hosts.master.run(&["workers", "drain", host]);
+    }
+    hosts.read_all(None);
+    assert_eq!(hosts.fetches(), 0, "after the drains");
+}
+
+#[test]
+fn disks_count_for_the_share_of_a_worker_and_are_handed_on() {
+    let disk = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::new("disks", 1, &[2 * MIB; 40]);
+    hosts.add_workers(1, &["--memory", "32MiB", &format!("--tier=ssd={}:4GiB", disk.path().display())]);
+    hosts.load();
+    let client = hosts.client(None);
+    let copies = (0..40).flat_map(|number| client.open(&format!("/lake/file{number}")).unwrap().resident().unwrap());
+    assert!(copies.filter(|copy| copy.block.disk_bytes > 0).count() >= 8);
+    hosts.master.run(&["workers", "drain", "h1"]);
+    hosts.read_all(None);
+    assert_eq!(hosts.fetches(), 0);
+}

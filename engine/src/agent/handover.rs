@@ -1,0 +1,87 @@
+//! Hands the cache of a drained worker on. It has left the ring, and tells the next owner of each block to fetch that
+//! from here. Neither a master nor an under-store gets a request for it.
+
+use super::Node;
+use super::peers::{Peer, PeerRequest};
+use crate::cache::FilePath;
+use citius_wire::units::BLOCK_BYTES_DEFAULT;
+use citius_wire::{Access, BlockId, Failure, Origin, Place, ReadMode, Right, Status};
+use futures::{StreamExt, stream};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// Blocks that are handed on at the same time.
+const BLOCKS_IN_FLIGHT_MAX: usize = 8;
+/// Time limit for one range of a block.
+const RANGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Owners that are tried for one block, while the ring changes.
+const ATTEMPTS_MAX: usize = 4;
+
+/// The part of a block that one tier has.
+pub(crate) struct HeldBlock {
+    pub(crate) block: BlockId,
+    pub(crate) file: FilePath,
+    pub(crate) place: Place,
+    pub(crate) length: u32,
+    pub(crate) ranges: Vec<Range<u32>>,
+}
+
+impl Node {
+    /// A block that its next owner does not take is left behind, which costs a fetch later.
+    pub(crate) async fn hand_on(&self, blocks: Vec<HeldBlock>) {
+        // The ring without this worker may not have arrived yet.
+        drop(self.refresh().await);
+        let left_behind = &AtomicU64::new(0);
+        let hand_on = |held: HeldBlock| async move {
+            if let Err(failure) = self.hand_on_block(&held).await
+                && left_behind.fetch_add(1, Relaxed) == 0
+            {
+                tracing::warn!(%failure, "cannot hand a cached block on");
+            }
+        };
+        stream::iter(blocks).for_each_concurrent(BLOCKS_IN_FLIGHT_MAX, hand_on).await;
+        if let blocks @ 1.. = left_behind.load(Relaxed) {
+            tracing::warn!(blocks, "a part of the cache was not handed on, and will be fetched again");
+        }
+    }
+
+    async fn hand_on_block(&self, held: &HeldBlock) -> Result<(), Failure> {
+        for _ in 1..ATTEMPTS_MAX {
+            let epoch = self.view().ring.epoch;
+            match self.offer(held).await {
+                Err(failure) if failure.status == Status::WrongEpoch => self.refresh().await?,
+                Err(_) if self.view().ring.epoch != epoch => {}
+                offered => return offered,
+            }
+        }
+        self.offer(held).await
+    }
+
+    async fn offer(&self, held: &HeldBlock) -> Result<(), Failure> {
+        let view = self.view();
+        let Some(owner) = view.ring.owner_before(self.worker, held.place, held.block.index) else { return Ok(()) };
+        let peer = Peer::of(&view.ring, owner);
+        let start = u64::from(held.block.index) * u64::from(BLOCK_BYTES_DEFAULT);
+        for range in &held.ranges {
+            let right = &Right {
+                file: held.block.file,
+                place: held.place,
+                mount: held.file.mount,
+                path: held.file.path.to_string(),
+                origin: Origin::Handover,
+                length: start + u64::from(held.length),
+                block_bytes: BLOCK_BYTES_DEFAULT,
+                access: Access::Read,
+                user: String::new(),
+                expires_ms: self.clock.now_ms() + RANGE_TIMEOUT.as_millis() as u64,
+            };
+            let request =
+                PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Cache, timeout: RANGE_TIMEOUT };
+            self.peers
+                .read_ahead(&peer, &request, start + u64::from(range.start)..start + u64::from(range.end))
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,40 @@
+//! Extra copies: blocks that another worker owns, and that this one keeps for readers.
+//!
+//! They are the first victims, are never pinned, and never move to a device. So the cluster still holds a data set as
+//! large as all its tiers.
+
+use super::Cache;
+use super::event::{EntryId, FilePath};
+use citius_wire::BlockId;
+
+/// Copies that are still arriving cannot be evicted. They take at most one part in this many of the room that owned
+/// blocks leave, so that those can grow meanwhile.
+const ARRIVING_PART: u64 = 2;
+
+impl Cache {
+    /// Whether an extra copy of this size would displace nothing but older ones.
+    pub(crate) fn has_room_for_extra(&self, bytes: u64) -> bool {
+        let arriving_bytes = self.entries.memory().busy_extra_bytes + self.budget.awaited_bytes() + bytes;
+        arriving_bytes <= self.room_for_extras() / ARRIVING_PART
+    }
+
+    /// The memory that is free, or has extra copies.
+    pub(crate) fn room_for_extras(&self) -> u64 {
+        let totals = self.entries.memory();
+        let capacity = self.budget.capacity_bytes;
+        let taken = totals.staying() - totals.extra_bytes + self.writers.held_bytes() + self.headroom(capacity, 0);
+        capacity.saturating_sub(taken)
+    }
+
+    /// Names a copy that a draining worker should hand on: it is no extra one, and of the current version of a file in
+    /// an under-store.
+    pub(crate) fn block_to_hand_on(&self, id: EntryId) -> Option<(BlockId, FilePath)> {
+        let entry = self.entries.get(id).filter(|entry| !entry.is_extra)?;
+        (self.entries.version_at(&entry.file) == Some(entry.block.file)).then(|| (entry.block, entry.file.clone()))
+    }
+
+    pub(super) fn set_extra(&mut self, id: EntryId, is_extra: bool) {
+        self.entries.update(id, |entry| entry.is_extra = is_extra);
+        self.entries.set_pinned(id, self.block_to_hand_on(id).is_some());
+    }
+}

@@ -1,0 +1,128 @@
+//! Extra copies: this shard keeps blocks of other workers for readers, and helps other workers to copy its own.
+//!
+//! ```text
+//!  reader ──IfCopied──▶ its host's worker ──FindSource──▶ owner ──▶ under-store
+//!    │ NotFound                 └──IfCopied──▶ the source
+//!    ├──Cache──▶ owner
+//!    │ Redirected
+//!    └──Copy──▶ its host's worker, or the one that the owner has named
+//! ```
+
+use super::cached_block::{CacheEntry, CachedBlock};
+use super::fetch::Fill;
+use super::read::{ColdReply, not_cached};
+use super::{AttachedFile, BlockRange, Shard, add};
+use crate::agent::HeldBlock;
+use crate::cache::Purpose;
+use crate::spread::{Demand, Sources};
+use citius_wire::{BlockId, ClientId, Failure, FindSource, FoundSource, Read, ReadMode, Ring, Status};
+use lru::LruCache;
+use std::num::NonZeroUsize;
+use std::rc::Rc;
+
+/// Blocks of this shard whose readers and copiers are known.
+const SPREADING_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
+/// Blocks of other workers for which the misses of this host are counted.
+const MISSED_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
+/// A block is copied by the first read after one part in this many of it was missed. For a small file that is the second.
+const MISSED_PART: u32 = 4;
+
+/// A shard's knowledge of the blocks that were asked for last.
+pub(super) struct Spreading {
+    sources: LruCache<BlockId, Sources>,
+    demands: LruCache<BlockId, Demand>,
+    missed_bytes: LruCache<BlockId, u32>,
+}
+
+impl Default for Spreading {
+    fn default() -> Self {
+        Self {
+            sources: LruCache::new(SPREADING_BLOCKS_MAX),
+            demands: LruCache::new(SPREADING_BLOCKS_MAX),
+            missed_bytes: LruCache::new(MISSED_BLOCKS_MAX),
+        }
+    }
+}
+
+/// For the blocks of other workers.
+impl Shard {
+    /// Serves a read in [`ReadMode::IfCopied`] or [`ReadMode::Copy`] whose bytes no tier has.
+    pub(super) async fn read_extra(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        mode: ReadMode,
+    ) -> Result<ColdReply, Failure> {
+        self.wait_for_fetches(wanted).await?;
+        let must_copy = !self.is_cached(wanted) && (mode == ReadMode::Copy || self.count_miss(wanted));
+        let _hold = if must_copy { Some(self.fetch_missing(file, wanted, Fill::Copy).await?) } else { None };
+        self.read_cached(wanted).inspect(|_| add(&self.counters.hits, 1)).ok_or_else(|| not_cached(wanted))
+    }
+
+    /// Returns whether the block should be copied now.
+    fn count_miss(&self, wanted: &BlockRange) -> bool {
+        let mut spreading = self.spreading.borrow_mut();
+        let missed = spreading.missed_bytes.get_or_insert_mut(wanted.block, || 0);
+        let is_due = *missed >= wanted.block_length.div_ceil(MISSED_PART) && self.has_room_for_extra(wanted);
+        *missed = if is_due { 0 } else { missed.saturating_add(wanted.range.len() as u32) };
+        is_due
+    }
+
+    pub(super) fn has_room_for_extra(&self, wanted: &BlockRange) -> bool {
+        self.blocks.borrow().memory(wanted.block).is_some_and(|cached| cached.memory.bytes_allocated() > 0)
+            || self.cache.shared.ask(|cache| cache.has_room_for_extra(wanted.block_length.into()))
+    }
+
+    /// Tells the cache whether another worker owns a block. A block that this worker has owned is not asked about
+    /// again: it stays the only copy until its new owner has fetched it.
+    pub(super) fn mark_if_extra(&self, entry: &CacheEntry) {
+        let ring = &self.view().ring;
+        let owner = ring.owner(entry.place, entry.block.get().index).map(|owner| ring.members[owner.member].worker);
+        entry.set_extra(owner.zip(self.node.get()).is_some_and(|(owner, node)| owner != node.worker));
+    }
+}
+
+/// For its own blocks.
+impl Shard {
+    /// Answers [`FindSource`]. The sender may be unable to reach the owner, so this shard need not be it.
+    pub(crate) async fn find_source(self: &Rc<Self>, request: &FindSource) -> Result<FoundSource, Failure> {
+        let file = Rc::new(AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?);
+        let wanted = file.whole_block(request.index)?;
+        if !self.is_in_a_tier(&wanted) {
+            add(&self.counters.misses, 1);
+            self.fetch_missing(&file, &wanted, Fill::Ahead(Purpose::Load)).await?;
+        }
+        let worker = self.node()?.worker;
+        let mut spreading = self.spreading.borrow_mut();
+        let sources = spreading.sources.get_or_insert_mut(wanted.block, || Sources::new(worker));
+        Ok(sources.assign(request.copier, &request.failed))
+    }
+
+    /// Counts a read from another host.
+    ///
+    /// # Errors
+    /// `Redirected` if a copy should serve it.
+    pub(crate) fn admit_read(&self, reader: ClientId, file: &AttachedFile, read: &Read) -> Result<(), Failure> {
+        let ring = &self.view.borrow().ring;
+        if ring.members.len() < 2 || read.mode != ReadMode::Cache || file.token.is_none() {
+            return Ok(());
+        }
+        let block = BlockId { file: file.right.file, index: (read.offset / u64::from(file.right.block_bytes)) as u32 };
+        let mut spreading = self.spreading.borrow_mut();
+        let demand = spreading.demands.get_or_insert_mut(block, Demand::default);
+        let rank @ 1.. = demand.rank_for(reader, read.length, ring.members.len(), self.now_ms()) else { return Ok(()) };
+        let members = Vec::from_iter(ring.ranking(file.right.place, block.index).nth(rank).cloned());
+        let ring = Some(Box::new(Ring { epoch: ring.epoch, members }));
+        Err(Failure { ring, ..Failure::new(Status::Redirected, "many clients read this block: read a copy") })
+    }
+
+    pub(super) fn blocks_to_hand_on(&self) -> Vec<HeldBlock> {
+        let blocks = self.blocks.borrow();
+        let describe = |CachedBlock { entry, .. }: &CachedBlock| {
+            let (block, file) = self.cache.shared.ask(|cache| cache.block_to_hand_on(entry.id))?;
+            let length = blocks.stat(block)?.length;
+            Some(HeldBlock { block, file, place: entry.place, length, ranges: blocks.valid_ranges(block) })
+        };
+        blocks.iter().filter_map(|(_, cached)| describe(cached)).collect()
+    }
+}

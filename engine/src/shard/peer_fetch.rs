@@ -1,0 +1,121 @@
+//! Fetches from other workers: the blocks that they have owned before this one, and extra copies.
+//!
+//! Budget of an extra copy: one request to the owner, and for each piece three round trips to the source and one copy
+//! in memory. The under-store gets a request only if no worker delivers.
+
+use super::fetch::{FetchTask, Fetched, Fill, pieces};
+use super::{AttachedFile, BlockRange, Shard, add};
+use crate::agent::{Holder, Node};
+use crate::cache::Event;
+use crate::executor::catch_panic;
+use crate::index::Fetch;
+use crate::io_queue::SpanMut;
+use citius_wire::WorkerId;
+use futures::{StreamExt, future, stream};
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// A worker passes a piece on once it has all of it. So each link of a chain adds the time of the pieces in flight.
+const PIECE_BYTES: u32 = 512 << 10;
+const PIECES_IN_FLIGHT_MAX: usize = 2;
+/// Sources that are tried for one copy.
+const SOURCES_MAX: usize = 6;
+
+impl Shard {
+    /// A worker that has at least the end of a range, and is a better source than the under-store.
+    pub(super) async fn former_owner(&self, file: &AttachedFile, range: Range<u64>) -> Option<Holder> {
+        if !file.is_handed_on() && self.view().store(file.right.mount).is_ok_and(|store| store.local().is_some()) {
+            return None;
+        }
+        let right = Arc::clone(&file.right);
+        let holders = self.node().ok()?.former_owners(&right, (range.start / u64::from(right.block_bytes)) as u32);
+        if holders.is_empty() {
+            return None;
+        }
+        self.on_agent(|node| async move { Ok(node.first_with_sector(holders, &right, range.end).await) }).await.ok()?
+    }
+
+    pub(super) async fn fetch_from(
+        &self,
+        holder: Holder,
+        file: &AttachedFile,
+        offset: u64,
+        into: SpanMut,
+    ) -> Option<Fetched> {
+        let length = into.len() as u64;
+        let right = Arc::clone(&file.right);
+        let read = move |node: Arc<Node>, range| {
+            let holder = holder.clone();
+            let right = Arc::clone(&right);
+            async move { node.read_from(&holder, &right, range).await }
+        };
+        let fetched = self.fetch_on_agent(offset, into, read).await;
+        let fetched = fetched.inspect_err(|failure| tracing::debug!(%failure, "another worker cannot serve a block"));
+        fetched.ok().inspect(|_| add(&self.counters.moved_bytes, length))
+    }
+
+    /// Starts to copy all that a block lacks. It is in flight before the owner offers it to others, who wait for it.
+    pub(super) fn start_copy(self: &Rc<Self>, task: FetchTask, wanted: &BlockRange) {
+        let whole = BlockRange { range: 0..wanted.block_length, ..*wanted };
+        if self.indexed(task.hold.id).is_none() {
+            return;
+        }
+        let missing = self.blocks.borrow().missing(whole.block, whole.range.clone());
+        let begin = |piece| self.blocks.borrow_mut().begin_fetch(whole.block, piece);
+        let fetches: Vec<_> = missing.into_iter().flat_map(|run| pieces(run, PIECE_BYTES)).filter_map(begin).collect();
+        fetches.iter().for_each(|_| self.in_flight.start(whole.block));
+        let this = Rc::clone(self);
+        self.executor.spawn(async move { this.copy(&task, &whole, fetches).await });
+    }
+
+    async fn copy(self: &Rc<Self>, task: &FetchTask, whole: &BlockRange, mut left: Vec<Fetch>) {
+        let mut tried = Vec::new();
+        while !left.is_empty()
+            && tried.len() < SOURCES_MAX
+            && let Some(source) = self.ask_for_source(&task.file, whole.block.index, tried.clone()).await
+        {
+            left = self.copy_from(&source, task, left).await;
+            tried.push(source.worker());
+        }
+        if left.is_empty() {
+            return;
+        }
+        // The under-store wants larger requests. They begin before any reader looks again.
+        for fetch in left {
+            self.blocks.borrow_mut().fail_fetch(fetch);
+            self.in_flight.finish(whole.block, Ok(()));
+        }
+        self.start_fetches(&task.file, false, whole, whole.range.clone(), Fill::Copy);
+    }
+
+    async fn ask_for_source(&self, file: &AttachedFile, index: u32, failed: Vec<WorkerId>) -> Option<Holder> {
+        let right = Arc::clone(&file.right);
+        self.on_agent(|node| async move { Ok(node.find_source(&right, index, failed).await) }).await.ok()?
+    }
+
+    /// Copies pieces in order until one fails, and returns those that are left.
+    async fn copy_from(&self, source: &Holder, task: &FetchTask, fetches: Vec<Fetch>) -> Vec<Fetch> {
+        let has_failed = Cell::new(false);
+        let copy = async |fetch: Fetch| {
+            if !has_failed.get()
+                && let Some(crcs) = catch_panic(self.copy_piece(source, task, fetch.bytes())).await.flatten()
+            {
+                self.end_fetch(task, fetch, Ok(crcs));
+                return None;
+            }
+            has_failed.set(true);
+            Some(fetch)
+        };
+        stream::iter(fetches).map(&copy).buffered(PIECES_IN_FLIGHT_MAX).filter_map(future::ready).collect().await
+    }
+
+    async fn copy_piece(&self, source: &Holder, task: &FetchTask, range: Range<u32>) -> Option<Vec<u32>> {
+        self.allocate_for(task, &range).await.ok()?;
+        let offset = task.block_start + u64::from(range.start);
+        let (_, crcs) = self.fetch_from(source.clone(), &task.file, offset, task.span(&range).ok()?).await?;
+        self.cache.send([Event::Filled(task.hold.id)]);
+        Some(crcs)
+    }
+}

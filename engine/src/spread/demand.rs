@@ -1,0 +1,58 @@
+//! The demand for one block at its owner, and the number of workers that should share it.
+//!
+//! The owner sees only its own share, and adds a worker for each [`BYTES_PER_COPY`] of that. So the copies grow with
+//! the demand, but more slowly, and each has several readers.
+
+use citius_wire::ClientId;
+
+/// The first readers stay with the owner, and do not count. A copy costs the owner as much as a reader does.
+const FIRST_READERS_MAX: usize = 3;
+const BYTES_PER_COPY: u64 = 16 << 20;
+/// Bytes count half after this time.
+const HALF_LIFE_MS: u64 = 10_000;
+
+#[derive(Default)]
+pub(crate) struct Demand {
+    first_readers: [Option<ClientId>; FIRST_READERS_MAX],
+    bytes: u64,
+    /// The time of the last read, in half-lives.
+    period: u64,
+}
+
+impl Demand {
+    /// Returns the rank of the worker that should serve a read, out of `workers`. The owner has rank 0.
+    pub(crate) fn rank_for(&mut self, reader: ClientId, bytes: u32, workers: usize, now_ms: u64) -> usize {
+        let period = now_ms / HALF_LIFE_MS;
+        if period > self.period {
+            let bytes = self.bytes >> (period - self.period).min(63);
+            *self = Self { bytes, period, ..Self::default() };
+        }
+        if self.first_readers.iter_mut().any(|first| *first.get_or_insert(reader) == reader) {
+            return 0;
+        }
+        let holders = (1 + self.bytes / BYTES_PER_COPY).min(workers as u64);
+        // The ids of clients are random.
+        let rank = (u128::from_le_bytes(reader.0) % u128::from(holders)) as usize;
+        self.bytes += if rank == 0 { bytes.into() } else { 0 };
+        rank
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// The ranks that clients get who each read 10 MiB.
+    fn ranks(demand: &mut Demand, readers: impl Iterator<Item = u128>, now_ms: u64) -> BTreeSet<usize> {
+        readers.map(|reader| demand.rank_for(ClientId(reader.to_le_bytes()), 10 << 20, 4, now_ms)).collect()
+    }
+
+    #[test]
+    fn only_many_readers_are_spread_and_only_while_they_read() {
+        let mut demand = Demand::default();
+        assert_eq!(ranks(&mut demand, (1..4).cycle().take(1000), 0), [0].into());
+        assert_eq!(ranks(&mut demand, 1..40, 0), [0, 1, 2, 3].into());
+        assert_eq!(ranks(&mut demand, 1..6, 10 * HALF_LIFE_MS), [0].into());
+    }
+}
