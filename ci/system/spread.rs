@@ -40,12 +40,15 @@ impl Hosts {
         this
     }
 
-    /// Returns when all workers know each other.
     fn add_workers(&mut self, count: usize, flags: &[&str]) {
         for _ in 0..count {
             let host = format!("--host-name=h{}", self.workers.len());
             self.workers.push(worker_with(&self.master, None, &[&[&*host], flags].concat()));
         }
+        self.wait_for_one_view();
+    }
+
+    fn wait_for_one_view(&self) {
         let client = self.master.client();
         poll("the workers have one view", || {
             let workers = client.cluster().unwrap().workers.into_iter().filter(|worker| worker.live);
@@ -127,10 +130,13 @@ fn a_host_keeps_what_it_reads() {
 
 #[test]
 fn a_load_everywhere_reads_the_store_once() {
-    let hosts = Hosts::new("everywhere", 3, &[MODEL_BYTES, 1000, 0]);
+    let mut hosts = Hosts::new("everywhere", 3, &[MODEL_BYTES, 1000, 0]);
     hosts.master.run(&["load", "--everywhere", "/lake"]);
     assert_eq!([0, 1, 2].map(|host| hosts.read_all(Some(host))), [0; 3]);
     assert_eq!(hosts.fetches(), 6);
+    hosts.add_workers(1, &["--memory", "68MiB"]);
+    let refused = hosts.master.try_run(&["load", "--everywhere", "/lake/file0"]);
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("memory"), "{refused:?}");
 }
 
 #[test]
@@ -165,12 +171,12 @@ fn clients_without_a_worker_spread_over_copies_and_outlive_them() {
     hosts.load();
     let file = hosts.client(None).open("/lake/file0").unwrap();
     poll("all workers have the block", || {
-        hosts.read_all(None);
+        std::thread::scope(|scope| (0..12).for_each(|_| _ = scope.spawn(|| hosts.read_all(None))));
         let holders = file.resident().unwrap().len();
         if holders == 3 { Ok(()) } else { Err(holders.to_string()) }
     });
     hosts.others().into_iter().for_each(|host| hosts.workers[host].kill());
-    (0..8).for_each(|_| _ = hosts.read_all(None));
+    std::thread::scope(|scope| (0..12).for_each(|_| _ = scope.spawn(|| hosts.read_all(None))));
     assert_eq!(hosts.fetches(), 0);
 }
 
@@ -187,6 +193,7 @@ fn extra_copies_displace_no_block_of_a_data_set_that_fits_into_the_cluster() {
         worker.set_flag("--memory", &format!("{}MiB", 2 * largest_share + 2));
         worker.restart();
     }
+    hosts.wait_for_one_view();
     hosts.load();
     let clients = [0, 1, 2, 3].map(|host| hosts.client(Some(host)));
     let mut seed = 1;
@@ -208,6 +215,16 @@ fn the_cache_survives_workers_that_join_together_and_their_drains() {
     }
     hosts.read_all(None);
     assert_eq!(hosts.fetches(), 0, "after the drains");
+}
+
+#[test]
+fn a_drain_hands_on_blocks_that_their_new_owners_have_not_fetched_yet() {
+    let mut hosts = Hosts::new("replaced", 1, &[50_000; 40]);
+    hosts.load();
+    hosts.add_workers(2, &[]);
+    hosts.master.run(&["workers", "drain", "h0"]);
+    hosts.read_all(None);
+    assert_eq!(hosts.fetches(), 0);
 }
 
 #[test]

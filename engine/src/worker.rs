@@ -294,9 +294,12 @@ impl Worker {
     /// worker should then stop.
     pub async fn released(&self) {
         self.node.released.notified().await;
-        // Memory comes last, so that its blocks are the newest at their next owners too.
-        self.node.hand_on(self.node.cache.blocks_to_hand_on()).await;
-        self.node.hand_on(Inboxes(self.shards.clone()).blocks_to_hand_on().await).await;
+        // Memory is listed first, because its blocks may be moving to a device. It is handed on last, so that they are
+        // the newest at their next owners too.
+        let in_memory = Inboxes(self.shards.clone()).blocks_to_hand_on().await;
+        let mut blocks = self.node.cache.blocks_to_hand_on();
+        blocks.extend(in_memory);
+        self.node.hand_on(blocks).await;
     }
 
     /// Has the files that only this worker holds copied or persisted, until `limit` ends; not at all without one. Then waits,

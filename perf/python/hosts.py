@@ -93,7 +93,7 @@ def main() -> None:
     if os.getpid() != 1:
         subprocess.run([servers.PROJECT / "ci/servers/install", "seaweedfs"], check=True, stdout=subprocess.DEVNULL)
         os.execvp("unshare", ["unshare", "--net", "--pid", "--kill-child", "--mount-proc", sys.executable, *sys.argv])
-    os.environ.update(CITIUS_HUGEPAGE_POOL="false", NO_PROXY="*", no_proxy="*")
+    os.environ.update(CITIUS_HUGEPAGE_POOL="false", CITIUS_LOG="error", NO_PROXY="*", no_proxy="*")
     make_network(options.hosts, options.mbit)
     with tempfile.TemporaryDirectory() as folder, servers.seaweedfs(Path(folder)) as near:
         (model := Path(folder) / "model").write_bytes(os.urandom(options.mib << 20))

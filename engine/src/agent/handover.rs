@@ -5,7 +5,7 @@ use super::Node;
 use super::peers::{Peer, PeerRequest};
 use crate::cache::FilePath;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
-use citius_wire::{Access, BlockId, Failure, Origin, Place, ReadMode, Right, Status};
+use citius_wire::{Access, BlockId, Failure, Origin, Place, ReadMode, Right, ShardAddress, Status};
 use futures::{StreamExt, stream};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -62,6 +62,8 @@ impl Node {
         let view = self.view();
         let Some(owner) = view.ring.owner_before(self.worker, held.place, held.block.index) else { return Ok(()) };
         let peer = Peer::of(&view.ring, owner);
+        let shard = self.member.shard_of(held.place, held.block.index);
+        let own = ShardAddress { worker: self.worker, address: self.member.data_address.clone(), shard };
         let start = u64::from(held.block.index) * u64::from(BLOCK_BYTES_DEFAULT);
         for range in &held.ranges {
             let right = &Right {
@@ -69,7 +71,7 @@ impl Node {
                 place: held.place,
                 mount: held.file.mount,
                 path: held.file.path.to_string(),
-                origin: Origin::Handover,
+                origin: Origin::Handover(Box::new(own.clone())),
                 length: start + u64::from(held.length),
                 block_bytes: BLOCK_BYTES_DEFAULT,
                 access: Access::Read,

@@ -6,40 +6,36 @@
 //! | has joined lately | the next workers in the block's ranking, since several may have joined together |
 //! | owns a block of a worker that has left the ring | that worker, which may be draining |
 
+use super::Node;
 use super::peers::{Peer, PeerRequest};
-use super::{Node, PEER_TIMEOUT};
 use bytes::Bytes;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{Attach, Failure, FindSource, FoundSource, Member, Origin, ReadMode, Right, Ring, Status, WorkerId};
 use futures::future::select_ok;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::Instant;
 
-/// Time limit for a read from a worker that this one can do without.
-const HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Added for each link between the owner and a source. When a worker hangs, its own copiers so give up first, and
-/// theirs can stay with them.
-const LINK_TIMEOUT: Duration = Duration::from_millis(250);
+/// Time limit for a read from a worker that answers other requests meanwhile.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long after its start a worker asks the former owners of its blocks. They evict these blocks over time, and
 /// asking in vain delays the fetch from the under-store.
 const FORMER_OWNER_PERIOD: Duration = Duration::from_secs(3600);
+/// How long a former owner is not asked after it has failed to answer, unless the view of the cluster changes.
+const SILENCE_PERIOD: Duration = Duration::from_secs(60);
 /// Workers of the ring that are asked for a block. When a cluster doubles, they miss one block in 2^8.
 const FORMER_OWNERS_MAX: usize = 8;
 /// The owner, and the workers that stand in for it in turn while it cannot be reached.
 const ACTING_OWNERS_MAX: usize = 3;
 const DEPARTURES_MAX: usize = 64;
-/// How often a worker that waits for another looks whether that is still in the ring.
-const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A worker that may have a block, and the way to read from it.
 #[derive(Clone)]
 pub(crate) struct Holder {
     peer: Peer,
     mode: ReadMode,
-    timeout: Duration,
 }
 
 impl Holder {
@@ -48,36 +44,31 @@ impl Holder {
     }
 }
 
-/// The workers that have left the ring, the latest first.
+/// The workers that are worth asking although the ring lacks them, and the other way round.
 #[derive(Default)]
-pub(super) struct Departures(Mutex<VecDeque<Departure>>);
-
-struct Departure {
-    member: Member,
-    /// Whether it has failed to answer. No reader waits for it then.
-    is_silent: bool,
+pub(super) struct Absences {
+    /// The workers that have left the ring, and have not failed to answer since. The latest is first.
+    departed: VecDeque<Member>,
+    silent_until: HashMap<WorkerId, Instant>,
 }
 
-impl Departures {
+impl Absences {
     /// Takes note of a new ring.
-    pub(super) fn follow(&self, old: &Ring, new: &Ring) {
+    pub(super) fn follow(&mut self, old: &Ring, new: &Ring) {
         let is_gone = |member: &Member| new.members.binary_search_by_key(&member.worker, |other| other.worker).is_err();
-        let mut departures = self.lock();
-        departures.retain(|departure| is_gone(&departure.member));
-        for member in old.members.iter().filter(|member| is_gone(member)) {
-            departures.push_front(Departure { member: member.clone(), is_silent: false });
-        }
-        departures.truncate(DEPARTURES_MAX);
+        self.departed.retain(is_gone);
+        old.members.iter().filter(|member| is_gone(member)).for_each(|member| self.departed.push_front(member.clone()));
+        self.departed.truncate(DEPARTURES_MAX);
+        self.silent_until.clear();
     }
 
-    fn set_silent(&self, worker: WorkerId, is_silent: bool) {
-        if let Some(departure) = self.lock().iter_mut().find(|departure| departure.member.worker == worker) {
-            departure.is_silent = is_silent;
-        }
+    fn note_silence(&mut self, worker: WorkerId) {
+        self.departed.retain(|member| member.worker != worker);
+        self.silent_until.insert(worker, Instant::now() + SILENCE_PERIOD);
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Departure>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn is_silent(&self, worker: WorkerId) -> bool {
+        self.silent_until.get(&worker).is_some_and(|until| Instant::now() < *until)
     }
 }
 
@@ -96,47 +87,39 @@ impl Node {
         for owner in above {
             let answer = tokio::select! {
                 answer = self.peers.find_source(&owner, &request) => answer.ok(),
-                () = self.until_gone(owner.worker) => None,
+                () = self.peers.until_silent(&owner) => None,
             };
             let Some(answer) = answer else { continue };
             // A failure of the store shows again in this worker's own fetch.
-            let FoundSource { worker, depth } = answer.ok()?;
+            let FoundSource { worker } = answer.ok()?;
             let peer = self.view().ring.member(worker).map_or(owner, |member| Peer::for_block(member, right, index));
-            return Some(Holder {
-                peer,
-                mode: ReadMode::IfCopied,
-                timeout: HOLDER_TIMEOUT + LINK_TIMEOUT * depth.into(),
-            });
+            return Some(Holder { peer, mode: ReadMode::IfCopied });
         }
         None
     }
 
-    async fn until_gone(&self, worker: WorkerId) {
-        while self.view().ring.member(worker).is_some() {
-            sleep(MEMBERSHIP_CHECK_INTERVAL).await;
-        }
-    }
-
     /// The workers that may have cached a block which this one is about to fetch. None in a cluster at rest.
     pub(crate) fn former_owners(&self, right: &Right, index: u32) -> Vec<Holder> {
-        let is_handover = right.origin == Origin::Handover;
-        let outranks = |other: &Member| other.score(right.place, index) > self.member.score(right.place, index);
-        let is_asked = |departure: &&Departure| is_handover || !departure.is_silent && outranks(&departure.member);
+        if let Origin::Handover(from) = &right.origin {
+            let peer = Peer { worker: from.worker, address: from.address.clone(), shard: from.shard };
+            return vec![Holder { peer, mode: ReadMode::Resident }];
+        }
+        let own_score = self.member.score(right.place, index);
+        let outranks = |other: &Member| other.score(right.place, index) > own_score;
         let view = self.view();
-        let is_new = self.joined.elapsed() < FORMER_OWNER_PERIOD;
-        let asks_ring = !is_handover && (is_new || view.ring.members.iter().any(outranks));
         let mut members = Vec::new();
-        if asks_ring {
+        if self.joined.elapsed() < FORMER_OWNER_PERIOD || view.ring.members.iter().any(outranks) {
             members.extend(view.ring.ranking(right.place, index).take(1 + FORMER_OWNERS_MAX));
         }
-        let departures = self.departures.lock();
-        members.extend(departures.iter().filter(is_asked).map(|departure| &departure.member));
-        let timeout = if is_handover { PEER_TIMEOUT } else { HOLDER_TIMEOUT };
-        members
-            .iter()
-            .filter(|member| member.worker != self.worker)
-            .map(|member| Holder { peer: Peer::for_block(member, right, index), mode: ReadMode::Resident, timeout })
-            .collect()
+        let absences = self.absences();
+        members.extend(absences.departed.iter().filter(|member| outranks(member)));
+        members.retain(|member| member.worker != self.worker && !absences.is_silent(member.worker));
+        let peers = members.iter().map(|member| Peer::for_block(member, right, index));
+        peers.map(|peer| Holder { peer, mode: ReadMode::Resident }).collect()
+    }
+
+    pub(super) fn absences(&self) -> MutexGuard<'_, Absences> {
+        self.absences.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks workers at the same time for the sector before `end`, and returns the first that has it.
@@ -148,8 +131,9 @@ impl Node {
         let probe = |holder: Holder| {
             Box::pin(async move {
                 let read = self.read_from(&holder, right, start..end).await;
-                let is_silent = read.as_ref().is_err_and(|failure| failure.status != Status::NotFound);
-                self.departures.set_silent(holder.worker(), is_silent);
+                if read.as_ref().is_err_and(|failure| failure.status != Status::NotFound) {
+                    self.absences().note_silence(holder.worker());
+                }
                 read.map(|_| holder)
             })
         };
@@ -161,9 +145,13 @@ impl Node {
     /// # Errors
     /// `NotFound` if the holder does not have all of them; or the reason why it did not answer.
     pub(crate) async fn read_from(&self, holder: &Holder, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let request = PeerRequest { right, key: self.signing_key()?, mode: holder.mode, timeout: holder.timeout };
-        // This limit includes the time to connect.
-        let read = timeout(holder.timeout, self.peers.read(&holder.peer, &request, range)).await;
-        read.unwrap_or_else(|_| Err(Failure::new(Status::TimedOut, format!("{} does not answer", holder.peer.address))))
+        let request = PeerRequest { right, key: self.signing_key()?, mode: holder.mode, timeout: HOLDER_TIMEOUT };
+        tokio::select! {
+            biased;
+            read = self.peers.read(&holder.peer, &request, range) => read,
+            () = self.peers.until_silent(&holder.peer) => {
+                Err(Failure::new(Status::TimedOut, format!("{} does not answer", holder.peer.address)))
+            }
+        }
     }
 }

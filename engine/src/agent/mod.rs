@@ -101,7 +101,7 @@ pub(crate) struct Node {
     view_update: Mutex<()>,
     rings: Mutex<HashMap<Epoch, Arc<Ring>>>,
     peers: Peers,
-    departures: holders::Departures,
+    absences: Mutex<holders::Absences>,
     task_done: AtomicU64,
     pub(crate) clock: MasterClock,
     is_leaving: AtomicBool,
@@ -158,7 +158,7 @@ impl Node {
             view_update: Mutex::default(),
             rings: Mutex::new(HashMap::new()),
             peers: Peers::new(config.network, config.token, worker),
-            departures: holders::Departures::default(),
+            absences: Mutex::default(),
             task_done: AtomicU64::new(0),
             clock: MasterClock::default(),
             is_leaving: AtomicBool::new(false),
@@ -337,7 +337,7 @@ impl Node {
         let view_update = self.view_update.lock().unwrap_or_else(PoisonError::into_inner);
         let next = Arc::new(self.view().next(cluster));
         let epoch = next.ring.epoch.0;
-        self.departures.follow(&self.view().ring, &next.ring);
+        self.absences().follow(&self.view().ring, &next.ring);
         // Before a heartbeat reports this version, which `citius pin` waits for.
         self.cache.send([Event::Rules(next.rules_of(self.worker))]);
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = next;

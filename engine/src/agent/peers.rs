@@ -6,15 +6,19 @@
 use bytes::Bytes;
 use citius_rpc::{Address, Channel, Checkout, Deadline, Dialer, Fault, Runtime, Tokio, Usage};
 use citius_wire::{
-    Attach, ClientId, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Owner, Read, ReadAhead,
-    ReadMode, Request, Right, Ring, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
+    Attach, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Owner, Read,
+    ReadAhead, ReadMode, Request, Right, Ring, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
 };
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 /// How often idle connections are closed. Nothing else ends those to workers that have left.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The reply queues behind the bytes of reads. On full links of 100 Mbit/s, 2 s were too short now and then.
+const PING_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A shard of another worker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -120,6 +124,19 @@ impl Peers {
         request: &FindSource,
     ) -> Result<Result<FoundSource, Failure>, Failure> {
         Ok(self.call_first(peer, request, Deadline::on(&Tokio, Duration::MAX)).await?.1)
+    }
+
+    /// Returns when a peer has not answered a request that it need not wait for. So a peer that hangs is told from one
+    /// that waits for an under-store, or for another worker.
+    pub(super) async fn until_silent(&self, peer: &Peer) {
+        loop {
+            sleep(PING_INTERVAL).await;
+            // The outer limit includes the time to connect.
+            let ping = self.call_first(peer, &CountersRequest {}, Deadline::on(&Tokio, PING_TIMEOUT));
+            if !matches!(timeout(PING_TIMEOUT, ping).await, Ok(Ok(_))) {
+                return;
+            }
+        }
     }
 
     /// The handle is not shared with other requests, whose rights to the same file may differ.

@@ -96,6 +96,11 @@ impl Entry {
         }
     }
 
+    /// The rules whose use it counts for.
+    pub(super) fn counted_rules(&self) -> &[usize] {
+        if self.is_extra { &[] } else { &self.rules }
+    }
+
     /// Whether dropping this copy would break a pin.
     pub(super) fn must_stay_cached(&self) -> bool {
         self.is_pinned && self.has_unstored_bytes

@@ -1,11 +1,11 @@
 //! Extra copies: blocks that another worker owns, and that this one keeps for readers.
 //!
-//! They are the first victims, are never pinned, and never move to a device. So the cluster still holds a data set as
-//! large as all its tiers.
+//! They are the first victims, are outside of pins and quotas, and never move to a device. So the cluster still holds a
+//! data set as large as all its tiers, or as its quota.
 
 use super::Cache;
 use super::event::{EntryId, FilePath};
-use citius_wire::BlockId;
+use citius_wire::{BlockId, FileKey};
 
 /// Copies that are still arriving cannot be evicted. They take at most one part in this many of the room that owned
 /// blocks leave, so that those can grow meanwhile.
@@ -31,6 +31,11 @@ impl Cache {
     pub(crate) fn block_to_hand_on(&self, id: EntryId) -> Option<(BlockId, FilePath)> {
         let entry = self.entries.get(id).filter(|entry| !entry.is_extra)?;
         (self.entries.version_at(&entry.file) == Some(entry.block.file)).then(|| (entry.block, entry.file.clone()))
+    }
+
+    /// The version that this worker takes for the current one at a path.
+    pub(crate) fn version_at(&self, file: &FilePath) -> Option<FileKey> {
+        self.entries.version_at(file)
     }
 
     pub(super) fn set_extra(&mut self, id: EntryId, is_extra: bool) {

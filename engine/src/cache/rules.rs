@@ -49,7 +49,7 @@ impl Rules {
 
     /// A quota that a block would exceed with `more_bytes`, even if all other evictable blocks were evicted.
     pub(super) fn quota_in_the_way(&self, entry: &Entry, more_bytes: u64) -> Option<u64> {
-        entry.rules.iter().map(|number| &self.rules[*number]).filter(|_| !entry.is_pinned).find_map(|rule| {
+        entry.counted_rules().iter().map(|number| &self.rules[*number]).filter(|_| !entry.is_pinned).find_map(|rule| {
             let fixed = rule.totals.of(Class::Pinned) + rule.totals.of(Class::Kept);
             rule.given.quota_bytes.filter(|quota| fixed + entry.size.bytes + more_bytes > *quota)
         })
@@ -71,7 +71,7 @@ impl Rules {
 
     /// Adds a copy to its rules (`sign` 1), or subtracts it (-1).
     pub(super) fn count(&mut self, id: EntryId, entry: &Entry, sign: i64) {
-        for &number in &*entry.rules {
+        for &number in entry.counted_rules() {
             let rule = &mut self.rules[number];
             rule.totals.count(entry, sign);
             let Some(quota) = rule.given.quota_bytes else { continue };
@@ -86,7 +86,7 @@ impl Rules {
     pub(super) fn validate(&self, entries: &BTreeMap<EntryId, Entry>) {
         for (number, rule) in self.rules.iter().enumerate() {
             let (mut totals, mut ordered) = (Totals::default(), 0);
-            for (id, entry) in entries.iter().filter(|(_, entry)| entry.rules.contains(&number)) {
+            for (id, entry) in entries.iter().filter(|(_, entry)| entry.counted_rules().contains(&number)) {
                 totals.count(entry, 1);
                 let is_ordered = rule.given.quota_bytes.is_some() && entry.class() == Class::Evictable;
                 assert_eq!(rule.order.contains(&(entry.used_at, *id)), is_ordered);

@@ -437,3 +437,12 @@ fn extra_copies_go_first_and_neither_to_a_device_nor_under_a_pin() {
     assert_eq!([1, 2, 3].map(|key| rig.locations(key)), [vec![MEMORY], vec![], vec![MEMORY]]);
     assert!(rig.cache.is_pinned(block(3).file) && !rig.cache.has_room_for_extra(BLOCK));
 }
+
+#[test]
+fn extra_copies_take_nothing_of_a_quota() {
+    let mut rig = Rig::new(8 * 64, &[]);
+    rig.load(1, "d/own");
+    rig.load(2, "d/extra");
+    rig.send([Event::Extra(EntryId(rig.numbers), true), rule("d", false, Some(BLOCK))]);
+    assert_eq!([1, 2].map(|key| rig.locations(key)), [[MEMORY]; 2]);
+}

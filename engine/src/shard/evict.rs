@@ -188,7 +188,7 @@ impl Shard {
 /// The kind of key that a block of `length` bytes has.
 pub(super) fn key_of(right: &Right, index: u32, length: u32) -> Key {
     match right.origin {
-        Origin::UnderStore { .. } | Origin::Handover => Key::Final,
+        Origin::UnderStore { .. } | Origin::Handover(_) => Key::Final,
         _ if survives_rekey(right.block_bytes, index, length) => Key::Provisional,
         _ => Key::Temporary,
     }

@@ -95,7 +95,7 @@ impl Shard {
         let worker = self.node()?.worker;
         let mut spreading = self.spreading.borrow_mut();
         let sources = spreading.sources.get_or_insert_mut(wanted.block, || Sources::new(worker));
-        Ok(sources.assign(request.copier, &request.failed))
+        Ok(FoundSource { worker: sources.assign(request.copier, &request.failed) })
     }
 
     /// Counts a read from another host.

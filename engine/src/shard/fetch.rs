@@ -628,10 +628,12 @@ pub(super) fn no_source_failure(file: &AttachedFile, block: BlockId) -> Failure 
         Origin::Writer { .. } => {
             Failure::new(Status::NotFound, format!("block {} of {} is not written yet", block.index, file.right.path))
         }
-        Origin::Memory { .. } | Origin::Backlog { .. } | Origin::UnderStore { .. } | Origin::Handover => Failure::new(
-            Status::DataLost,
-            format!("{} was only in memory and is lost: delete it or write it again", file.right.path),
-        ),
+        Origin::Memory { .. } | Origin::Backlog { .. } | Origin::UnderStore { .. } | Origin::Handover(_) => {
+            Failure::new(
+                Status::DataLost,
+                format!("{} was only in memory and is lost: delete it or write it again", file.right.path),
+            )
+        }
     }
 }
 

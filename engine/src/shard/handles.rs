@@ -119,7 +119,7 @@ impl AttachedFile {
             Origin::UnderStore { token } => {
                 Some(VersionToken::new(token).map_err(|error| store_failure(&right, &error))?)
             }
-            Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover => None,
+            Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover(_) => None,
         };
         Ok(Self { right: Arc::new(right), path, token, readahead: Readahead::default() })
     }
@@ -131,7 +131,7 @@ impl AttachedFile {
 
     /// Whether a draining worker offers its blocks.
     pub(crate) fn is_handed_on(&self) -> bool {
-        self.right.origin == Origin::Handover
+        matches!(self.right.origin, Origin::Handover(_))
     }
 
     /// Whether blocks that are not cached can be fetched.
@@ -201,7 +201,7 @@ impl AttachedFile {
         let block = BlockId { file: right.file, index };
         let block_length = match right.origin {
             Origin::Writer { .. } => block_length_known(block).unwrap_or(0),
-            Origin::UnderStore { .. } | Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Handover => {
+            Origin::UnderStore { .. } | Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Handover(_) => {
                 block_length(right.length, right.block_bytes, index)
             }
         };

@@ -61,7 +61,7 @@ impl Shard {
         let _joining = hold.growing.lock().await;
         let found = self.ask_shards(file, |_, reply| JoinStep::Find(reply)).await?;
         let has_extras = found.iter().any(|block| block.is_extra);
-        let moves = |index: &u32| found[*index as usize].is_extra == has_extras;
+        let moves = |index: &u32| !has_extras || found[*index as usize].is_extra;
         let parts: Vec<_> = (0..found.len() as u32).filter(moves).collect();
         let inode_of = |index: u32| found[index as usize].joined_inode;
         if parts.iter().any(|index| inode_of(*index).is_none() || inode_of(*index) != inode_of(parts[0])) {

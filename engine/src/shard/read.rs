@@ -11,7 +11,7 @@ use super::disk::DiskFile;
 use super::fetch::{Fetched, Fill, Use, no_source_failure, pieces};
 use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
-use crate::cache::Purpose;
+use crate::cache::{FilePath, Purpose};
 use crate::index::{Located, verify_sectors};
 use crate::io_queue::{Span, SpanMut};
 use crate::net::outbox::Outbox;
@@ -131,7 +131,7 @@ impl Shard {
         Box::pin(self.read_missing(file, &wanted, read.mode)).await
     }
 
-    /// Fetches bytes that a client expects to read.
+    /// Fetches bytes that a client expects to read, or that a draining worker hands on.
     ///
     /// # Errors
     /// As [`Shard::read_cold`]; `NoSpace`.
@@ -140,7 +140,16 @@ impl Shard {
         // The range begins with the sector of the offset, but the length counts from the offset itself.
         let end = (ahead.offset - wanted.block_start) as u32 + ahead.length.clamp(1, wanted.block_length);
         wanted.range.end = end.next_multiple_of(SECTOR_BYTES as u32).min(wanted.block_length);
-        self.fetch_ahead(file, &wanted, if file.is_handed_on() { Fill::Load } else { Fill::Ahead(Purpose::Load) }).await
+        if !file.is_handed_on() {
+            return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Load)).await;
+        }
+        // The draining worker may not have heard of a newer version, whose pin the old one would take.
+        let current =
+            self.cache.shared.ask(|cache| cache.version_at(&FilePath::new(file.right.mount, &file.right.path)));
+        if current.is_some_and(|current| current != file.right.file) {
+            return Ok(());
+        }
+        self.fetch_ahead(file, &wanted, Fill::Load).await
     }
 
     /// Fetches a range unless a tier has it.

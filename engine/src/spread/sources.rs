@@ -8,7 +8,7 @@
 //!
 //! Invariant: a source has asked before its copiers, so no two workers wait for each other.
 
-use citius_wire::{FoundSource, WORKERS_MAX, WorkerId};
+use citius_wire::{WORKERS_MAX, WorkerId};
 
 /// The longest chain.
 const DEPTH_MAX: u16 = 16;
@@ -38,7 +38,7 @@ impl Sources {
     }
 
     /// Chooses the source of a copier. Those that have `failed` it are offered to nobody until they ask again.
-    pub(crate) fn assign(&mut self, copier: WorkerId, failed: &[WorkerId]) -> FoundSource {
+    pub(crate) fn assign(&mut self, copier: WorkerId, failed: &[WorkerId]) -> WorkerId {
         if self.0.len() > WORKERS_MAX {
             *self = Self::new(self.0[0].worker);
         }
@@ -55,7 +55,7 @@ impl Sources {
         self.0[source].copiers += 1;
         self.0[own].source = Some(source);
         self.0[own].depth = depth + 1;
-        FoundSource { worker, depth }
+        worker
     }
 
     /// Takes a copier from its source, and returns its position.
@@ -78,8 +78,7 @@ mod tests {
     fn spread(hosts: usize) -> (f64, usize) {
         const PIECES: u32 = 128;
         let mut tree = Sources::new(WorkerId(0));
-        let sources: Vec<_> =
-            (1..hosts).map(|host| tree.assign(WorkerId(host as u64), &[]).worker.0 as usize).collect();
+        let sources: Vec<_> = (1..hosts).map(|host| tree.assign(WorkerId(host as u64), &[]).0 as usize).collect();
         let mut link_free_at = vec![0; hosts];
         let mut arrived_at = vec![0; hosts];
         for (host, &source) in (0..PIECES).flat_map(|_| (1..).zip(&sources)) {
@@ -102,7 +101,7 @@ mod tests {
     fn a_chain_closes_around_a_source_that_fails() {
         let mut tree = Sources::new(WorkerId(0));
         let mut assign = |copier, failed: &[u64]| {
-            tree.assign(WorkerId(copier), &Vec::from_iter(failed.iter().copied().map(WorkerId))).worker.0
+            tree.assign(WorkerId(copier), &Vec::from_iter(failed.iter().copied().map(WorkerId))).0
         };
         assert_eq!([1, 2, 3, 4, 5, 6].map(|copier| assign(copier, &[])), [0, 1, 2, 3, 4, 5]);
         assert_eq!(assign(3, &[2]), 1);
@@ -117,7 +116,7 @@ mod tests {
             let mut order = vec![0];
             for (copier, failed) in requests {
                 order.push(copier);
-                let source = tree.assign(WorkerId(copier), &[WorkerId(failed)]).worker.0;
+                let source = tree.assign(WorkerId(copier), &[WorkerId(failed)]).0;
                 let first_request = |worker| order.iter().position(|other| *other == worker).unwrap();
                 prop_assert!(source != failed && first_request(source) < first_request(copier));
             }

@@ -11,7 +11,7 @@
 //! +----------------------+-----------------------------------------------+
 //! ```
 
-use crate::ids::{Epoch, FileKey, MountId, Place};
+use crate::ids::{Epoch, FileKey, MountId, Place, WorkerId};
 use crate::status::{Failure, Status};
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -78,7 +78,19 @@ pub enum Origin {
     },
     /// The cache of a draining worker, which has signed the capability itself. The file is in an under-store, but the
     /// worker does not know its token, nor its length beyond the block that it hands on.
-    Handover,
+    // Boxed, because a larger variant would change the layout of all capabilities.
+    Handover(Box<ShardAddress>),
+}
+
+/// A shard of a worker.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ShardAddress {
+    /// The worker.
+    pub worker: WorkerId,
+    /// `HOST:PORT` of its data listener.
+    pub address: String,
+    /// The number of the shard.
+    pub shard: u16,
 }
 
 /// Where a written file is stored when `close` returns.

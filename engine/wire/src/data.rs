@@ -203,8 +203,6 @@ pub struct FindSource {
 pub struct FoundSource {
     /// A worker that has the block, or is getting it.
     pub worker: WorkerId,
-    /// The number of links that the block crosses on its way to that worker; 0 for the owner.
-    pub depth: u16,
 }
 
 impl Request for FindSource {

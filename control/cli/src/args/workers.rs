@@ -11,7 +11,7 @@ pub(crate) enum WorkersCommand {
     #[command(before_help = "Example:
   citius workers ls")]
     Ls,
-    /// Save the files that only one worker holds, then stop and remove that worker.
+    /// Save the files that only one worker holds, hand its cache on, then stop and remove that worker.
     ///
     /// The worker gets no new blocks. Its must-cache and pending files are copied to other workers or persisted, and open
     /// files are waited for, without a time limit. The drain goes on if this command is interrupted.

@@ -324,7 +324,7 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<ReadAhead>("read_ahead", Ok(Done {}), &[]);
     let file = Attach { capability: vec![7; 40] };
     s.ask("find_source", &FindSource { file, index: 1, copier: WorkerId(2), failed: vec![WorkerId(3)] }, &[]);
-    s.answer::<FindSource>("find_source", Ok(FoundSource { worker: WorkerId(4), depth: 5 }), &[]);
+    s.answer::<FindSource>("find_source", Ok(FoundSource { worker: WorkerId(4) }), &[]);
     s.ask("read.if_copied", &Read { mode: ReadMode::IfCopied, ..read() }, &[]);
     s.ask("read.copy", &Read { mode: ReadMode::Copy, ..read() }, &[]);
     s.ask("map_write", &MapWrite { handle, index: 1 }, &[]);

@@ -84,6 +84,11 @@ impl Routes {
         self.owner(place, index).is_some_and(|owner| self.is_local(owner))
     }
 
+    /// Whether there are workers both on this host and on others.
+    pub(crate) fn has_local_copier(&self) -> bool {
+        self.local_member().is_some() && self.members.iter().any(|member| !member.is_local.load(Ordering::Relaxed))
+    }
+
     /// A worker whose Unix socket is used.
     pub(crate) fn local_member(&self) -> Option<usize> {
         self.members.iter().position(|member| member.is_local.load(Ordering::Relaxed))

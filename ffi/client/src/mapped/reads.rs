@@ -399,6 +399,20 @@ impl FileState {
         Ok(memory)
     }
 
+    /// Has this host's worker copy the blocks after the one at `offset`, as far as they end before `end`. A chain of
+    /// copiers shares its links among all blocks that its first host copies, so one that asks for fewer falls behind.
+    pub(crate) fn copy_ahead(self: &Arc<Self>, offset: u64, end: u64) {
+        let version = self.current();
+        let config = &self.client.config;
+        if config.map
+            && version.may_be_copied()
+            && self.client.rings.newest().is_some_and(|routes| routes.has_local_copier())
+        {
+            let [index, beyond] = [offset, end].map(|at| (at / u64::from(version.info.block_bytes)) as u32);
+            self.queue_readahead(version, index, beyond.saturating_sub(index + 1).min(config.readahead_blocks), index);
+        }
+    }
+
     /// Queues up to `readahead` blocks after `index` for mapping. The current read ends in block `last_read_block`; the
     /// first read of a later block shows that the reader continues.
     fn queue_readahead(self: &Arc<Self>, version: &Version, index: u32, readahead: u32, last_read_block: u32) {

@@ -84,8 +84,11 @@ impl Prefetcher {
 impl AsyncFile {
     /// Tells the client of a read that is about to be made in any way, so that it can fetch ahead of a sequence of them.
     pub fn announce_read(&self, range: Range<u64>) {
-        let ahead = self.0.history.0.lock().sequences.record(range, self.0.client.memory_bytes());
-        self.read_ahead(ahead);
+        let ahead = self.0.history.0.lock().sequences.record(range.clone(), self.0.client.memory_bytes());
+        if !ahead.is_empty() {
+            self.0.copy_ahead(range.start, ahead.end);
+            self.read_ahead(ahead);
+        }
     }
 }
 

@@ -22,6 +22,8 @@ use parking_lot::Mutex;
 
 /// A single request whose reply has up to this many bytes may share a connection by choice, which costs a copy of them.
 const SMALL_REPLY_BYTES_MAX: usize = 128 << 10;
+/// An extra copy, which may wait for its whole block, gets one part in this many of the time. The rest is the owner's.
+const COPY_TIME_PART: u32 = 2;
 
 /// Which shard handles a request.
 #[derive(Clone, Copy, Debug)]
@@ -139,9 +141,10 @@ pub(crate) async fn dispatch_retrying<R: ShardRequest>(
     while !requests.iter().all(|tracked| tracked.is_done) {
         let routes = version.routes(client, retry.deadline()).await?;
         let (access, outcome) = (version.access(), Mutex::default());
-        let attempt = Attempt { client, version, routes: &routes, access: &access, outcome };
+        let attempt =
+            Attempt { client, version, routes: &routes, access: &access, deadline: retry.deadline(), outcome };
         match assign(&routes, version, &mut requests) {
-            Some(pending) => attempt.run(&mut requests[..pending], retry.deadline()).await,
+            Some(pending) => attempt.run(&mut requests[..pending]).await,
             None => {
                 let outcome = &mut *attempt.outcome.lock();
                 (outcome.is_peer_unreachable, outcome.retryable) = (true, Some(no_worker_running()));
@@ -193,26 +196,32 @@ struct Attempt<'a> {
     version: &'a Version,
     routes: &'a Routes,
     access: &'a ReadAccess,
+    deadline: Deadline,
     outcome: Mutex<Outcome>,
 }
 
 impl Attempt<'_> {
-    async fn run<R: ShardRequest>(&self, requests: &mut [Tracked<R>], deadline: Deadline) {
+    async fn run<R: ShardRequest>(&self, requests: &mut [Tracked<R>]) {
         // The usual case needs no allocation.
         if requests.len() == 1 {
-            return self.run_pipeline(requests, deadline).await;
+            return self.run_pipeline(requests).await;
         }
         let mut pipelines = Vec::new();
         for of_owner in
             requests.chunk_by_mut(|one, other| one.owner == other.owner && one.is_at_copy == other.is_at_copy)
         {
-            pipelines.push(self.run_pipeline(of_owner, deadline));
+            pipelines.push(self.run_pipeline(of_owner));
         }
         join_all(pipelines).await;
     }
 
     /// Sends the requests to one owner, and records their errors.
-    async fn run_pipeline<R: ShardRequest>(&self, requests: &mut [Tracked<R>], deadline: Deadline) {
+    async fn run_pipeline<R: ShardRequest>(&self, requests: &mut [Tracked<R>]) {
+        let mut deadline = self.deadline;
+        // A map has a limit of its own, after which its reader goes on without it.
+        if requests[0].is_at_copy && !R::LOCAL_ONLY {
+            deadline = self.client.deadline_after(deadline.remaining().unwrap_or_default() / COPY_TIME_PART);
+        }
         let (owner, peers) = (requests[0].owner, &self.client.peers);
         let is_small = matches!(&*requests, [only] if only.request.expected_payload_bytes() <= SMALL_REPLY_BYTES_MAX);
         let usage = if is_small { Usage::Small } else { Usage::Bulk };
@@ -276,7 +285,7 @@ impl Attempt<'_> {
             match deadline.limit(tracked.request.receive(channel)).await {
                 Ok(()) => {
                     (tracked.is_done, deadline) = (true, deadline.renewed());
-                    self.outcome.lock().renewed_deadline = Some(deadline);
+                    self.outcome.lock().renewed_deadline = Some(self.deadline.renewed());
                 }
                 Err(Fault::Corrupt { .. }) if tracked.request.prepare_refetch() => {
                     tracked.is_at_copy = false;
@@ -325,7 +334,7 @@ impl Attempt<'_> {
 
     /// Takes the steps that the errors call for, and returns when it is time for the next attempt.
     async fn recover(self, retry: &mut Retry<'_>, is_access_renewed: &mut bool) -> Result<(), Error> {
-        let Self { client, version, routes, access, outcome } = self;
+        let Self { client, version, routes, access, outcome, .. } = self;
         let (outcome, deadline) = (outcome.into_inner(), retry.deadline());
         if let Some(error) = outcome.fatal {
             return Err(error);

@@ -230,7 +230,7 @@ impl AsyncFile {
     /// [`Config::transfer_timeout`](crate::Config::transfer_timeout).
     ///
     /// # Errors
-    /// `Unsupported` if the worker is on another host, or mapping is turned off in the configuration; otherwise as
+    /// `Unsupported` if no worker of this host owns the block or can copy it, or mapping is turned off; otherwise as
     /// [`AsyncFile::read_at`].
     pub async fn view(&self, offset: u64, length: usize) -> Result<View, Error> {
         let deadline = self.0.client.transfer_deadline();

@@ -27,6 +27,7 @@ pub(crate) struct ReadRequest<'a> {
     is_whole_file: bool,
     /// `None` until the first attempt.
     route: Option<Route>,
+    has_reply: bool,
 }
 
 impl<'a> ReadRequest<'a> {
@@ -49,6 +50,7 @@ impl<'a> ReadRequest<'a> {
             mode,
             is_whole_file,
             route: None,
+            has_reply: false,
         }
     }
 
@@ -88,7 +90,8 @@ impl ShardRequest for ReadRequest<'_> {
     fn turn_to_owner(&mut self, version: &Version) -> bool {
         match self.route() {
             Route::Holder(_) => self.keep_route(version, Route::OwnerAfterAll),
-            _ => self.route = Some(Route::Owner),
+            _ if self.has_reply => self.route = Some(Route::Owner),
+            _ => self.keep_route(version, Route::Owner),
         }
         true
     }
@@ -112,6 +115,7 @@ impl ShardRequest for ReadRequest<'_> {
     }
 
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
+        self.has_reply = true;
         channel.read_sectors(self.start..self.end, self.skip_bytes, self.buffer).await?;
         let (reads, bytes) = if channel.is_unix() {
             (&self.stats.inline_reads, &self.stats.inline_bytes)

@@ -32,7 +32,7 @@ pub(crate) struct Version {
     pub(crate) is_pinned: AtomicBool,
     /// The newer version that readers switched to.
     pub(crate) replacement: OnceLock<Box<Version>>,
-    /// By block: where reads go since its owner has redirected one.
+    /// By block: where reads go since its owner has redirected one, or a copy has not answered.
     pub(crate) redirections: Mutex<BTreeMap<u32, Route>>,
     place: Place,
     access: Mutex<ReadAccess>,
@@ -141,10 +141,14 @@ impl Version {
         !matches!(self.access.lock().persistence, Persistence::Persisted | Persistence::Pending)
     }
 
-    /// As [`Routes::local_copier`], if reading this version may make extra copies.
+    /// Whether reading it may make extra copies.
+    pub(crate) fn may_be_copied(&self) -> bool {
+        self.info.persistence == Persistence::Persisted && self.read_type != ReadType::NoCache
+    }
+
+    /// As [`Routes::local_copier`], if it may be copied.
     pub(crate) fn local_copier(&self, routes: &Routes, index: u32) -> Option<WorkerId> {
-        let may_copy = self.info.persistence == Persistence::Persisted && self.read_type != ReadType::NoCache;
-        may_copy.then(|| routes.local_copier(self.place, index))?
+        self.may_be_copied().then(|| routes.local_copier(self.place, index))?
     }
 
     /// The ring that locates the blocks.

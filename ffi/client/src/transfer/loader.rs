@@ -57,8 +57,13 @@ impl AsyncClient {
         blocks_in_flight_max: usize,
         paths: Paths,
     ) -> impl Stream<Item = (T, Result<u64, Error>)> + use<T, Paths> {
-        let loader =
-            Arc::new(Loader { client: Arc::clone(&self.0), scope, loaded: 0.into(), is_cluster_down: false.into() });
+        let loader = Arc::new(Loader {
+            client: Arc::clone(&self.0),
+            scope,
+            spread_bytes: 0.into(),
+            loaded: 0.into(),
+            is_cluster_down: false.into(),
+        });
         paths
             .ready_chunks(OPENS_MAX)
             .then(move |files| Arc::clone(&loader).open(files))
@@ -75,6 +80,8 @@ impl AsyncClient {
 struct Loader {
     client: Arc<ClientInner>,
     scope: LoadScope,
+    /// Bytes that have gone to every host so far.
+    spread_bytes: AtomicU64,
     /// Blocks loaded so far.
     loaded: AtomicU64,
     /// Whether the last block has used up its retries. Then the next get none, or thousands of files would each wait as long.
@@ -139,6 +146,11 @@ impl Loader {
             return Err(Error::new(Status::Unsupported, message).with_path(&version.path));
         }
         let routes = &version.routes(client, client.deadline()).await?;
+        let bytes = self.spread_bytes.fetch_add(version.info.length, Ordering::Relaxed) + version.info.length;
+        if let Some(small) = routes.ring().members.iter().find(|member| member.memory_bytes() < bytes) {
+            let message = format!("the files do not fit into the memory of {}: load fewer on every host", small.host);
+            return Err(Error::new(Status::NoSpace, message).with_path(&version.path));
+        }
         let spread_block = |index| async move {
             let copy =
                 |(worker, shard)| LoadRequest { index, reason: LoadReason::Copy, target: Target::Shard(worker, shard) };
