@@ -9,7 +9,7 @@
 //! to them.
 
 use super::master::unexpected_outcome;
-use super::peers::{Peer, PeerRequest};
+use super::peers::{PeerRequest, shard_for};
 use super::{Node, PEER_TIMEOUT};
 use bytes::Bytes;
 use citius_understore::{Folder, UnderStore};
@@ -137,7 +137,7 @@ impl Node {
         let request = PeerRequest { right, key: self.signing_key()?, mode, timeout: PEER_TIMEOUT };
         let deadline = Instant::now() + PEER_TIMEOUT;
         for member in others.into_iter().take(RELAYS_MAX) {
-            let peer = Peer::for_block(member, right, index);
+            let peer = shard_for(member, right.place, index);
             match self.peers.read(&peer, &request, range.clone()).await {
                 Err(failure) if !matches!(failure.status, Status::VersionChanged | Status::NoSpace) => {
                     tracing::debug!(%failure, "another worker cannot relay a read");

@@ -2,10 +2,10 @@
 //! from here. Neither a master nor an under-store gets a request for it.
 
 use super::Node;
-use super::peers::{Peer, PeerRequest};
+use super::peers::{PeerRequest, shard_for};
 use crate::cache::FilePath;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
-use citius_wire::{Access, BlockId, Failure, Origin, Place, ReadMode, Right, ShardAddress, Status};
+use citius_wire::{Access, BlockId, Failure, Origin, Place, ReadMode, Right, Status};
 use futures::{StreamExt, stream};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -61,9 +61,8 @@ impl Node {
     async fn offer(&self, held: &HeldBlock) -> Result<(), Failure> {
         let view = self.view();
         let Some(owner) = view.ring.owner_before(self.worker, held.place, held.block.index) else { return Ok(()) };
-        let peer = Peer::of(&view.ring, owner);
-        let shard = self.member.shard_of(held.place, held.block.index);
-        let own = ShardAddress { worker: self.worker, address: self.member.data_address.clone(), shard };
+        let [own, peer] = [&self.member, &view.ring.members[owner.member]]
+            .map(|member| shard_for(member, held.place, held.block.index));
         let start = u64::from(held.block.index) * u64::from(BLOCK_BYTES_DEFAULT);
         for range in &held.ranges {
             let right = &Right {

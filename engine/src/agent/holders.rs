@@ -7,14 +7,17 @@
 //! | owns a block of a worker that has left the ring | that worker, which may be draining |
 
 use super::Node;
-use super::peers::{Peer, PeerRequest};
+use super::peers::{PeerRequest, shard_for};
 use bytes::Bytes;
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{Attach, Failure, FindSource, FoundSource, Member, Origin, ReadMode, Right, Ring, Status, WorkerId};
-use futures::future::select_ok;
+use citius_wire::{
+    Attach, Failure, FindSource, FoundSource, Member, Origin, ReadMode, Right, Ring, ShardAddress, Status, WorkerId,
+};
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, future};
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -34,7 +37,7 @@ const DEPARTURES_MAX: usize = 64;
 /// A worker that may have a block, and the way to read from it.
 #[derive(Clone)]
 pub(crate) struct Holder {
-    peer: Peer,
+    peer: ShardAddress,
     mode: ReadMode,
 }
 
@@ -83,7 +86,7 @@ impl Node {
         let own_score = self.member.score(right.place, index);
         let above =
             view.ring.ranking(right.place, index).take_while(|other| other.score(right.place, index) > own_score);
-        let above: Vec<_> = above.take(ACTING_OWNERS_MAX).map(|member| Peer::for_block(member, right, index)).collect();
+        let above: Vec<_> = above.take(ACTING_OWNERS_MAX).map(|member| shard_for(member, right.place, index)).collect();
         for owner in above {
             let answer = tokio::select! {
                 answer = self.peers.find_source(&owner, &request) => answer.ok(),
@@ -92,7 +95,7 @@ impl Node {
             let Some(answer) = answer else { continue };
             // A failure of the store shows again in this worker's own fetch.
             let FoundSource { worker } = answer.ok()?;
-            let peer = self.view().ring.member(worker).map_or(owner, |member| Peer::for_block(member, right, index));
+            let peer = self.view().ring.member(worker).map_or(owner, |member| shard_for(member, right.place, index));
             return Some(Holder { peer, mode: ReadMode::IfCopied });
         }
         None
@@ -101,8 +104,7 @@ impl Node {
     /// The workers that may have cached a block which this one is about to fetch. None in a cluster at rest.
     pub(crate) fn former_owners(&self, right: &Right, index: u32) -> Vec<Holder> {
         if let Origin::Handover(from) = &right.origin {
-            let peer = Peer { worker: from.worker, address: from.address.clone(), shard: from.shard };
-            return vec![Holder { peer, mode: ReadMode::Resident }];
+            return vec![Holder { peer: ShardAddress::clone(from), mode: ReadMode::Resident }];
         }
         let own_score = self.member.score(right.place, index);
         let outranks = |other: &Member| other.score(right.place, index) > own_score;
@@ -114,7 +116,7 @@ impl Node {
         let absences = self.absences();
         members.extend(absences.departed.iter().filter(|member| outranks(member)));
         members.retain(|member| member.worker != self.worker && !absences.is_silent(member.worker));
-        let peers = members.iter().map(|member| Peer::for_block(member, right, index));
+        let peers = members.iter().map(|member| shard_for(member, right.place, index));
         peers.map(|peer| Holder { peer, mode: ReadMode::Resident }).collect()
     }
 
@@ -123,21 +125,27 @@ impl Node {
     }
 
     /// Asks workers at the same time for the sector before `end`, and returns the first that has it.
-    ///
-    /// # Panics
-    /// Without `holders`.
-    pub(crate) async fn first_with_sector(&self, holders: Vec<Holder>, right: &Right, end: u64) -> Option<Holder> {
+    pub(crate) async fn first_with_sector(
+        self: &Arc<Self>,
+        holders: Vec<Holder>,
+        right: &Arc<Right>,
+        end: u64,
+    ) -> Option<Holder> {
         let start = (end - 1) / SECTOR_BYTES as u64 * SECTOR_BYTES as u64;
+        // Tasks, so that the slower ones still detach their handles.
         let probe = |holder: Holder| {
-            Box::pin(async move {
-                let read = self.read_from(&holder, right, start..end).await;
+            let node = Arc::clone(self);
+            let right = Arc::clone(right);
+            self.runtime.spawn(async move {
+                let read = node.read_from(&holder, &right, start..end).await;
                 if read.as_ref().is_err_and(|failure| failure.status != Status::NotFound) {
-                    self.absences().note_silence(holder.worker());
+                    node.absences().note_silence(holder.worker());
                 }
-                read.map(|_| holder)
+                read.ok().map(|_| holder)
             })
         };
-        select_ok(holders.into_iter().map(probe)).await.ok().map(|(holder, _)| holder)
+        let probes: FuturesUnordered<_> = holders.into_iter().map(probe).collect();
+        probes.filter_map(|found| future::ready(found.ok().flatten())).next().await
     }
 
     /// Reads verified bytes of one block.

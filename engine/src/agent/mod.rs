@@ -46,7 +46,7 @@ use citius_wire::{
 };
 use clock::MasterClock;
 use master::{MasterClient, unexpected_outcome};
-use peers::{Peer, PeerRequest, Peers};
+use peers::{PeerRequest, Peers, shard_for};
 use publication::SharedSyncs;
 use round_robin::RoundRobin;
 use std::collections::HashMap;
@@ -393,7 +393,7 @@ impl Node {
             })?;
             return Ok(shared.bytes);
         }
-        let peer = Peer::of(&ring, owner);
+        let peer = shard_for(member, right.place, index);
         let start = u64::from(index) * u64::from(right.block_bytes);
         let request = PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
         let read = self.peers.read(&peer, &request, start..start + u64::from(length)).await;
@@ -419,7 +419,7 @@ impl Node {
             let block = BlockId { file: right.file, index };
             return self.shards.notify_staged(owner.shard, block, keeps_blocks(right));
         }
-        let peer = Peer::of(&ring, owner);
+        let peer = shard_for(member, right.place, index);
         let Ok(key) = self.signing_key() else { return };
         let request = PeerRequest { right, key, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
         if let Err(failure) = self.peers.notify_staged(&peer, &request, index).await {

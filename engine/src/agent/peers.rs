@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use citius_rpc::{Address, Channel, Checkout, Deadline, Dialer, Fault, Runtime, Tokio, Usage};
 use citius_wire::{
-    Attach, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Owner, Read,
-    ReadAhead, ReadMode, Request, Right, Ring, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
+    Attach, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Place, Read,
+    ReadAhead, ReadMode, Request, Right, ShardAddress, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
 };
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,28 +20,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The reply queues behind the bytes of reads. On full links of 100 Mbit/s, 2 s were too short now and then.
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A shard of another worker.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Peer {
-    pub(crate) worker: WorkerId,
-    pub(crate) address: String,
-    pub(crate) shard: u16,
-}
-
-impl Peer {
-    /// The owner of a block, according to `ring`.
-    pub(super) fn of(ring: &Ring, owner: Owner) -> Self {
-        Self::at(&ring.members[owner.member], owner.shard)
-    }
-
-    /// The shard of a member that would hold a block.
-    pub(super) fn for_block(member: &Member, right: &Right, index: u32) -> Self {
-        Self::at(member, member.shard_of(right.place, index))
-    }
-
-    fn at(member: &Member, shard: u16) -> Self {
-        Self { worker: member.worker, address: member.data_address.clone(), shard }
-    }
+/// The shard of a member that would hold a block.
+pub(super) fn shard_for(member: &Member, place: Place, index: u32) -> ShardAddress {
+    ShardAddress { worker: member.worker, address: member.data_address.clone(), shard: member.shard_of(place, index) }
 }
 
 /// Parameters of the requests to a peer.
@@ -83,7 +64,7 @@ impl Peers {
     /// Reads bytes of one block of a file, and verifies their checksums.
     pub(super) async fn read(
         &self,
-        peer: &Peer,
+        peer: &ShardAddress,
         request: &PeerRequest<'_>,
         range: Range<u64>,
     ) -> Result<Bytes, Failure> {
@@ -95,7 +76,7 @@ impl Peers {
     /// Tells the shard that holds a block that the under-store has the block too.
     pub(super) async fn notify_staged(
         &self,
-        peer: &Peer,
+        peer: &ShardAddress,
         request: &PeerRequest<'_>,
         index: u32,
     ) -> Result<(), Failure> {
@@ -107,7 +88,7 @@ impl Peers {
     /// Has a peer fetch a range of one block.
     pub(super) async fn read_ahead(
         &self,
-        peer: &Peer,
+        peer: &ShardAddress,
         request: &PeerRequest<'_>,
         range: Range<u64>,
     ) -> Result<(), Failure> {
@@ -120,7 +101,7 @@ impl Peers {
     /// The outer error says that the peer has not answered. It may wait for its under-store, so there is no time limit.
     pub(super) async fn find_source(
         &self,
-        peer: &Peer,
+        peer: &ShardAddress,
         request: &FindSource,
     ) -> Result<Result<FoundSource, Failure>, Failure> {
         Ok(self.call_first(peer, request, Deadline::on(&Tokio, Duration::MAX)).await?.1)
@@ -128,7 +109,7 @@ impl Peers {
 
     /// Returns when a peer has not answered a request that it need not wait for. So a peer that hangs is told from one
     /// that waits for an under-store, or for another worker.
-    pub(super) async fn until_silent(&self, peer: &Peer) {
+    pub(super) async fn until_silent(&self, peer: &ShardAddress) {
         loop {
             sleep(PING_INTERVAL).await;
             // The outer limit includes the time to connect.
@@ -140,7 +121,7 @@ impl Peers {
     }
 
     /// The handle is not shared with other requests, whose rights to the same file may differ.
-    async fn attach(&self, peer: &Peer, request: &PeerRequest<'_>) -> Result<(Checkout, Handle), Failure> {
+    async fn attach(&self, peer: &ShardAddress, request: &PeerRequest<'_>) -> Result<(Checkout, Handle), Failure> {
         let attach = Attach { capability: request.right.sign(&request.key) };
         let (channel, attached) = self.call_first(peer, &attach, request.deadline()).await?;
         Ok((channel, attached?.handle))
@@ -149,7 +130,7 @@ impl Peers {
     /// Takes a channel, and returns it with the answer to its first request.
     async fn call_first<R: Request + Sync>(
         &self,
-        peer: &Peer,
+        peer: &ShardAddress,
         request: &R,
         deadline: Deadline,
     ) -> Result<(Checkout, Result<R::Reply, Failure>), Failure> {
@@ -166,7 +147,7 @@ impl Peers {
     }
 
     /// Fails if another worker answers at the address. That would have no copy, and a file would be taken for lost.
-    async fn checkout(&self, peer: &Peer) -> Result<Checkout, Failure> {
+    async fn checkout(&self, peer: &ShardAddress) -> Result<Checkout, Failure> {
         let shard = self.shards.shard(Address::Tcp(peer.address.clone()), peer.worker, peer.shard);
         {
             let mut next_cleanup = self.next_cleanup.lock().unwrap_or_else(PoisonError::into_inner);

@@ -5,7 +5,7 @@
 //! the block: the file may have been copied to other workers since it was opened, and draining ones are not in the ring.
 
 use super::master::unexpected_workers_outcome;
-use super::peers::{Peer, PeerRequest};
+use super::peers::{PeerRequest, shard_for};
 use super::{Node, PEER_TIMEOUT};
 use crate::index::verify_sectors;
 use bytes::Bytes;
@@ -133,7 +133,7 @@ impl Node {
     }
 
     async fn read_copy_of(&self, member: &Member, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let peer = Peer::for_block(member, right, locate(right, &range).0.index);
+        let peer = shard_for(member, right.place, locate(right, &range).0.index);
         let request = PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Resident, timeout: PEER_TIMEOUT };
         self.peers.read(&peer, &request, range).await
     }
