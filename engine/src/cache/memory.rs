@@ -227,8 +227,8 @@ impl Cache {
         }
     }
 
-    /// Takes the clean parts of a joined file out of memory. If only some have fitted below the limit of pins, they go too, and are loaded
-    /// again: they would hold the memory of all.
+    /// Takes the clean parts of a joined file out of memory. If only some have fitted below the limit of pins, they
+    /// go too, and are loaded again: they would hold the memory of all.
     pub(super) fn demote_file(&mut self, file: FileKey) {
         let can_go = |(_, entry): &(EntryId, &Entry)| {
             entry.size.is_joined && matches!(entry.class(), Class::Evictable | Class::Pinned)

@@ -92,11 +92,9 @@ impl Rig {
     fn load(&mut self, key: u8, path: &str) {
         let is_stored = self.cache.stored(block(key)).is_some();
         assert_eq!(self.request(BLOCK, Purpose::Load(None)), Some(Ok(())));
-        let (id, file, size) = (
-            EntryId(self.numbers),
-            FilePath::new(MountId(1), path),
-            Size { bytes: BLOCK, has_file: true, is_joined: false },
-        );
+        let id = EntryId(self.numbers);
+        let file = FilePath::new(MountId(1), path);
+        let size = Size { bytes: BLOCK, has_file: true, is_joined: false };
         self.send([Event::Inserted {
             id,
             shard: 0,

@@ -24,7 +24,8 @@ use std::rc::Rc;
 const SPREADING_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
 /// Blocks of other workers for which the misses of this host are counted.
 const MISSED_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
-/// A block is copied by the first read after one part in this many of it was missed. For a small file that is the second.
+/// A block is copied by the first read after one part in this many of it was missed. For a small file that is the
+/// second read.
 const MISSED_PART: u32 = 4;
 
 /// A shard's knowledge of the blocks that were asked for last.

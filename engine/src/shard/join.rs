@@ -1,8 +1,8 @@
 //! Moves the blocks of a cached file into one memfd, because FUSE passes a file through to exactly one other.
 //!
 //! ```text
-//!  the shard of block 0:     Find ──all in one memfd?── no ──▶ Lend ──▶ reserve, copy, verify, seal ──▶ Move ──▶ Open, Mark
-//!  the shard of each block:  answers these five steps                   (on other threads)
+//!  the shard of block 0:     Find ──joined?── no ──▶ Lend ──▶ reserve, copy, verify, seal ──▶ Move ──▶ Open, Mark
+//!  the shard of each block:  answers these five steps         (on other threads)
 //! ```
 //!
 //! Budget: the first request copies the file, and needs its size in memory again until then. Later ones cost two

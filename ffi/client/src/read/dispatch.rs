@@ -71,7 +71,8 @@ pub(crate) trait ShardRequest: Send {
         false
     }
 
-    /// Called after a [`Target::Copy`] has failed. Returns whether to send the request to the owner; else it is dropped.
+    /// Called after a [`Target::Copy`] has failed. Returns whether to send the request to the owner. Otherwise it
+    /// is dropped.
     fn turn_to_owner(&mut self, _: &Version) -> bool {
         false
     }
