@@ -473,6 +473,8 @@ fn missing_hugepages_are_reported_with_a_fix() {
     let log = banner(&local);
     let backing = local.json(&["cluster"])["workers"][0]["backing"].as_str().unwrap().to_owned();
     assert!(log.contains(&backing), "{log}");
+    let is_on_epoll = std::env::var("CITIUS_IO_ENGINE").is_ok_and(|engine| engine == "epoll");
+    assert_eq!(log.contains(" on glommio, "), !is_on_epoll, "{log}");
     assert_eq!(log.contains("vm.nr_hugepages"), backing != "hugetlb", "{backing}: {log}");
 
     let log = banner(&Process::local(&["--hugepage-pool=false"]));

@@ -62,9 +62,9 @@ pub(crate) fn worker(master: &Process) -> Process {
 pub(crate) fn worker_with(master: &Process, program: Option<&str>, more_flags: &[&str]) -> Process {
     let (endpoint, token) = (master.endpoint(), master.home.join("token").display().to_string());
     let reach = ["--master", &endpoint, "--token-file", &token];
-    let flags = ["--data-listen", "127.0.0.1:0", "--shards", "1"];
-    let memory: &[&str] = if more_flags.contains(&"--memory") { &[] } else { &["--memory", "256MiB"] };
-    Process::start_program(program, &[&["worker"], &reach[..], &flags, memory, more_flags].concat())
+    let defaults = [["--data-listen", "127.0.0.1:0"], ["--shards", "1"], ["--memory", "256MiB"]];
+    let flags: Vec<_> = defaults.into_iter().filter(|[flag, _]| !more_flags.contains(flag)).flatten().collect();
+    Process::start_program(program, &[&["worker"], &reach[..], &flags, more_flags].concat())
 }
 
 fn client(master: &Process, local: Local) -> Client {

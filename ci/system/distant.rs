@@ -206,7 +206,19 @@ fn a_mount_can_turn_prefetching_off() {
     assert!(bucket.local.fails(2, &["mount", "set", "/data", "--option=prefetch=no"]).contains("true or false"));
 }
 
-/// The window of the shard is only filled by a miss, and ends 15 MiB behind it.
+#[test]
+fn shuffled_records_fetch_their_whole_block() {
+    let bucket = Distant::new("far-records", (1, 32 << 20), &[HOUR]);
+    let file = bucket.local.client().open("/data/d/000").unwrap();
+    let read = |record: u64| file.read_exact_at(&mut [0; 1000], (record * 397 % 1024) << 15).unwrap();
+    let requests = bucket.count(|| {
+        (0..32).for_each(read);
+        bucket.wait_for_total("fetched_bytes", |bytes| bytes == 32 << 20);
+        (32..1024).for_each(read);
+    });
+    assert!(requests <= 70, "{requests}");
+}
+
 #[test]
 fn a_sequential_reader_on_another_host_is_kept_ahead_of() {
     let bucket = Distant::new("far-remote", (1, 48 << 20), &[]);

@@ -92,7 +92,7 @@ fn a_leader_hands_over_only_to_a_master_that_reaches_more() {
 }
 
 /// Forwards connections. Small messages pass at once, others at the given bytes per second, and not at all with 0.
-fn start_link(to: String, rate: &Arc<AtomicU64>) -> String {
+pub(crate) fn start_link(to: String, rate: &Arc<AtomicU64>) -> String {
     fn forward(mut from: TcpStream, mut to: TcpStream, rate: &AtomicU64) {
         let mut buffer = [0; 8192];
         while let Ok(count @ 1..) = from.read(&mut buffer) {

@@ -3,12 +3,14 @@
 use crate::bucket::Prefix;
 use crate::cluster::worker_with;
 use crate::distant::relay;
+use crate::master_health::start_link;
 use crate::support::{Process, noise, poll, random};
 use citius_client::{Client, Config, Local};
+use citius_testbed::servers::Ports;
 use std::collections::BTreeSet;
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 const MIB: usize = 1 << 20;
@@ -53,7 +55,7 @@ impl Hosts {
         poll("the workers have one view", || {
             let workers = client.cluster().unwrap().workers.into_iter().filter(|worker| worker.live);
             let versions: BTreeSet<_> = workers.map(|worker| worker.view_version).collect();
-            if versions.len() == 1 { Ok(()) } else { Err(format!("{versions:?}")) }
+            if versions.len() <= 1 { Ok(()) } else { Err(format!("{versions:?}")) }
         });
     }
 
@@ -163,6 +165,30 @@ fn a_copier_gets_past_a_source_that_hangs_and_one_that_is_dead() {
     assert_eq!(hosts.read_all(Some(first)), 10 * MIB as u64, "a host without its worker reads from the owner");
     assert_eq!(hosts.fetches(), 0);
     hosts.workers[second].kill();
+}
+
+#[test]
+fn a_copier_leaves_a_source_that_is_slow() {
+    let mut hosts = Hosts::new("slow-source", 0, &[40 * MIB]);
+    let ports = Ports::<3>::take().unwrap();
+    let links = [0, 1, 2].map(|host| {
+        let rate = Arc::new(AtomicU64::new(u64::MAX));
+        let listen = format!("127.0.0.1:{}", ports[host]);
+        let address = start_link(listen.clone(), &rate);
+        hosts.add_workers(1, &["--data-listen", &listen, "--advertise", &address]);
+        (address, rate)
+    });
+    hosts.load();
+    let [slow, copier] = hosts.others()[..] else { panic!("one host is the owner") };
+    let map = |host| assert!(*hosts.client(Some(host)).open("/lake/file0").unwrap().map().unwrap() == *hosts.files[0]);
+    map(slow);
+    let (address, rate) = &links[slow];
+    rate.store(300_000, Relaxed);
+    map(copier);
+    // Its own map counts as one read of the file.
+    let workers = hosts.master.client().cluster().unwrap().workers;
+    let source = workers.iter().find(|worker| worker.data_address == *address).unwrap();
+    assert!(source.counters.read_bytes < 75 * MIB as u64 && hosts.fetches() == 0, "{source:?}");
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `worker` | starts and stops a worker |
 //! | `host` | the agent without shards, sockets and files, for the simulator |
-//! | `executor` | runs the tasks of a shard |
+//! | `executor` | runs the tasks of a shard, on glommio where that can start |
 //! | `io_queue` | the I/O of a shard, by io_uring or epoll |
 //! | `cache` | what is cached where, and who waits for memory (pure) |
 //! | `tier` | block storage: memory and disks |

@@ -12,7 +12,7 @@ use crate::executor::ShardThread;
 use crate::io_queue::IoEngine;
 use crate::journal::Journal;
 use crate::net::acceptor::{Acceptor, bind_unix, remove_stale_sockets};
-use crate::shard::{self, Inboxes, ShardConfig, ShardInbox, ShardMessage, SharedCache};
+use crate::shard::{self, Fallback, Inboxes, ShardConfig, ShardInbox, ShardMessage, SharedCache};
 use crate::tier::disk::TierConfig;
 use crate::tier::mem::{BackingChoice, Grant, Limits};
 use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
@@ -110,6 +110,7 @@ pub struct Worker {
     data_address: SocketAddr,
     socket_path: Option<PathBuf>,
     memory: MemoryGrant,
+    uses_glommio: bool,
     keeper: Option<Arc<Keeper>>,
 }
 
@@ -183,7 +184,7 @@ impl Worker {
         let hugepages_kept = takeover.as_ref().map_or(0, Takeover::hugepages);
         let grant = Grant::take_with_kept(config.backing, config.memory_bytes, hugepages_kept)
             .map_err(|error| Error::Memory(error.to_string()))?;
-        let Shards { threads, inboxes: shards, mut memory, cache, .. } =
+        let Shards { threads, inboxes: shards, mut memory, cache, uses_glommio, .. } =
             start_shards(&config, &grant, &journal, &runtime).await?;
         let disk_weight = cache.disk_bytes() / PAGE_BYTES as u64;
         let member = Member {
@@ -252,7 +253,7 @@ impl Worker {
         }
         tasks.push(run_access_checks(Arc::clone(&node)).await);
         tasks.extend([tokio::spawn(run_persister(Arc::clone(&node))), tokio::spawn(run_copier(Arc::clone(&node)))]);
-        Ok(Self { node, shards, threads, tasks, data_address, socket_path, memory, keeper })
+        Ok(Self { node, shards, threads, tasks, data_address, socket_path, memory, uses_glommio, keeper })
     }
 
     /// The address that it listens on for reads and writes.
@@ -268,6 +269,11 @@ impl Worker {
     /// Number of shards.
     pub fn shards(&self) -> usize {
         self.shards.len()
+    }
+
+    /// Whether all shards run on glommio. Those on epoll never do.
+    pub fn uses_glommio(&self) -> bool {
+        self.uses_glommio
     }
 
     /// The memory that the worker got.
@@ -374,6 +380,7 @@ struct Shards {
     inboxes: Vec<Arc<ShardInbox>>,
     memory: MemoryGrant,
     cache: Arc<SharedCache>,
+    uses_glommio: bool,
     /// For the next shard.
     io_engine: Option<IoEngine>,
 }
@@ -394,7 +401,14 @@ async fn start_shards(
         notes: Vec::from_iter(grant.note.clone()),
     };
     let cache = SharedCache::open(&config.tiers, config.eviction, bytes, Limits::of_process().blocks_max(1) as u64)?;
-    let mut shards = Shards { threads: Vec::new(), inboxes: Vec::new(), memory, cache, io_engine: config.io_engine };
+    let mut shards = Shards {
+        threads: Vec::new(),
+        inboxes: Vec::new(),
+        memory,
+        cache,
+        uses_glommio: config.io_engine != Some(IoEngine::Epoll),
+        io_engine: config.io_engine,
+    };
     for number in 0..config.shards {
         if let Err(error) = start_shard(config, number, &bridge, grant, journal, &mut shards) {
             stop_shards(&shards.inboxes, shards.threads).await;
@@ -422,15 +436,23 @@ fn start_shard(
         bridge: bridge.clone(),
         journal: Arc::clone(journal),
     };
-    let (thread, inbox, refusal) = shard::start(parts).map_err(|source| Error::Shard { shard: number, source })?;
+    let (thread, inbox, fallback) = shard::start(parts).map_err(|source| Error::Shard { shard: number, source })?;
     shards.threads.push(thread);
     shards.inboxes.push(inbox);
-    if let Some(refusal) = refusal {
-        // The locked memory may have been enough for the first ones.
-        let which = if number == 0 { "shards".to_owned() } else { format!("all shards but {number}") };
-        shards.memory.notes.push(format!("{which} use epoll, because {refusal}"));
-        shards.io_engine = Some(IoEngine::Epoll);
+    let Some(fallback) = fallback else { return Ok(()) };
+    // The locked memory may have been enough for the first ones.
+    let which = if number == 0 { "shards".to_owned() } else { format!("all shards but {number}") };
+    match fallback {
+        Fallback::NoIoUring(refusal) => {
+            shards.memory.notes.push(format!("{which} use epoll, because {refusal}"));
+            shards.io_engine = Some(IoEngine::Epoll);
+        }
+        Fallback::NoGlommio(reason) if shards.uses_glommio => {
+            shards.memory.notes.push(format!("{which} run without glommio: {reason}"));
+        }
+        Fallback::NoGlommio(_) => {}
     }
+    shards.uses_glommio = false;
     Ok(())
 }
 

@@ -176,9 +176,10 @@ def large(stack: ExitStack, options: argparse.Namespace) -> None:
     offsets = random.Random(1).choices(range(0, length, 4096), k=options.random_reads)
     write_in_order(open, rig.tmpfs / "large", options.large_mib)
     rig.upload()
-    mounts, began = rig.mounts("passthrough", "plain"), time.perf_counter()
+    mounts = rig.mounts("passthrough", "plain")
+    # It waits until the file is joined.
+    rig.citius.run("load", "/s3")
     with open(mounts[0] / "large", "rb") as file:
-        row("the open that joins the blocks", f"{(time.perf_counter() - began) * 1000:.0f} ms")
         assert os.getxattr(file.fileno(), "user.citius.passthrough") == b"1", "no passthrough: see `citius doctor`"
     [read_in_order(top) for top in mounts]
     os.sync()

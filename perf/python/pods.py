@@ -23,6 +23,7 @@ def measure():
     run("mount", "--bind", "--mkdir", "/run/citius-csi/citius", "/run/citius")
     citius("fuse", "/run/lake", "--path=/lake", "--background", "--log-file=fuse.log")
     run("cp", "/run/lake/gib", "/run/gib")
+    citius("load", "/lake/gib")
     with open("/run/lake/gib", "rb") as file:
         assert os.getxattr(file.fileno(), "user.citius.passthrough") == b"1"
     # The pause lets kubectl settle. The time includes the open.

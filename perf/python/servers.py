@@ -130,6 +130,7 @@ class Watch:
     attribute_fetches: object = None
     refuses: object = None  # While it is set, each request gets 403.
     hangs: object = None  # While it is set, no request is answered.
+    later_pages_left: object = None  # Counts down the pages of listings after their first. They wait while it is negative.
     hangs_after_puts: object = None  # The store executes the puts of files and directories, but their answers wait.
 
 
@@ -157,7 +158,9 @@ def delayed(bucket: Bucket, seconds: float, bytes_per_second: float = math.inf, 
             while data := (source := select.select([client, store], [], [])[0][0]).recv(1 << 20):
                 if source is client and is_set(watch.refuses):
                     return client.sendall(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n<Error><Code>AccessDenied</Code></Error>")
-                while is_set(watch.hangs):
+                is_later_page = watch.later_pages_left is not None and b"continuation-token=" in data[:4096]
+                count(watch.later_pages_left, -is_later_page)
+                while is_set(watch.hangs) or is_later_page and watch.later_pages_left.value < 0:
                     time.sleep(0.1)
                 while source is store and is_put and is_set(watch.hangs_after_puts):
                     time.sleep(0.1)

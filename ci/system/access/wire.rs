@@ -17,7 +17,7 @@ use std::sync::Mutex;
 
 /// The handshake, the sign-in, and the requests to workers. These know no users; `engine/tests/worker` tests their capabilities.
 const OTHER_KINDS: &str = "Hello Proof SignIn Attach Detach Read Write Seal Stage Publish Free Resident Map MapWrite Staged Counters Load \
-                           StageCopy Recall Commit Patch Put Get MapFile ReadAhead FindSource";
+                           StageCopy Recall Commit Patch Put Get MapFile ReadAhead FindSource JoinFiles";
 const KEY: FileKey = FileKey([1; 16]);
 const WORKER: WorkerId = WorkerId(1);
 const RUN: Incarnation = Incarnation(1);

@@ -9,7 +9,7 @@ const CHECK: &str = "manifests";
 
 /// Crates whose next release could change the format of durable data or the code that runs on shards. They are updated
 /// on purpose and with tests, never as a side effect of `cargo update`.
-const PINS: &[(&str, &str)] = &[("openraft", "=0.10.0-alpha.37")];
+const PINS: &[(&str, &str)] = &[("glommio", "=0.9.0"), ("openraft", "=0.10.0-alpha.37")];
 
 /// Checks the manifests of all workspace members.
 pub(crate) fn check(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {

@@ -7,8 +7,11 @@ const CHECK: &str = "wrapped_crates";
 
 /// Each wrapped crate, as an identifier, and the rooms that may use it. The first is the module that wraps it, the
 /// others measure it.
-const WRAPPED_CRATES: &[(&str, &[&str])] =
-    &[("io_uring", &["engine/src/io_queue", "perf", "benches"]), ("openraft", &["control/raft", "perf", "benches"])];
+const WRAPPED_CRATES: &[(&str, &[&str])] = &[
+    ("glommio", &["engine/src/executor"]),
+    ("io_uring", &["engine/src/io_queue", "perf", "benches"]),
+    ("openraft", &["control/raft", "perf", "benches"]),
+];
 
 /// Finds uses of wrapped crates in other rooms. Tests are checked too: a test that needs such a crate belongs to the
 /// module that wraps it.

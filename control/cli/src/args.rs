@@ -116,6 +116,7 @@ pub(crate) struct GlobalArgs {
 }
 
 #[derive(Subcommand, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub(crate) enum Command {
     /// Run a complete cluster in one process.
     ///

@@ -7,6 +7,7 @@
 //! | `home` | the directory with all state of a process |
 //! | `serve/` | `local`, `master`, `worker`, `fuse`: creates and connects the services |
 //! | `command/` | the other commands, one file for each or for a few related ones |
+//! | `memory` | the allocator, and the memory that this process may use |
 //! | `mode` | permission bits, as `chmod` changes and `ls` shows them |
 //! | `signals` | SIGINT and SIGTERM |
 //! | `under_stores` | the kinds of under-stores that this build can mount |
@@ -16,6 +17,7 @@ mod args;
 mod command;
 mod error;
 mod home;
+mod memory;
 mod mode;
 mod output;
 mod serve;
@@ -27,18 +29,13 @@ use args::{Cli, Command, LocalArgs, MasterArgs, WorkerArgs};
 use citius_client::{Client, Config, Endpoint, Location};
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use error::CliError;
-use mimalloc::MiMalloc;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
 
-/// The master allocates about a dozen times per created file: with this allocator, a core creates 10% more files.
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
-
 /// Log filter if `CITIUS_LOG` is not set. The last two libraries are off because they also return what they log as
 /// errors.
-const LOG_FILTER_DEFAULT: &str = "warn,openraft=off,hdfs_native=off,rustls_platform_verifier=off";
+const LOG_FILTER_DEFAULT: &str = "warn,glommio=error,openraft=off,hdfs_native=off,rustls_platform_verifier=off";
 
 fn main() -> ExitCode {
     let arguments = args::from_fstab(std::env::args_os().collect());

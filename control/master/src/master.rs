@@ -26,7 +26,7 @@ use crate::http::{AppState, HttpApplicationFactory, HttpServer, ListenAddresses}
 use crate::leader::{Addresses, ServiceConfig};
 use crate::member::transport::TcpTransport;
 use crate::member::{Member, Term, join};
-use crate::metadata_cache::{CACHE_ENTRIES_DEFAULT, SyncInterval};
+use crate::metadata_cache::{CACHE_BYTES_DEFAULT, SyncInterval};
 use crate::raft::Raft;
 use crate::rpc::RpcServer;
 use crate::service::Service;
@@ -126,8 +126,8 @@ pub struct MasterConfig {
     pub capability_ms: u64,
     /// New `async-through` writers wait while this many bytes wait to be persisted.
     pub backlog_bytes_max: u64,
-    /// Largest number of entries in the cache of under-store metadata.
-    pub cache_entries_max: usize,
+    /// Bytes of memory for the cache of under-store metadata. A name takes about 512.
+    pub cache_bytes_max: usize,
     /// The number of RPC threads, at most 4; 0 for half the number of cores.
     pub rpc_threads: usize,
     /// Limit of authenticated connections of the metadata RPC. The last eighth is for the cluster's token.
@@ -169,7 +169,7 @@ impl MasterConfig {
             heartbeats_missed_max: HEARTBEATS_MISSED_MAX_DEFAULT,
             capability_ms: CAPABILITY_MS_DEFAULT,
             backlog_bytes_max: BACKLOG_BYTES_DEFAULT,
-            cache_entries_max: CACHE_ENTRIES_DEFAULT,
+            cache_bytes_max: CACHE_BYTES_DEFAULT,
             rpc_threads: 0,
             rpc_connections_max: part_of_open_files(RPC_CONNECTIONS_DIVISOR, RPC_CONNECTIONS_RANGE),
             rpc_idle_ms: RPC_IDLE_MS_DEFAULT,
@@ -379,7 +379,7 @@ pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> Servic
         heartbeats_missed_max: config.heartbeats_missed_max,
         capability_ms: config.capability_ms,
         backlog_bytes_max: config.backlog_bytes_max,
-        cache_entries_max: config.cache_entries_max,
+        cache_bytes_max: config.cache_bytes_max,
         under_stores: config.under_stores,
         fault: config.fault.clone(),
     }

@@ -43,6 +43,8 @@ pub struct Dialer {
     pub connect_timeout: Duration,
     /// Connections to one peer, from which on calls share them. At least 1.
     pub connections_max: usize,
+    /// Whether the calls of all threads share one connection to the leader. Further ones last only while it is crowded.
+    pub shares_leader_connection: bool,
     /// The connections on which it insists on TLS; by default as the process does.
     pub tls: TlsMode,
     pub(crate) connects: AtomicU64,
@@ -65,6 +67,7 @@ impl Dialer {
             authorities: None,
             connect_timeout,
             connections_max: 1,
+            shares_leader_connection: false,
             tls,
             connects: 0.into(),
         }

@@ -54,5 +54,5 @@ pub use masters::Masters;
 pub use peer::{Checkout, Peer, Peers, Usage};
 pub use runtime::{Address, Runtime, Socket, race, yield_now};
 pub use spin::Spin;
-pub use system::{STOP_CHECK_INTERVAL, System, block_on, block_on_until, unblock};
+pub use system::{STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, unblock};
 pub use tls::{Route, Stream, TlsMode, TlsSession};

@@ -144,8 +144,13 @@ impl Peer {
         connect(Arc::clone(&self.dialer), self.address.clone(), self.identity.clone(), deadline).await.map(Channel::new)
     }
 
+    fn is_shared_by_threads(&self) -> bool {
+        self.dialer.shares_leader_connection && matches!(self.identity, Identity::Leader(_))
+    }
+
     fn take_seat(self: &Arc<Self>, usage: Usage, deadline: Deadline) -> (Seat, Connecting) {
-        let (pool, thread) = (&mut *self.pool.lock(), thread_identity());
+        let pool = &mut *self.pool.lock();
+        let thread = if self.is_shared_by_threads() { 0 } else { thread_identity() };
         let position = pool.choose(usage, thread, self.dialer.connections_max).unwrap_or_else(|| {
             let connect = connect(Arc::clone(&self.dialer), self.address.clone(), self.identity.clone(), deadline);
             pool.last_id += 1;
@@ -235,6 +240,18 @@ impl Drop for Seat {
         if entry.users == 0 && (!entry.is_usable() || idle >= self.peer.dialer.connections_max) {
             entries.remove(position);
         }
+        if self.peer.is_shared_by_threads() {
+            close_spare(entries);
+        }
+    }
+}
+
+/// Closes the idle connections if another one has plenty of room for further calls.
+fn close_spare(entries: &mut Vec<Entry>) {
+    let has_room = |entry: &&Entry| entry.users == 0 || entry.usage == Usage::Small && entry.users < SHARERS_MAX / 2;
+    let busiest = entries.iter().filter(|entry| entry.is_usable()).filter(has_room).max_by_key(|entry| entry.users);
+    if let Some(kept) = busiest.map(|entry| entry.id) {
+        entries.retain(|entry| entry.users > 0 || entry.id == kept);
     }
 }
 
@@ -250,6 +267,12 @@ impl Checkout {
     /// Whether the connection is older than this channel. If it is broken, the peer may have restarted and be up again.
     pub fn was_idle(&self) -> bool {
         self.was_idle
+    }
+
+    /// Lets no further channel join its connection, as with [`Usage::Exclusive`].
+    pub fn make_exclusive(&self) {
+        let entries = &mut self.seat.peer.pool.lock().entries;
+        entries.iter_mut().filter(|entry| entry.id == self.seat.entry).for_each(|entry| entry.usage = Usage::Exclusive);
     }
 
     /// The peer at the other end.

@@ -32,6 +32,8 @@ const SILENCE_PERIOD: Duration = Duration::from_secs(60);
 const FORMER_OWNERS_MAX: usize = 8;
 /// The owner, and the workers that stand in for it in turn while it cannot be reached.
 const ACTING_OWNERS_MAX: usize = 3;
+/// A sample of the owner's speed. A thousand copiers that take one cost the owner as much as one copy.
+const SAMPLE_BYTES: u64 = 64 << 10;
 const DEPARTURES_MAX: usize = 64;
 
 /// A worker that may have a block, and the way to read from it.
@@ -99,6 +101,19 @@ impl Node {
             return Some(Holder { peer, mode: ReadMode::IfCopied });
         }
         None
+    }
+
+    /// Reads a sample of a block from its owner, and returns the bytes per second. `None` if the owner is `source`, or
+    /// does not deliver.
+    pub(crate) async fn speed_of_owner(&self, right: &Right, index: u32, source: WorkerId) -> Option<f64> {
+        let view = self.view();
+        let owner = Some(&view.ring.members[view.ring.owner(right.place, index)?.member])
+            .filter(|owner| owner.worker != source)?;
+        let owner = Holder { peer: shard_for(owner, right.place, index), mode: ReadMode::Resident };
+        let start = u64::from(index) * u64::from(right.block_bytes);
+        let began = Instant::now();
+        let sample = self.read_from(&owner, right, start..right.length.min(start + SAMPLE_BYTES)).await.ok()?;
+        Some(sample.len() as f64 / began.elapsed().as_secs_f64())
     }
 
     /// The workers that may have cached a block which this one is about to fetch. None in a cluster at rest.

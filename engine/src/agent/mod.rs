@@ -260,7 +260,11 @@ impl Node {
         }
         let result = self.send_heartbeat(false).await;
         *last_refresh = Some(Instant::now());
-        result
+        // What the master did not find is this worker. A client would take that status for a missing file.
+        result.map_err(|failure| match failure.status {
+            Status::NotFound => Failure::new(Status::Unavailable, "the worker must register with the master again"),
+            _ => failure,
+        })
     }
 
     /// The under-store of a mount. The view is refreshed first if the mount is unknown.

@@ -80,9 +80,7 @@ impl Peers {
         request: &PeerRequest<'_>,
         index: u32,
     ) -> Result<(), Failure> {
-        let (mut channel, handle) = Box::pin(self.attach(peer, request)).await?;
-        let staged = request.deadline().limit(channel.call(&Staged { handle, index })).await;
-        detach(channel, handle, request, staged.map(drop)).await
+        self.call_on_file(peer, request, |handle| Staged { handle, index }).await
     }
 
     /// Has a peer fetch a range of one block.
@@ -92,10 +90,19 @@ impl Peers {
         request: &PeerRequest<'_>,
         range: Range<u64>,
     ) -> Result<(), Failure> {
+        let length = (range.end - range.start) as u32;
+        self.call_on_file(peer, request, |handle| ReadAhead { handle, offset: range.start, length }).await
+    }
+
+    async fn call_on_file<R: Request>(
+        &self,
+        peer: &ShardAddress,
+        request: &PeerRequest<'_>,
+        message: impl FnOnce(Handle) -> R,
+    ) -> Result<(), Failure> {
         let (mut channel, handle) = Box::pin(self.attach(peer, request)).await?;
-        let ahead = ReadAhead { handle, offset: range.start, length: (range.end - range.start) as u32 };
-        let fetched = request.deadline().limit(channel.call(&ahead)).await;
-        detach(channel, handle, request, fetched.map(drop)).await
+        let called = request.deadline().limit(channel.call(&message(handle))).await.map(drop);
+        detach(channel, handle, request, called).await
     }
 
     /// The outer error says that the peer has not answered. It may wait for its under-store, so there is no time limit.

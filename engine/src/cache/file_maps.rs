@@ -4,7 +4,7 @@
 //! and a client that is refused reads the file in another way.
 
 use super::Cache;
-use super::entries::Class;
+use super::entries::{Class, Entry, Location};
 use citius_wire::FileKey;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 
@@ -16,8 +16,8 @@ const WRITER_PART: u64 = 2;
 const WRITER_BYTES_MAX: u64 = 2 * BLOCK_BYTES_DEFAULT as u64;
 
 impl Cache {
-    /// Whether writers keep their room if the file maps of now, and `more_bytes` of this file, are never evicted.
-    pub(crate) fn can_keep_file_map(&self, file: FileKey, more_bytes: u64) -> bool {
+    /// Whether writers keep their room if the file maps of now, among them this file, are never evicted.
+    pub(crate) fn can_keep_file_map(&self, file: FileKey) -> bool {
         // `room_max` has already left out the pins that must stay in memory.
         let can_move_pins = self.can_move_pins();
         if self.is_pinned(file) && !can_move_pins {
@@ -26,7 +26,32 @@ impl Cache {
         let classes = [Class::Evictable, Class::Leaving, Class::Draining, Class::Mapped];
         let classes = classes.into_iter().chain(can_move_pins.then_some(Class::Pinned));
         let held_bytes: u64 = classes.map(|class| self.entries.memory().in_file_maps(class)).sum();
-        let writer_bytes = (self.budget.capacity_bytes / WRITER_PART).min(WRITER_BYTES_MAX);
-        held_bytes + more_bytes + writer_bytes <= self.room_max()
+        held_bytes + self.writer_bytes() <= self.room_max()
+    }
+
+    pub(crate) fn bytes_in_memory(&self, file: FileKey) -> u64 {
+        self.blocks_in_memory(file).map(|entry| entry.size.bytes).sum()
+    }
+
+    fn blocks_in_memory(&self, file: FileKey) -> impl Iterator<Item = &Entry> {
+        self.entries
+            .of_file(file)
+            .map(|(_, entry)| entry)
+            .filter(|entry| matches!(entry.location, Location::Memory { .. }))
+    }
+
+    /// Whether a join can hold all of a file and `more_bytes`, and the file could be a file map afterwards.
+    pub(crate) fn has_room_to_join(&self, file: FileKey, more_bytes: u64) -> bool {
+        let evictable_bytes: u64 = self
+            .blocks_in_memory(file)
+            .filter(|entry| entry.class() == Class::Evictable)
+            .map(|entry| entry.size.bytes)
+            .sum();
+        let spare_bytes = if evictable_bytes == 0 { more_bytes } else { more_bytes.max(self.writer_bytes()) };
+        evictable_bytes + spare_bytes + self.writers.held_bytes() <= self.room()
+    }
+
+    fn writer_bytes(&self) -> u64 {
+        (self.budget.capacity_bytes / WRITER_PART).min(WRITER_BYTES_MAX)
     }
 }

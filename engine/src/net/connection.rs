@@ -9,7 +9,7 @@
 //! fetched, and [`QUEUED_DESCRIPTORS_MAX`] descriptors may be queued. At any of these limits the connection stops
 //! reading requests, so a client that does not receive its replies costs a bounded amount of memory.
 
-use crate::executor::{catch_panic, catch_panic_sync};
+use crate::executor::{Queue, catch_panic, catch_panic_sync};
 use crate::io_queue::Fd;
 use crate::net::acceptor::{Accepted, Caller, Transport};
 use crate::net::outbox::{Outbox, Progress};
@@ -19,9 +19,9 @@ use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Detach, Done,
-    Failure, FindSource, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapFile, MapWrite, PATCH_BYTES_MAX,
-    PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Patched, Publish, Put, Read, ReadAhead,
-    Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
+    Failure, FindSource, FrameBuffer, FrameError, Free, Get, Head, JoinFiles, Kind, Load, Map, MapFile, MapWrite,
+    PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Patched, Publish, Put,
+    Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -317,19 +317,7 @@ impl Connection {
             ),
             Kind::Patch => self.patch(shard, id, head.read()?),
             Kind::Put => self.put(shard, id, head.read()?),
-            Kind::Load => {
-                let request: Load = head.read()?;
-                match AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms()) {
-                    Ok(file) => {
-                        self.spawn_task(shard, Kind::Load, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-                            let result =
-                                shard.load(&Rc::new(file), request.index, request.reason).await.map(|()| Done {});
-                            this.answer::<Load>(&shard, id, &result);
-                        })
-                    }
-                    Err(failure) => self.fail(shard, Kind::Load, id, &failure),
-                }
-            }
+            Kind::Load => self.load(shard, id, head.read()?),
             Kind::Free => self.spawn_request(
                 shard,
                 id,
@@ -347,6 +335,7 @@ impl Connection {
             Kind::ReadAhead => self.read_ahead(shard, id, head.read()?),
             Kind::FindSource if self.caller.role == Role::Administrator => self.find_source(shard, id, head.read()?),
             Kind::MapFile if self.transport == Transport::Unix => self.map_file(shard, id, head.read()?),
+            Kind::JoinFiles if self.transport == Transport::Unix => self.join_files(shard, id, head.read()?),
             Kind::Map if self.transport == Transport::Unix => self.map(shard, id, head.read()?),
             Kind::MapWrite if self.transport == Transport::Unix => self.map_write(shard, id, head.read()?),
             Kind::Recall if self.transport == Transport::Unix => self.recall(shard, id, head.read()?),
@@ -418,6 +407,23 @@ impl Connection {
     fn find_source(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: FindSource) {
         self.spawn_task(shard, Kind::FindSource, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
             this.answer::<FindSource>(&shard, id, &shard.find_source(&request).await);
+        });
+    }
+
+    fn join_files(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, _: JoinFiles) {
+        self.spawn_task(shard, Kind::JoinFiles, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
+            shard.join_cached_files().await;
+            this.answer::<JoinFiles>(&shard, id, &Ok(Done {}));
+        });
+    }
+
+    fn load(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Load) {
+        self.spawn_task(shard, Kind::Load, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
+            let load = async {
+                let file = AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms())?;
+                shard.load(&Rc::new(file), request.index, request.reason).await.map(|()| Done {})
+            };
+            this.answer::<Load>(&shard, id, &load.await);
         });
     }
 
@@ -512,7 +518,11 @@ impl Connection {
         let (this, own) = (Rc::clone(self), Rc::clone(shard));
         // Boxed, because each future around it would double its size and copy it: an eighth of the time of a read from a disk.
         let work = Box::pin(work(Rc::clone(self), Rc::clone(shard)));
-        shard.executor.spawn(async move {
+        let queue = match kind {
+            Kind::Load | Kind::ReadAhead | Kind::Put | Kind::Patch | Kind::Seal => Queue::Background,
+            _ => Queue::Reads,
+        };
+        shard.executor.spawn_in(queue, async move {
             if catch_panic(work).await.is_none() {
                 this.fail(&own, kind, id, &internal_error());
             }
@@ -694,7 +704,7 @@ async fn receive_into(stream: &mut Stream, input: &mut FrameBuffer, into: &mut [
     let mut at = buffered.len();
     into[..at].copy_from_slice(buffered);
     while at < into.len() {
-        match stream.receive(&mut into[at..]).await? {
+        match stream.receive_payload(&mut into[at..]).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => at += count,
         }

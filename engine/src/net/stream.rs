@@ -1,6 +1,6 @@
 //! The receiving side of a connection's socket. It waits in the shard's I/O queue.
 
-use crate::executor::Executor;
+use crate::executor::{Executor, STEP_BYTES_MAX};
 use crate::io_queue::{Fd, IoHandle};
 use citius_rpc::TlsSession;
 use rustix::io::Errno;
@@ -41,6 +41,16 @@ impl Stream {
 
     /// Receives available bytes, or waits for some. Returns 0 at the end of the stream.
     pub(crate) async fn receive(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.receive_after_step(buffer, None).await
+    }
+
+    /// As [`Stream::receive`], for the content of a file. It takes one [step](Executor::step), so reads go first.
+    pub(crate) async fn receive_payload(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = buffer.len().min(STEP_BYTES_MAX);
+        self.receive_after_step(&mut buffer[..length], Some(length)).await
+    }
+
+    async fn receive_after_step(&mut self, buffer: &mut [u8], step_bytes: Option<usize>) -> io::Result<usize> {
         loop {
             if let Some(tls) = &self.tls
                 && let Some(count) = tls.borrow_mut().decrypt(buffer)?
@@ -54,6 +64,9 @@ impl Stream {
                 }
                 State::Flowing => self.executor.yield_now().await,
                 State::Unknown => {}
+            }
+            if let Some(bytes) = step_bytes {
+                self.executor.step(bytes).await;
             }
             let mut tls = self.tls.as_ref().map(|tls| tls.borrow_mut());
             let target = tls.as_mut().map_or(&mut *buffer, |tls| tls.spare());

@@ -158,11 +158,14 @@ impl Shard {
             let crcs = &crcs[sectors_of(range)];
             let (sectors, mut tail) = into.split_at(whole * SECTOR_BYTES);
             if whole > 0 {
-                verify(read(sectors, 0).await?.bytes(), crcs)?;
+                let sectors = read(sectors, 0).await?;
+                self.executor.step(sectors.len()).await;
+                verify(sectors.bytes(), crcs)?;
             }
             if !tail.is_empty() {
                 let last = read(self.disk.buffers.take(tail.len()), (whole * SECTOR_BYTES) as u64).await?;
                 let bytes = &last.bytes()[..tail.len()];
+                self.executor.step(bytes.len()).await;
                 verify(bytes, &crcs[whole..])?;
                 tail.bytes_mut().copy_from_slice(bytes);
             }

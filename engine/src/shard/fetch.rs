@@ -16,13 +16,14 @@ use super::cached_block::{CachedBlock, Hold};
 use super::disk::DiskFile;
 use super::evict::key_of;
 use super::files::{self, OpenFile};
+use super::join::Layout;
 use super::relay::explain;
 use super::write::stopping;
 use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
 use crate::agent::subject_of;
 use crate::cache::{EntryId, Event, FilePath, Purpose};
-use crate::executor::catch_panic;
+use crate::executor::{Queue, catch_panic};
 use crate::fault;
 use crate::index::{Fetch, SectorCrcs};
 use crate::io_queue::{Fd, SpanMut};
@@ -41,6 +42,8 @@ use tokio::sync::oneshot;
 const LOCAL_READ_BYTES_MAX: u32 = 512 << 10;
 /// Bytes of one request to a remote under-store.
 const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
+/// Starting a fetch takes as long as copying this many bytes.
+const START_COST_BYTES: usize = 64 << 10;
 /// The operation that error messages name.
 const READING: &str = "reading";
 /// Rounds of fetching a range and finding its block removed, because the file was freed.
@@ -54,8 +57,8 @@ const _: () = assert!(
 /// For whom bytes are brought into memory.
 #[derive(Clone, Copy)]
 pub(super) enum Fill {
-    /// A reader, who can bypass the cache. `ahead` more bytes of the block are fetched in the background.
-    Read { ahead: u32 },
+    /// A reader, who can bypass the cache.
+    Read,
     /// Somebody who needs them in memory, and waits for room.
     Load,
     /// A reader who maps them, and therefore waits for room too.
@@ -69,7 +72,7 @@ pub(super) enum Fill {
 impl Fill {
     fn purpose(self, block: Option<EntryId>) -> Purpose {
         match self {
-            Self::Read { .. } => Purpose::Read(block),
+            Self::Read => Purpose::Read(block),
             Self::Load | Self::Map | Self::Copy => Purpose::Load(block),
             Self::Ahead(purpose) => purpose(block),
         }
@@ -98,7 +101,7 @@ impl Shard {
                 self.check_cacheable(file, store, wanted).await?;
             }
             let (hold, memory) = self.hold_block(file, wanted, fill).await?;
-            if matches!(fill, Fill::Read { .. }) {
+            if matches!(fill, Fill::Read) {
                 hold.record_first_read(wanted.range.end);
             }
             if !self.is_cached(wanted) {
@@ -175,7 +178,7 @@ impl Shard {
     }
 
     /// Gets all pages for a fetch at once, so that loads cannot each hold a part of their block and wait for the rest. Returns
-    /// the range to fetch, which includes the read-ahead if there is memory for it.
+    /// the range to fetch.
     async fn take_pages(
         &self,
         hold: &Hold,
@@ -183,25 +186,15 @@ impl Shard {
         wanted: &BlockRange,
         fill: Fill,
     ) -> Result<Range<u32>, Failure> {
-        let ahead = match fill {
-            Fill::Read { .. } if hold.is_load_waiting.get() => {
-                return Err(Failure::new(Status::NoSpace, "a load of the block is waiting for memory"));
-            }
-            Fill::Read { ahead } => ahead,
-            Fill::Load | Fill::Map | Fill::Copy | Fill::Ahead(_) => 0,
-        };
+        if matches!(fill, Fill::Read) && hold.is_load_waiting.get() {
+            return Err(Failure::new(Status::NoSpace, "a load of the block is waiting for memory"));
+        }
         let _growing = hold.growing.lock().await;
         hold.is_load_waiting.set(matches!(fill.purpose(None), Purpose::Load(_)));
         let Range { start, end } =
             if matches!(fill, Fill::Copy) { 0..wanted.block_length } else { wanted.range.clone() };
-        let take = async |end: u32| {
-            let allocate = async || memory.begin_allocation(start as usize..end as usize);
-            self.with_pages(fill.purpose(Some(hold.id)), allocate).await.map(|()| start..end)
-        };
-        let mut taken = take(end.saturating_add(ahead).min(wanted.block_length)).await;
-        if taken.is_err() && ahead > 0 {
-            taken = take(end).await;
-        }
+        let allocate = async || memory.begin_allocation(start as usize..end as usize);
+        let taken = self.with_pages(fill.purpose(Some(hold.id)), allocate).await.map(|()| start..end);
         hold.is_load_waiting.set(false);
         hold.resize(memory);
         taken
@@ -250,6 +243,7 @@ impl Shard {
             let is_local = is_store_local || on_disk(&run).is_some();
             pieces(run, if is_local { LOCAL_READ_BYTES_MAX } else { REMOTE_READ_BYTES_MAX })
         };
+        let mut begun = Vec::new();
         for piece in missing.into_iter().flat_map(pieces_of) {
             let mut blocks = self.blocks.borrow_mut();
             let Some(CachedBlock { memory, entry }) = blocks.memory(wanted.block).cloned() else { break };
@@ -263,8 +257,17 @@ impl Shard {
             }
             let task =
                 FetchTask { disk_file: on_disk(&piece).cloned(), ..FetchTask::new(file, wanted, memory, entry.hold()) };
-            let this = Rc::clone(self);
-            self.executor.spawn(async move { this.run_fetch(&task, fetch).await });
+            begun.push((task, fetch));
+        }
+        self.executor.spawn_in(Queue::Background, Rc::clone(self).spawn_fetches(begun));
+    }
+
+    /// A block of a local file has 128 fetches, whose starts would take a millisecond together.
+    async fn spawn_fetches(self: Rc<Self>, fetches: Vec<(FetchTask, Fetch)>) {
+        for (task, fetch) in fetches {
+            self.executor.step(START_COST_BYTES).await;
+            let this = Rc::clone(&self);
+            self.executor.spawn_in(Queue::Background, async move { this.run_fetch(&task, fetch).await });
         }
     }
 
@@ -276,13 +279,16 @@ impl Shard {
     }
 
     /// Makes the bytes of a fetch valid, if it has brought their checksums, and wakes its readers.
-    pub(super) fn end_fetch(&self, task: &FetchTask, fetch: Fetch, fetched: Result<Vec<u32>, Failure>) {
+    pub(super) fn end_fetch(self: &Rc<Self>, task: &FetchTask, fetch: Fetch, fetched: Result<Vec<u32>, Failure>) {
         let range = fetch.bytes();
         let result = match fetched {
             Ok(crcs) => {
                 self.blocks.borrow_mut().complete_fetch(fetch, &crcs);
                 if !task.file.is_pending() {
                     self.keep_fetched(task.block, &task.memory, range.start, &crcs);
+                }
+                if self.blocks.borrow().crcs(task.block).is_some() {
+                    self.join_in_a_pause(Layout::of(&task.file.right));
                 }
                 Ok(())
             }
@@ -369,6 +375,8 @@ impl Shard {
         if store.capabilities().descriptors
             && let Some(open) = self.open(file, store).await?
         {
+            // Many fetches may have waited for the file together.
+            self.executor.step(START_COST_BYTES).await;
             // Asked before and after: before, it saves reading bytes that cannot be cached.
             self.check_open(file, &open, purpose)?;
             let read = self.read_local(file, &open, offset, into).await?;
@@ -405,7 +413,7 @@ impl Shard {
         let mut crcs = SectorCrcs::with_capacity(length);
         let (mut rest, mut done, mut at) = (into, Vec::new(), 0);
         while at < length {
-            self.pace.wait(&self.executor, length - at).await;
+            self.executor.step(length - at).await;
             let read = self.io.read_at(Fd::from(&open.descriptor), rest, offset + at as u64);
             let (count, span) = read.await;
             let count = count.map_err(|error| read_failure(&error, &file.right.path))?;
@@ -419,11 +427,10 @@ impl Shard {
                 return Err(version_changed(file));
             }
             let (read, unread) = span.split_at(count);
-            crcs.push(read.bytes());
+            self.executor.in_steps(read.bytes(), |piece| crcs.push(piece)).await;
             done.push(read);
             rest = unread;
             at += count;
-            self.executor.yield_now().await;
         }
         add(&self.counters.fetched_bytes, length as u64);
         Ok((done, crcs.finish()))

@@ -8,13 +8,12 @@ use citius_wire::{Failure, Status};
 use tokio::sync::oneshot;
 
 impl Shard {
-    /// Checks that the blocks which are marked as in file maps, and `more_bytes` of this file, leave writers their
-    /// room.
+    /// Checks that the blocks which are marked as in file maps, among them this file, leave writers their room.
     ///
     /// # Errors
     /// `NoSpace`.
-    pub(super) async fn check_file_map_limit(&self, file: &AttachedFile, more_bytes: u64) -> Result<(), Failure> {
-        let fits = || self.cache.shared.ask(|cache| cache.can_keep_file_map(file.right.file, more_bytes));
+    pub(super) async fn check_file_map_limit(&self, file: &AttachedFile) -> Result<(), Failure> {
+        let fits = || self.cache.shared.ask(|cache| cache.can_keep_file_map(file.right.file));
         // A file without a source is not evicted anyway.
         if !file.has_source() || fits() {
             return Ok(());

@@ -2,7 +2,6 @@
 //!
 //! This module is pure: the time is an argument.
 
-use super::readahead::Readahead;
 use citius_understore::{StorePath, VersionToken};
 use citius_wire::units::{SECTOR_BYTES, block_length};
 use citius_wire::{Access, BlockId, Failure, Handle, MacKey, Origin, Right, Status, TRANSFER_BYTES_MAX};
@@ -21,8 +20,6 @@ pub(crate) struct AttachedFile {
     pub(crate) path: StorePath,
     /// The version that fetches are conditional on. `None` if the file is in no under-store.
     pub(crate) token: Option<VersionToken>,
-    /// Read-ahead state of this connection and file.
-    pub(crate) readahead: Readahead,
 }
 
 /// The handles of one connection.
@@ -121,7 +118,7 @@ impl AttachedFile {
             }
             Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover(_) => None,
         };
-        Ok(Self { right: Arc::new(right), path, token, readahead: Readahead::default() })
+        Ok(Self { right: Arc::new(right), path, token })
     }
 
     /// Whether it is an `async-through` file that was not persisted when it was opened.

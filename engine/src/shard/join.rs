@@ -1,11 +1,12 @@
 //! Moves the blocks of a cached file into one memfd, because FUSE passes a file through to exactly one other.
 //!
 //! ```text
-//!  the shard of block 0:     Find ──joined?── no ──▶ Lend ──▶ reserve, copy, verify, seal ──▶ Move ──▶ Open, Mark
-//!  the shard of each block:  answers these five steps         (on other threads)
+//!  the joining shard:   Find ──▶ Lend ──▶ for each block: reserve, copy, verify, Move ──▶ seal
+//!  an open:             Find ──▶ Open ──▶ Mark
 //! ```
+//! The shard of each block answers these five steps. Other threads copy and verify.
 //!
-//! Budget: the first request copies the file, and needs its size in memory again until then. Later ones cost two
+//! Budget: a join copies the file once, and needs room for one more block. No open waits for it. An open costs two
 //! messages for each block.
 //!
 //! A joined file leaves memory as a whole, and extra copies leave first. So if a file has any, only they move into it.
@@ -17,17 +18,50 @@
 use super::map::no_descriptor;
 use super::memory::failure_of;
 use super::write::stopping;
-use super::{AttachedFile, BlockRange, Shard, ShardMessage, SharedBlock, add};
-use crate::cache::{Cache, Event, Purpose};
-use crate::tier::mem::{Backing, FilePart, JoinedFile, Memory};
+use super::{AttachedFile, Shard, ShardMessage, SharedBlock, add};
+use crate::cache::{Cache, Purpose};
+use crate::tier::mem::{Backing, FilePart, JoinState, JoinedFile, Memory};
 use citius_wire::units::{PAGE_BYTES, block_count};
-use citius_wire::{BlockId, Failure, Status};
+use citius_wire::{BlockId, Failure, FileKey, Place, Right, Status};
 use core::ops::Range;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot::{self, Sender};
+
+/// The old memory of a block stays until clients have unmapped it, for which they take up to two seconds.
+const ROOM_INTERVAL: Duration = Duration::from_millis(25);
+const ROOM_ATTEMPTS_MAX: usize = 120;
+
+/// How a file is divided into blocks, and where these are.
+#[derive(Clone, Copy)]
+pub(super) struct Layout {
+    pub(super) key: FileKey,
+    pub(super) place: Place,
+    pub(super) length: u64,
+    pub(super) block_bytes: u32,
+}
+
+impl Layout {
+    pub(super) fn of(right: &Right) -> Self {
+        Self { key: right.file, place: right.place, length: right.length, block_bytes: right.block_bytes }
+    }
+
+    fn range_of(self, index: u32) -> Range<usize> {
+        let start = index as usize * self.block_bytes as usize;
+        start..(start + self.block_bytes as usize).min(self.length as usize)
+    }
+}
+
+/// The memory that a join may take for its next block.
+#[derive(Clone, Copy)]
+pub(super) enum Room {
+    /// Free memory, and that of idle blocks.
+    Spare,
+    OfAnyBlock,
+}
 
 /// A request to the shard of a block. It drops the sender unless it has all of the block in memory.
 pub(crate) enum JoinStep {
@@ -37,37 +71,50 @@ pub(crate) enum JoinStep {
     Open(Sender<Result<OwnedFd, Failure>>),
     /// Asks for its bytes. It is not evicted while they are lent.
     Lend(Sender<SharedBlock>),
-    /// Makes a range of a joined file its memory.
-    Move(Arc<JoinedFile>, Range<usize>, Sender<()>),
+    /// Makes a range of a joined file its memory, and returns the lent bytes. It is not evicted until the join has
+    /// ended. Asks whether a client still maps its old memory.
+    Move(Arc<JoinedFile>, Range<usize>, SharedBlock, Sender<bool>),
     /// Says whether a client holds the joined file, and asks whether that is a change.
     Mark(bool, Sender<bool>),
 }
 
 pub(crate) struct FoundBlock {
     joined_inode: Option<u64>,
+    is_part: bool,
+    is_in_file_map: bool,
     is_extra: bool,
+}
+
+/// The blocks of a complete file that belong into its joined file.
+struct Parts {
+    indexes: Vec<u32>,
+    are_extras: bool,
+    are_joined: bool,
+    /// Whether a client may still map the file as a whole, and would keep its old memory.
+    may_be_held: bool,
+    /// Blocks in an earlier joined file, whose memory is free only when all of them have moved.
+    stranded: u64,
 }
 
 impl Shard {
     /// Answers [`citius_wire::MapFile`].
     ///
     /// # Errors
-    /// `NotFound`, `NoSpace`, `Corrupt`; `Unsupported` if this worker joins no files.
+    /// `NotFound`, `NoSpace`; `Unsupported` if this worker joins no files.
     pub(crate) async fn map_file(self: &Rc<Self>, file: &AttachedFile) -> Result<OwnedFd, Failure> {
-        let first = file.whole_block(0)?.block;
-        self.verify_kept(first).await;
-        let hold = self.blocks.borrow().memory(first).ok_or_else(|| not_cached(file))?.entry.hold();
-        // Further requests for the file wait here, and then find it joined.
-        let _joining = hold.growing.lock().await;
-        let found = self.ask_shards(file, |_, reply| JoinStep::Find(reply)).await?;
-        let has_extras = found.iter().any(|block| block.is_extra);
-        let moves = |index: &u32| !has_extras || found[*index as usize].is_extra;
-        let parts: Vec<_> = (0..found.len() as u32).filter(moves).collect();
-        let inode_of = |index: u32| found[index as usize].joined_inode;
-        if parts.iter().any(|index| inode_of(*index).is_none() || inode_of(*index) != inode_of(parts[0])) {
-            self.join(file, &parts, has_extras).await?;
+        // An empty file has nothing to map.
+        file.whole_block(0)?;
+        let layout = Layout::of(&file.right);
+        let parts = self.find_parts(layout).await?;
+        if !parts.are_joined {
+            // A running join takes room for a moment, and may be that of this file.
+            if self.file_being_joined().is_none() {
+                self.check_joinable(layout, &parts)?;
+            }
+            self.join_opened(layout);
+            return Err(Failure::new(Status::NotFound, format!("{} is not joined yet", file.right.path)));
         }
-        let descriptor = self.ask_shards_of(file, &parts[..1], |_, reply| JoinStep::Open(reply)).await?.remove(0)?;
+        let descriptor = self.ask_shard(layout, parts.indexes[0], JoinStep::Open).await??;
         self.mark_as_file_map(file).await?;
         add(&self.counters.maps, 1);
         add(&self.counters.hits, 1);
@@ -78,105 +125,124 @@ impl Shard {
     /// Marks first and checks then, so that files which are opened at the same time see each other. The caller has a
     /// descriptor already, so no shard takes the file for closed.
     async fn mark_as_file_map(&self, file: &AttachedFile) -> Result<(), Failure> {
-        let changes = self.ask_shards(file, |_, reply| JoinStep::Mark(true, reply)).await?;
+        let layout = Layout::of(&file.right);
+        let changes = self.ask_shards(layout, |reply| JoinStep::Mark(true, reply)).await?;
         if changes.contains(&true)
-            && let Err(refusal) = self.check_file_map_limit(file, 0).await
+            && let Err(refusal) = self.check_file_map_limit(file).await
         {
-            self.ask_shards(file, |_, reply| JoinStep::Mark(false, reply)).await?;
+            self.ask_shards(layout, |reply| JoinStep::Mark(false, reply)).await?;
             return Err(refusal);
         }
         Ok(())
     }
 
-    /// `parts` are the blocks that move.
-    async fn join(&self, file: &AttachedFile, parts: &[u32], is_extra: bool) -> Result<(), Failure> {
-        let bytes = file.right.length.next_multiple_of(PAGE_BYTES as u64);
-        self.check_joinable(file, bytes, is_extra)?;
-        self.check_file_map_limit(file, bytes).await?;
-        let blocks = self.ask_shards(file, |_, reply| JoinStep::Lend(reply)).await?;
-        // Like a reader, the mount can do without, so it waits only for evictions.
-        let granted = (&mut self.cache.shared.reserve(bytes, Purpose::Read(None)).answer).await;
-        granted.map_err(|_| stopping())?.map_err(|refusal| failure_of(&refusal))?;
-        let joined = self.copy_blocks(blocks).await.inspect_err(|failure| {
-            tracing::warn!(path = file.right.path, %failure, "cannot join the blocks of a file");
-            self.cache.send([Event::Freed { bytes }]);
-        })?;
-        // An empty part, which frees the pages if no block takes them.
-        let owner = FilePart::new(&self.pool, Arc::new(joined), 0..0);
-        let step = |block: &BlockRange, reply| {
-            let start = block.block_start as usize;
-            JoinStep::Move(Arc::clone(owner.file()), start..start + block.block_length as usize, reply)
-        };
-        self.ask_shards_of(file, parts, step).await.map(drop)
+    async fn find_parts(&self, file: Layout) -> Result<Parts, Failure> {
+        let found = self.ask_shards(file, JoinStep::Find).await?;
+        let are_extras = found.iter().any(|block| block.is_extra);
+        let may_be_held = found.iter().any(|block| block.is_in_file_map);
+        let stranded = found.iter().filter(|block| block.is_part).count() as u64;
+        let parts = (0..).zip(found).filter(|(_, block)| block.is_extra == are_extras);
+        let (indexes, inodes): (Vec<u32>, Vec<_>) = parts.map(|(index, block)| (index, block.joined_inode)).unzip();
+        let are_joined = inodes.iter().all(|inode| inode.is_some() && *inode == inodes[0]);
+        Ok(Parts { indexes, are_extras, are_joined, may_be_held, stranded })
     }
 
-    /// Makes sure that nothing is evicted for a copy that cannot be made.
-    fn check_joinable(&self, file: &AttachedFile, bytes: u64, is_extra: bool) -> Result<(), Failure> {
+    /// Joins a file, unless it is joined. With spare room only, it also leaves a file map alone. After a failure, the
+    /// blocks that have moved go on serving reads.
+    pub(super) async fn join(&self, file: Layout, mut room: Room) -> Result<(), Failure> {
+        let parts = self.find_parts(file).await?;
+        if parts.are_joined || parts.may_be_held && matches!(room, Room::Spare) {
+            return Ok(());
+        }
+        self.check_joinable(file, &parts)?;
+        let blocks = self.ask_shards(file, JoinStep::Lend).await?;
+        let (joined, mut filler) =
+            JoinedFile::create(file.length as usize, self.pool.backing()).map_err(failure_of_io)?;
+        // An empty part, which frees the pages if no block takes them.
+        let owner = FilePart::new(&self.pool, Arc::new(joined), 0..0);
+        for (index, block) in (0..).zip(blocks) {
+            let range = file.range_of(index);
+            let pages = range.len().div_ceil(PAGE_BYTES);
+            self.reserve_for_join(pages, room, if index == 0 { 1 } else { ROOM_ATTEMPTS_MAX }).await?;
+            owner.file().add_granted(pages as u32);
+            let copied;
+            (filler, copied) = self
+                .on_other_thread(move || filler.append(block.as_ref(), block.crcs()).map(|()| (filler, block)))
+                .await?;
+            if parts.indexes.binary_search(&index).is_ok() {
+                let step = |reply| JoinStep::Move(Arc::clone(owner.file()), range, copied, reply);
+                // Others may take the memory that this frees. But nothing is evicted for memory that a client keeps.
+                room = if self.ask_shard(file, index, step).await? { Room::Spare } else { Room::OfAnyBlock };
+            }
+        }
+        self.on_other_thread(|| filler.seal()).await
+    }
+
+    /// Makes sure that nothing is evicted for a join that cannot be finished.
+    fn check_joinable(&self, file: Layout, parts: &Parts) -> Result<(), Failure> {
         if self.pool.backing() == Backing::Hugetlb || !JoinedFile::is_supported() {
             let text = "passthrough needs a worker with --hugepage-pool=false, and the sysctl fs.leases-enable=1";
             return Err(Failure::new(Status::Unsupported, text));
         }
-        let (usage, is_pinned) =
-            self.cache.shared.ask(|cache| (cache.memory_usage(), cache.is_pinned(file.right.file)));
-        let fixed_bytes = usage.written_bytes() + usage.pinned_bytes + usage.mapped_bytes;
-        let evictable_bytes = if is_pinned || !file.has_source() { 0 } else { bytes };
-        let displaces_own = is_extra && self.cache.shared.ask(Cache::room_for_extras) < 2 * bytes;
-        if fixed_bytes + evictable_bytes + bytes > usage.capacity_bytes || displaces_own {
-            let text = format!("{} does not fit into memory twice: give the worker more --memory", file.right.path);
-            return Err(Failure::new(Status::NoSpace, text));
+        let needed_bytes = parts.stranded.max(1) * file.range_of(0).len() as u64;
+        let displaces_own =
+            parts.are_extras && self.cache.shared.ask(Cache::room_for_extras) < file.length + needed_bytes;
+        if displaces_own || !self.cache.shared.ask(|cache| cache.has_room_to_join(file.key, needed_bytes)) {
+            return Err(Failure::new(
+                Status::NoSpace,
+                "the file leaves too little memory: give the worker more --memory",
+            ));
         }
         Ok(())
     }
 
-    async fn copy_blocks(&self, blocks: Vec<SharedBlock>) -> Result<JoinedFile, Failure> {
-        let (backing, (reply, answer)) = (self.pool.backing(), oneshot::channel());
-        let copy = move || {
-            let sources: Vec<_> = blocks.iter().map(|block| (block.as_ref(), block.crcs())).collect();
-            let joined = JoinedFile::copy_of(&sources, backing);
-            drop(blocks);
-            drop(reply.send(joined));
+    /// Reserves like a reader. A load would wait for the blocks that this join holds.
+    async fn reserve_for_join(&self, pages: usize, room: Room, attempts_max: usize) -> Result<(), Failure> {
+        let purpose = match room {
+            Room::Spare => Purpose::Speculation(None),
+            Room::OfAnyBlock => Purpose::Read(None),
         };
-        // A thread that this one starts would be pinned to its core.
-        self.node()?.runtime.spawn(async move { drop(tokio::task::spawn_blocking(copy)) });
-        answer.await.map_err(|_| stopping())?.map_err(|error| {
-            let is_corrupt = error.kind() == io::ErrorKind::InvalidData;
-            Failure::new(if is_corrupt { Status::Corrupt } else { Status::NoSpace }, error.to_string())
-        })
+        let mut attempts = 1..attempts_max;
+        loop {
+            let granted = (&mut self.cache.shared.reserve((pages * PAGE_BYTES) as u64, purpose).answer).await;
+            let Err(refusal) = granted.map_err(|_| stopping())? else { return Ok(()) };
+            attempts.next().ok_or_else(|| failure_of(&refusal))?;
+            self.sleep(ROOM_INTERVAL).await?;
+        }
+    }
+
+    /// A thread that the shard started itself would be pinned to its core.
+    async fn on_other_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let run = |_| async { tokio::task::spawn_blocking(work).await.map_err(|_| stopping())?.map_err(failure_of_io) };
+        self.on_agent(run).await
     }
 
     /// Sends a step for each block, and returns the answers in the order of the blocks.
-    async fn ask_shards<T>(
-        &self,
-        file: &AttachedFile,
-        step: impl Fn(&BlockRange, Sender<T>) -> JoinStep,
-    ) -> Result<Vec<T>, Failure> {
-        if file.right.length > self.cache.shared.memory_bytes {
-            return Err(not_cached(file));
+    async fn ask_shards<T>(&self, file: Layout, step: fn(Sender<T>) -> JoinStep) -> Result<Vec<T>, Failure> {
+        if file.length > self.cache.shared.memory_bytes {
+            return Err(not_cached());
         }
-        let all = Vec::from_iter(0..block_count(file.right.length, file.right.block_bytes) as u32);
-        self.ask_shards_of(file, &all, step).await
+        let indexes = 0..block_count(file.length, file.block_bytes) as u32;
+        futures::future::try_join_all(indexes.map(|index| self.ask_shard(file, index, step))).await
     }
 
-    /// The same for some blocks.
-    async fn ask_shards_of<T>(
+    async fn ask_shard<T>(
         &self,
-        file: &AttachedFile,
-        indexes: &[u32],
-        step: impl Fn(&BlockRange, Sender<T>) -> JoinStep,
-    ) -> Result<Vec<T>, Failure> {
-        let (right, view, worker, inboxes) =
-            (&file.right, self.view(), self.node()?.worker, self.cache.shared.shards());
-        let member = view.ring.members.iter().position(|member| member.worker == worker);
-        let member = member.ok_or_else(|| not_cached(file))?;
-        let mut answers = Vec::new();
-        for &index in indexes {
-            let (block, (reply, answer)) = (file.whole_block(index)?, oneshot::channel());
-            if let Some(inbox) = inboxes.get(usize::from(view.ring.copy_holder(member, right.place, index).shard)) {
-                drop(inbox.send(ShardMessage::Join(block.block, step(&block, reply))));
-            }
-            answers.push(answer);
-        }
-        futures::future::try_join_all(answers).await.map_err(|_| not_cached(file))
+        file: Layout,
+        index: u32,
+        step: impl FnOnce(Sender<T>) -> JoinStep,
+    ) -> Result<T, Failure> {
+        let worker = self.node()?.worker;
+        let view = self.view();
+        let member = view.ring.members.iter().find(|member| member.worker == worker).ok_or_else(not_cached)?;
+        let inboxes = self.cache.shared.shards();
+        let inbox = inboxes.get(usize::from(member.shard_of(file.place, index))).ok_or_else(not_cached)?;
+        let (reply, answer) = oneshot::channel();
+        drop(inbox.send(ShardMessage::Join(BlockId { file: file.key, index }, step(reply))));
+        answer.await.map_err(|_| not_cached())
     }
 
     pub(super) async fn take_join_step(self: &Rc<Self>, block: BlockId, step: JoinStep) {
@@ -185,44 +251,81 @@ impl Shard {
             JoinStep::Find(reply) => {
                 let blocks = self.blocks.borrow();
                 let Some(cached) = blocks.crcs(block).and(blocks.memory(block)) else { return };
-                let inode = if let Memory::Part(part) = &cached.memory { Some(part.file().inode()) } else { None };
-                if inode.is_some() {
-                    // The reads of a mount are invisible here, so its open counts as one.
-                    cached.entry.record_read(cached.memory.length() as u32);
-                }
-                let _ = reply.send(FoundBlock { joined_inode: inode, is_extra: cached.entry.is_extra() });
+                let joined_inode = sealed_file(&cached.memory).map(JoinedFile::inode);
+                let _ = reply.send(FoundBlock {
+                    joined_inode,
+                    is_part: matches!(cached.memory, Memory::Part(_)),
+                    is_in_file_map: cached.entry.is_in_file_map(),
+                    is_extra: cached.entry.is_extra(),
+                });
             }
             JoinStep::Open(reply) => {
-                if let Some(Memory::Part(part)) = self.blocks.borrow().memory(block).map(|cached| &cached.memory) {
-                    drop(reply.send(part.file().descriptor().map_err(|error| no_descriptor(&error))));
+                if let Some(file) = self.blocks.borrow().memory(block).and_then(|cached| sealed_file(&cached.memory)) {
+                    drop(reply.send(file.descriptor().map_err(|error| no_descriptor(&error))));
                 }
             }
             JoinStep::Mark(is_in_map, reply) => {
                 if let Some(cached) = self.blocks.borrow().memory(block) {
+                    // The reads of a mount are invisible here, so its open counts as one.
+                    cached.entry.record_read(cached.memory.length() as u32);
+                    cached.entry.count_served(cached.memory.length());
                     let _ = reply.send(cached.entry.set_in_file_map(is_in_map));
                 }
             }
             JoinStep::Lend(reply) => drop(self.lend_for_join(block).map(|lent| reply.send(lent))),
-            JoinStep::Move(file, range, reply) => {
-                if self.move_block(block, &Memory::Part(FilePart::new(&self.pool, file, range))) {
-                    // The pool would keep the old memory for reuse, and so hold a small file twice.
-                    self.release_returned();
-                    self.pool.trim().await;
-                    let _ = reply.send(());
-                }
+            JoinStep::Move(file, range, lent, reply) => {
+                drop(lent);
+                self.move_into(block, FilePart::new(&self.pool, file, range), reply).await;
             }
         }
     }
 
     fn lend_for_join(&self, block: BlockId) -> Option<SharedBlock> {
         let blocks = self.blocks.borrow();
-        let (crcs, cached, length) = (blocks.crcs(block)?, blocks.memory(block)?, blocks.stat(block)?.length);
-        cached.entry.record_read(length);
-        cached.entry.count_served(length as usize);
-        self.shared_blocks.share(cached.memory.span(0..length as usize), crcs.into(), cached.entry.hold())
+        let crcs = blocks.crcs(block)?;
+        let cached = blocks.memory(block)?;
+        self.shared_blocks.share(
+            cached.memory.span(0..blocks.stat(block)?.length as usize),
+            crcs.into(),
+            cached.entry.hold(),
+        )
+    }
+
+    async fn move_into(self: &Rc<Self>, block: BlockId, part: Rc<FilePart>, reply: Sender<bool>) {
+        let Some(cached) = self.blocks.borrow().memory(block).cloned() else { return };
+        let hold = cached.entry.hold();
+        let was_kept = cached.memory.record().borrow().is_some();
+        let is_mapped = cached.memory.mapped_inode().is_some();
+        drop(cached);
+        if !self.move_block(block, &Memory::Part(Rc::clone(&part))) {
+            return;
+        }
+        // The next block needs the pages of the old memory, which the pool would keep for reuse.
+        self.release_returned();
+        self.pool.trim().await;
+        self.return_pages();
+        let _ = reply.send(is_mapped);
+        part.file().until_ended().await;
+        // It may have been persisted meanwhile, or have come from an abandoned join.
+        let is_current = self.cache.shared.ask(|cache| cache.version_at(&hold.file)) == Some(hold.block.get().file);
+        if was_kept || is_current && !hold.is_dirty() {
+            self.keep(hold.block.get());
+        }
     }
 }
 
-fn not_cached(file: &AttachedFile) -> Failure {
-    Failure::new(Status::NotFound, format!("{} is not completely in the memory of this worker", file.right.path))
+fn sealed_file(memory: &Memory) -> Option<&JoinedFile> {
+    let Memory::Part(part) = memory else { return None };
+    (part.file().state() == JoinState::Sealed).then_some(part.file())
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
+fn failure_of_io(error: io::Error) -> Failure {
+    tracing::warn!(%error, "cannot join the blocks of a file");
+    let status = if error.kind() == io::ErrorKind::InvalidData { Status::Corrupt } else { Status::NoSpace };
+    Failure::new(status, error.to_string())
+}
+
+fn not_cached() -> Failure {
+    Failure::new(Status::NotFound, "the file is not completely in the memory of this worker")
 }

@@ -7,6 +7,7 @@ use super::Shard;
 use super::cached_block::CachedBlock;
 use super::fetch::pieces;
 use crate::cache::{Event, Key};
+use crate::executor::{Queue, STEP_BYTES_MAX};
 use crate::index::verify_sectors;
 use crate::tier::mem::Memory;
 use crate::warm_restart::{Keeper, Label, Record, ShardShare};
@@ -16,9 +17,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-
-/// Bytes that are verified before other tasks get their turn.
-const VERIFY_STEP_BYTES: u32 = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct KeptBlocks {
@@ -99,7 +97,7 @@ impl Shard {
         };
         self.kept.unverified.replace(blocks.into_iter().map(unverified).collect());
         let this = Rc::clone(self);
-        self.executor.spawn(async move {
+        self.executor.spawn_in(Queue::Background, async move {
             for block in order {
                 this.verify_kept(block).await;
             }
@@ -127,16 +125,16 @@ impl Shard {
     async fn verified_ranges(&self, Unverified { label, memory, .. }: &Unverified) -> Option<CachedRanges> {
         let read = |record: &Record| -> CachedRanges {
             let steps =
-                record.cached_ranges(label.length).into_iter().flat_map(|range| pieces(range, VERIFY_STEP_BYTES));
+                record.cached_ranges(label.length).into_iter().flat_map(|range| pieces(range, STEP_BYTES_MAX as u32));
             steps.map(|range| (range.clone(), record.crcs(&range).collect())).collect()
         };
         let ranges = memory.record().borrow().as_ref().map(read)?;
         for (range, crcs) in &ranges {
+            self.executor.step(range.len()).await;
             let span = memory.span(range.start as usize..range.end as usize);
             // SAFETY: the block is not in the index, so nothing writes it.
             #[allow(unsafe_code)]
             verify_sectors(unsafe { span.bytes() }, crcs).ok()?;
-            self.executor.yield_now().await;
         }
         let is_complete = ranges.iter().map(|(range, _)| range.end - range.start).sum::<u32>() == label.length;
         (is_complete || !is_immutable(memory)).then_some(ranges)

@@ -2,12 +2,13 @@
 
 use super::cached_block::Hold;
 use super::fetch::{Fill, keeps_being_freed};
+use super::join::Layout;
 use super::memory::failure_of;
 use super::read::not_cached;
 use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
 use crate::cache::{Event, FilePath, Purpose};
-use crate::tier::mem::{BlockMem, MemError, Memory};
+use crate::tier::mem::{BlockMem, JoinState, MemError, Memory};
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Failure, LoadReason, Map, MapMode, Mapped, Status};
 use std::mem::discriminant;
@@ -26,13 +27,17 @@ impl Shard {
     ///
     /// # Errors
     /// `WrongEpoch`; `NotFound` if parts are missing in [`MapMode::Resident`]; or the reason why the block cannot be
-    /// completed; `NoSpace` also if a file map of it would leave writers no room.
+    /// completed; `NoSpace` also if a file map of it would leave writers no room; `Busy` while its file is joined.
     pub(crate) async fn map(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
         Map { index, mode, accepts_offset, .. }: Map,
     ) -> Result<(Mapped, OwnedFd), Failure> {
         let wanted = file.whole_block(index)?;
+        // A file map would hold the blocks that have yet to move, and wait for the others.
+        if mode == MapMode::Copy && self.file_being_joined() == Some(wanted.block.file) {
+            return Err(being_joined());
+        }
         self.verify_kept(wanted.block).await;
         // Accesses to the mapping are invisible here, so a map counts as one read of the whole block.
         // The owner counts the miss of an extra copy.
@@ -58,7 +63,7 @@ impl Shard {
             if let Some(exported) = self.export(&hold, accepts_offset).await? {
                 if mode == MapMode::Copy
                     && hold.set_in_file_map(true)
-                    && let Err(refusal) = self.check_file_map_limit(file, 0).await
+                    && let Err(refusal) = self.check_file_map_limit(file).await
                 {
                     hold.set_in_file_map(false);
                     return Err(refusal);
@@ -73,7 +78,7 @@ impl Shard {
         Err(keeps_being_freed(file))
     }
 
-    /// Loads a whole block into memory.
+    /// Loads a whole block into memory. The load that completes a file also waits until that is joined.
     ///
     /// # Errors
     /// As [`Shard::map`]; `NoSpace` also if its file is pinned, and pins have reached their limit.
@@ -92,7 +97,12 @@ impl Shard {
         };
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
-        self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)).map_or(Ok(()), |refusal| Err(failure_of(&refusal)))
+        if let Some(refusal) = self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)) {
+            return Err(failure_of(&refusal));
+        }
+        drop(hold);
+        self.join_loaded(Layout::of(&file.right)).await;
+        Ok(())
     }
 
     /// Loads a block for a client that wants the whole file, and may therefore wait until a changed file has rested. Readers
@@ -136,8 +146,13 @@ impl Shard {
     async fn export(self: &Rc<Self>, hold: &Hold, accepts_offset: bool) -> Result<Option<(Mapped, OwnedFd)>, Failure> {
         let _growing = hold.growing.lock().await;
         let Some((memory, length)) = self.complete_memory(hold) else { return Ok(None) };
+        if let Memory::Part(part) = &memory
+            && part.file().state() == JoinState::Filling
+        {
+            return Err(being_joined());
+        }
         let memory = match memory {
-            Memory::Part(part) if accepts_offset => {
+            Memory::Part(part) if accepts_offset && part.file().state() == JoinState::Sealed => {
                 let descriptor = part.file().descriptor().map_err(|error| no_descriptor(&error))?;
                 return Ok(self.mark_exported(hold, length, part.offset() as u64).zip(Some(descriptor)));
             }
@@ -179,18 +194,15 @@ impl Shard {
         let purpose = Purpose::Load(Some(hold.id));
         let own = self.with_pages(purpose, async || BlockMem::new(&self.pool, length)).await?;
         self.with_pages(purpose, async || own.allocate(0..length.max(1)).await).await?;
-        {
-            let source = from.span(0..length);
-            let mut target =
-                own.span_mut(0..length).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
-            // SAFETY: the block is complete, so nothing writes these bytes while the span lives.
-            #[allow(unsafe_code)]
-            target.bytes_mut().copy_from_slice(unsafe { source.bytes() });
-        }
+        self.copy_memory(from, &Memory::Block(Rc::clone(&own)), length).await?;
         // Its file may have been joined meanwhile.
         let is_same = self.complete_memory(hold).is_some_and(|(now, _)| discriminant(&now) == discriminant(from));
         Ok((is_same && self.move_block(hold.block.get(), &Memory::Block(Rc::clone(&own)))).then_some(own))
     }
+}
+
+fn being_joined() -> Failure {
+    Failure::new(Status::Busy, "the file is being joined for a mount: try again")
 }
 
 pub(super) fn no_descriptor(error: &MemError) -> Failure {

@@ -7,13 +7,11 @@
 //! | `message` | messages from other threads to a shard |
 //! | `inboxes` | turns the calls of the agent into such messages |
 //! | `handles` | capability handles: what a connection may do, and the byte range of a request (pure) |
-//! | `readahead` | how far ahead of a sequential reader to fetch (pure) |
 //! | `in_flight` | which readers wait for which fetch (pure) |
 //! | `read` | serves warm and cold reads |
 //! | `fetch` | fetches missing grains into pages |
 //! | `peer_fetch` | fetches them from other workers that have them |
 //! | `extras` | keeps copies of other workers' blocks, and spreads its own |
-//! | `pace` | spreads the reads of local files, so that cached reads go on |
 //! | `relay` | fetches through other workers while this one cannot use an under-store, and does so for them |
 //! | `shared_cache` | the cache of the worker, and the delivery of its commands |
 //! | `cached_block` | tells the cache what happens to a block |
@@ -28,6 +26,7 @@
 //! | `backlog` | journals and fetches blocks of `async-through` files |
 //! | `map` | exports complete blocks to local clients |
 //! | `join` | moves the blocks of a file into one memfd, for FUSE passthrough |
+//! | `join_schedule` | decides when a file is joined |
 //! | `file_maps` | keeps the files that clients hold as a whole from taking the room of writers |
 //! | `files` | open files of local under-stores |
 //! | `shared_block` | complete blocks that the publisher is reading |
@@ -47,15 +46,14 @@ mod handles;
 mod in_flight;
 mod inboxes;
 mod join;
+mod join_schedule;
 mod kept;
 mod map;
 mod memory;
 mod message;
-mod pace;
 mod peer_fetch;
 mod put;
 mod read;
-mod readahead;
 mod relay;
 mod shared_block;
 mod shared_cache;
@@ -71,7 +69,9 @@ pub(crate) use shared_cache::SharedCache;
 pub(crate) use write::keeps_blocks;
 
 use crate::agent::{Node, View};
-use crate::executor::{Executor, ShardThread, catch_panic_sync, clear_eventfd, new_eventfd};
+use crate::executor::{
+    Executor, Glommio, Queue, ShardThread, catch_panic_sync, clear_eventfd, new_eventfd, run_event_loop,
+};
 use crate::inbox::Inbox;
 use crate::index::BlockIndex;
 use crate::io_queue::{IoEngine, IoHandle, IoQueue};
@@ -87,7 +87,6 @@ use files::OpenFiles;
 use futures::FutureExt;
 use in_flight::InFlight;
 use kept::KeptBlocks;
-use pace::Pace;
 use shared_block::{SHARED_BLOCKS_MAX, SharedBlocks};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
@@ -167,15 +166,21 @@ pub(crate) struct Shard {
     disk: DiskFiles,
     kept: KeptBlocks,
     in_flight: InFlight,
-    pace: Pace,
     spreading: RefCell<Spreading>,
     writes: BlockWrites,
     files: OpenFiles,
     is_stopping: Cell<bool>,
 }
 
-/// Starts a shard on a thread of its own. If it cannot have an io_uring and may choose, it also returns why.
-pub(crate) fn start(config: ShardConfig) -> io::Result<(ShardThread, Arc<ShardInbox>, Option<io::Error>)> {
+/// A feature that a shard could not have, with the reason.
+pub(crate) enum Fallback {
+    /// It uses epoll, and so no glommio either.
+    NoIoUring(io::Error),
+    NoGlommio(String),
+}
+
+/// Starts a shard on a thread of its own.
+pub(crate) fn start(config: ShardConfig) -> io::Result<(ShardThread, Arc<ShardInbox>, Option<Fallback>)> {
     let (started, result) = sync_channel(1);
     let thread = ShardThread::spawn(config.number, config.core, move || {
         let (io, refusal) = match IoQueue::new(QUEUE_ENTRIES, config.io_engine.unwrap_or(IoEngine::IoUring)) {
@@ -184,17 +189,24 @@ pub(crate) fn start(config: ShardConfig) -> io::Result<(ShardThread, Arc<ShardIn
         };
         match io.and_then(|io| Ok((Shard::new(&config, &io)?, io))) {
             Ok(((shard, eventfd), io)) => {
-                drop(started.send(Ok((Arc::clone(&shard.inbox), refusal))));
-                shard.run(&io, eventfd);
-                // First, so that nothing frees the memory that the keeper holds.
-                drop(io);
-                shard.executor.shut_down();
+                let has_io_uring = refusal.is_none() && config.io_engine != Some(IoEngine::Epoll);
+                let (glommio, fallback) = match has_io_uring.then(|| Glommio::start(config.shards)).transpose() {
+                    Ok(glommio) => (glommio, refusal.map(Fallback::NoIoUring)),
+                    Err(reason) => (None, Some(Fallback::NoGlommio(reason))),
+                };
+                drop(started.send(Ok((Arc::clone(&shard.inbox), fallback))));
+                run_event_loop(glommio, async {
+                    shard.run(&io, eventfd).await;
+                    // First, so that nothing frees the memory that the keeper holds.
+                    drop(io);
+                    shard.executor.shut_down();
+                });
             }
             Err(error) => drop(started.send(Err(error))),
         }
     })?;
-    let (inbox, refusal) = result.recv().map_err(|_| io::Error::other("its thread has panicked"))??;
-    Ok((thread, inbox, refusal))
+    let (inbox, fallback) = result.recv().map_err(|_| io::Error::other("its thread has panicked"))??;
+    Ok((thread, inbox, fallback))
 }
 
 impl Shard {
@@ -225,7 +237,6 @@ impl Shard {
             disk: DiskFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE, SharedBlocks::new(usize::MAX, duplicate()?)),
             kept: KeptBlocks::default(),
             in_flight: InFlight::default(),
-            pace: Pace::default(),
             spreading: RefCell::default(),
             writes: BlockWrites::default(),
             files: OpenFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE),
@@ -239,23 +250,24 @@ impl Shard {
     ///
     /// No wake-up is lost. A reap may make a task ready or complete the poll of the eventfd, so after each reap the
     /// loop checks the eventfd and runs the task queue until no task is ready, and only then sleeps again.
-    fn run(self: &Rc<Self>, io: &IoQueue, eventfd: OwnedFd) {
+    async fn run(self: &Rc<Self>, io: &IoQueue, eventfd: OwnedFd) {
         let eventfd = Rc::new(eventfd);
         let mut wakeup = io.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
         let mut turns = 0_u32;
         while !self.is_stopping.get() {
-            let has_run = self.executor.run_ready_tasks();
+            let has_run = self.executor.run_ready_tasks().await;
             turns = if catch_panic_sync(|| self.return_pages()) == Some(true) || has_run { turns + 1 } else { 0 };
             match turns {
-                0 => io.submit_and_wait(None),
+                0 if !self.executor.is_round_full() => io.submit_and_wait(None),
                 // Busy tasks must not delay new completions.
-                TURNS_PER_REAP => self.submit_queued(),
+                0 | TURNS_PER_REAP => self.submit_queued(),
                 _ => continue,
             }
             turns = 0;
             // Without the catch, a panic here would stop the shard and lose everything it holds. With it, one message
             // is lost.
             catch_panic_sync(|| io.reap());
+            self.executor.begin_round();
             if let Some(polled) = (&mut wakeup).now_or_never() {
                 if let Err(error) = polled {
                     tracing::error!(%error, "a shard cannot poll its eventfd");
@@ -317,7 +329,7 @@ impl Shard {
             }
             ShardMessage::Trim => {
                 let this = Rc::clone(self);
-                self.executor.spawn(async move { this.trim().await });
+                self.executor.spawn_in(Queue::Background, async move { this.trim().await });
             }
             ShardMessage::Dirty { age, reply } => drop(reply.send(self.writes.older_than(age, self.now_ms()))),
             ShardMessage::MemoryOnly { reply } => drop(reply.send(self.writes.memory_only_files())),

@@ -7,21 +7,27 @@ use super::fetch::{FetchTask, Fetched, Fill, pieces};
 use super::{AttachedFile, BlockRange, Shard, add};
 use crate::agent::{Holder, Node};
 use crate::cache::Event;
-use crate::executor::catch_panic;
+use crate::executor::{Queue, catch_panic};
 use crate::index::Fetch;
 use crate::io_queue::SpanMut;
-use citius_wire::WorkerId;
+use citius_wire::{Failure, WorkerId};
 use futures::{StreamExt, future, stream};
 use std::cell::Cell;
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A worker passes a piece on once it has all of it. So each link of a chain adds the time of the pieces in flight.
 const PIECE_BYTES: u32 = 512 << 10;
 const PIECES_IN_FLIGHT_MAX: usize = 2;
 /// Sources that are tried for one copy.
 const SOURCES_MAX: usize = 6;
+/// A source is first compared with the owner after this time. The interval then doubles.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(2);
+/// A source is given up if the owner is this many times as fast. A slow link of the copier slows both.
+const SLOWNESS_MAX: f64 = 8.0;
 
 impl Shard {
     /// A worker that has at least the end of a range, and is a better source than the under-store.
@@ -67,7 +73,7 @@ impl Shard {
         let fetches: Vec<_> = missing.into_iter().flat_map(|run| pieces(run, PIECE_BYTES)).filter_map(begin).collect();
         fetches.iter().for_each(|_| self.in_flight.start(whole.block));
         let this = Rc::clone(self);
-        self.executor.spawn(async move { this.copy(&task, &whole, fetches).await });
+        self.executor.spawn_in(Queue::Background, async move { this.copy(&task, &whole, fetches).await });
     }
 
     async fn copy(self: &Rc<Self>, task: &FetchTask, whole: &BlockRange, mut left: Vec<Fetch>) {
@@ -95,20 +101,50 @@ impl Shard {
         self.on_agent(|node| async move { Ok(node.find_source(&right, index, failed).await) }).await.ok()?
     }
 
-    /// Copies pieces in order until one fails, and returns those that are left.
-    async fn copy_from(&self, source: &Holder, task: &FetchTask, fetches: Vec<Fetch>) -> Vec<Fetch> {
+    /// Copies pieces in order until one fails or the source is too slow, and returns those that are left.
+    async fn copy_from(self: &Rc<Self>, source: &Holder, task: &FetchTask, fetches: Vec<Fetch>) -> Vec<Fetch> {
         let has_failed = Cell::new(false);
+        let copied_bytes = Cell::new(0);
         let copy = async |fetch: Fetch| {
             if !has_failed.get()
                 && let Some(crcs) = catch_panic(self.copy_piece(source, task, fetch.bytes())).await.flatten()
             {
+                copied_bytes.update(|bytes| bytes + fetch.bytes().len());
                 self.end_fetch(task, fetch, Ok(crcs));
                 return None;
             }
             has_failed.set(true);
             Some(fetch)
         };
-        stream::iter(fetches).map(&copy).buffered(PIECES_IN_FLIGHT_MAX).filter_map(future::ready).collect().await
+        let left = stream::iter(fetches).map(&copy).buffered(PIECES_IN_FLIGHT_MAX).filter_map(future::ready).collect();
+        let watch = async {
+            drop(self.until_slow(source.worker(), task, &copied_bytes).await);
+            has_failed.set(true);
+            future::pending().await
+        };
+        future::select(pin!(left), pin!(watch)).await.factor_first().0
+    }
+
+    /// Returns when a source delivers far less than the owner would, or with an error when the worker stops.
+    async fn until_slow(&self, source: WorkerId, task: &FetchTask, copied_bytes: &Cell<usize>) -> Result<(), Failure> {
+        let index = task.hold.block.get().index;
+        let mut interval = COMPARISON_INTERVAL;
+        // The first piece has to pass through the whole chain.
+        while copied_bytes.get() == 0 {
+            self.sleep(interval / 4).await?;
+        }
+        loop {
+            // The pieces in flight count as delivered.
+            copied_bytes.set(PIECES_IN_FLIGHT_MAX * PIECE_BYTES as usize);
+            self.sleep(interval).await?;
+            let speed = copied_bytes.get() as f64 / interval.as_secs_f64();
+            let right = Arc::clone(&task.file.right);
+            let sample = move |node: Arc<Node>| async move { Ok(node.speed_of_owner(&right, index, source).await) };
+            if self.on_agent(sample).await?.is_some_and(|of_owner| of_owner > SLOWNESS_MAX * speed) {
+                return Ok(());
+            }
+            interval *= 2;
+        }
     }
 
     async fn copy_piece(&self, source: &Holder, task: &FetchTask, range: Range<u32>) -> Option<Vec<u32>> {

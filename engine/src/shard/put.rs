@@ -9,7 +9,7 @@ impl Shard {
     ///
     /// # Errors
     /// `Aborted` if it is meant for an earlier run of this worker; the failure of any step.
-    pub(crate) async fn put(&self, request: Put) -> Result<FileKey, Failure> {
+    pub(crate) async fn put(self: &Rc<Self>, request: Put) -> Result<FileKey, Failure> {
         let Put { capability, incarnation, must_sync, content, closing } = request;
         let file = Rc::new(AttachedFile::check(&capability, &self.view().keys, self.now_ms())?);
         let (right, node, length) = (file.for_writing()?, self.node()?, content.len());
@@ -24,6 +24,7 @@ impl Shard {
         let is_sealed = self.blocks.borrow().stat(BlockId { file: right.file, index: 0 }).is_some();
         if length > 0 && !is_sealed {
             let mut pending = self.prepare_write(&file, 0, length).await?;
+            self.executor.step(length).await;
             pending.bytes_mut().copy_from_slice(&content);
             self.finish_write(&file, pending).await?;
             self.seal(&file, 0, length as u32).await?;

@@ -12,6 +12,7 @@ use super::fetch::{Fetched, Fill, Use, no_source_failure, pieces};
 use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
 use crate::cache::{FilePath, Purpose};
+use crate::executor::Queue;
 use crate::index::{Located, verify_sectors};
 use crate::io_queue::{Span, SpanMut};
 use crate::net::outbox::Outbox;
@@ -73,7 +74,6 @@ impl Shard {
         else {
             return Ok(None);
         };
-        file.readahead.record(wanted.offset(), wanted.block_start + u64::from(wanted.range.end));
         Ok(Some(WarmRead { id, file: Rc::clone(file), read: *read, block_start: wanted.block_start, located }))
     }
 
@@ -186,7 +186,7 @@ impl Shard {
         if mode == ReadMode::Cache && self.cache.shared.record_read(&disk_file.stored, wanted.range.len() as u64) {
             let (this, file, block) = (Rc::clone(self), Rc::clone(file), wanted.clone());
             let ranges = disk_file.stored.file.ranges.clone();
-            self.executor.spawn(async move {
+            self.executor.spawn_in(Queue::Background, async move {
                 let mut _hold = None;
                 for range in ranges.into_iter().flat_map(|range| pieces(range, PROMOTE_STEP_BYTES)) {
                     let Ok(hold) = this.fetch_missing(&file, &BlockRange { range, ..block }, Fill::Load).await else {
@@ -221,9 +221,7 @@ impl Shard {
         file: &Rc<AttachedFile>,
         wanted: &BlockRange,
     ) -> Result<Option<ColdReply>, Failure> {
-        let ahead = file.readahead.record(wanted.offset(), wanted.block_start + u64::from(wanted.range.end));
-        let _waiting = file.readahead.begin_wait();
-        match self.fetch_missing(file, wanted, Fill::Read { ahead }).await {
+        match self.fetch_missing(file, wanted, Fill::Read).await {
             Ok(_hold) => Ok(self.read_cached(wanted)),
             Err(failure) if failure.status == Status::NoSpace => Ok(None),
             Err(failure) => Err(failure),

@@ -3,6 +3,7 @@
 //! The lock is taken for a miss, for each page of a write and for an eviction; never for a read from memory or from an open
 //! file of a device. Nothing blocks under it.
 
+use super::join_schedule::JoinSchedule;
 use super::{ShardInbox, ShardMessage};
 use crate::agent::HeldBlock;
 use crate::cache::policy::Eviction;
@@ -31,6 +32,7 @@ pub(crate) struct SharedCache {
     pub(super) memory_bytes: u64,
     /// The memfds that clients are asked to unmap.
     pub(super) recalled: watch::Sender<Recalled>,
+    pub(super) joins: JoinSchedule,
     number_next: AtomicU64,
 }
 
@@ -125,6 +127,7 @@ impl SharedCache {
             state: Mutex::new(State { cache, shards: Vec::new(), waiters: HashMap::new(), stored: HashMap::new() }),
             disks,
             memory_bytes,
+            joins: JoinSchedule::default(),
             recalled: watch::Sender::new(Recalled { version: 1, inodes: Vec::new() }),
             number_next: AtomicU64::new(0),
         });

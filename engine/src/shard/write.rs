@@ -17,10 +17,12 @@
 use super::AttachedFile;
 use super::cached_block::{CachedBlock, OpenWrite};
 use super::evict::key_of;
+use super::join::Layout;
 use super::spill::{self, SpillFile};
 use super::{Shard, SharedBlock, add};
 use crate::agent::{CopiedRange, CopySource, Step, subject_of};
 use crate::cache::{Arrival, FilePath, Purpose, Retention, WriterId};
+use crate::executor::STEP_BYTES_MAX;
 use crate::fault;
 use crate::index::{BlockState, SectorCrcs};
 use crate::io_queue::SpanMut;
@@ -39,8 +41,6 @@ use tokio::sync::oneshot;
 
 /// A block whose first write ends below this is assumed to be short, and gets memory of exactly that length.
 const SHORT_BLOCK_BYTES_MAX: usize = 1 << 20;
-/// Bytes of a locally written block that are checksummed before other tasks run.
-const CHECKSUM_STEP_BYTES: usize = 256 << 10;
 /// The smallest memory tier that lends whole blocks to local writers. Each such block takes all of its pages
 /// before its final length is known, and in a smaller tier that would be most of the memory.
 const MAP_WRITE_MEMORY_BYTES_MIN: u64 = 4 * BLOCK_BYTES_DEFAULT as u64;
@@ -293,13 +293,13 @@ impl Shard {
         let (length, write) = (if is_short { next.end } else { right.block_bytes as usize }, self.cache.begin_write());
         let purpose = write.purpose(if is_short { 0 } else { length });
         let memory = self.new_block_memory(right, block, purpose, length, next.end).await?;
-        let (mut open, storage) = (self.writes.open.borrow_mut(), Storage::Memory(memory.clone(), write));
+        let storage = Storage::Memory(memory.clone(), write);
         if let Some(short) = short {
             // The block is longer than its first write suggested. This copies less than 1 MiB, once.
-            copy(&short, &memory, next.start)?;
-            open.get_mut(&block).ok_or_else(|| write_aborted(right))?.storage = storage;
+            self.copy_memory(&short, &memory, next.start).await?;
+            self.writes.open.borrow_mut().get_mut(&block).ok_or_else(|| write_aborted(right))?.storage = storage;
         } else {
-            open.insert(block, OpenBlock::new(storage));
+            self.writes.open.borrow_mut().insert(block, OpenBlock::new(storage));
             self.writes.record_file(right, self.now_ms());
         }
         Ok(memory)
@@ -360,19 +360,22 @@ impl Shard {
     /// `Aborted` if the file was aborted meanwhile; `NoSpace` if the block is spilled, and the disk refuses them.
     pub(crate) async fn finish_write(&self, file: &AttachedFile, pending: PendingWrite) -> Result<(), Failure> {
         let PendingWrite { lock, start, destination } = pending;
-        let record = |bytes: &[u8]| {
-            let mut open = self.writes.open.borrow_mut();
-            let Some(open) = open.get_mut(&lock.block).filter(|open| open.written == start) else {
-                return Err(write_aborted(&file.right));
-            };
-            open.crcs.push(bytes);
-            open.written += bytes.len();
-            add(&self.counters.written_bytes, bytes.len() as u64);
+        let record = async |bytes: &[u8]| {
+            for (piece, at) in bytes.chunks(STEP_BYTES_MAX).zip((start..).step_by(STEP_BYTES_MAX)) {
+                self.executor.step(piece.len()).await;
+                let mut open = self.writes.open.borrow_mut();
+                let Some(open) = open.get_mut(&lock.block).filter(|open| open.written == at) else {
+                    return Err(write_aborted(&file.right));
+                };
+                open.crcs.push(piece);
+                open.written += piece.len();
+                add(&self.counters.written_bytes, piece.len() as u64);
+            }
             Ok(())
         };
         match destination {
-            Destination::Memory(span) => record(span.bytes()),
-            Destination::Spilled(spilled, buffer) => record(&spill::append(spilled, buffer, start).await?),
+            Destination::Memory(span) => record(span.bytes()).await,
+            Destination::Spilled(spilled, buffer) => record(&spill::append(spilled, buffer, start).await?).await,
         }
     }
 
@@ -470,14 +473,11 @@ impl Shard {
             }
         };
         let mut crcs = SectorCrcs::with_capacity(length as usize);
-        for start in (0..length as usize).step_by(CHECKSUM_STEP_BYTES) {
-            let end = (start + CHECKSUM_STEP_BYTES).min(length as usize);
-            let span = memory.span(start..end);
-            // SAFETY: the kernel has sealed the block against all writes.
-            #[allow(unsafe_code)]
-            crcs.push(unsafe { span.bytes() });
-            self.executor.yield_now().await;
-        }
+        let span = memory.span(0..length as usize);
+        // SAFETY: the kernel has sealed the block against all writes.
+        #[allow(unsafe_code)]
+        self.executor.in_steps(unsafe { span.bytes() }, |piece| crcs.push(piece)).await;
+        drop(span);
         add(&self.counters.written_bytes, u64::from(length));
         let memory = self.shrink_to_fit(memory, length as usize).await?;
         self.insert_written(right, block, length, memory, &crcs.finish());
@@ -498,10 +498,24 @@ impl Shard {
             Err(failure) => Err(failure),
         };
         match small {
-            Ok(small) => copy(&Memory::Block(memory), &small, length).map(|()| small),
+            Ok(small) => self.copy_memory(&Memory::Block(memory), &small, length).await.map(|()| small),
             Err(failure) if failure.status == Status::NoSpace => Ok(Memory::Block(memory)),
             Err(failure) => Err(failure),
         }
+    }
+
+    /// Copies the first `length` bytes of a block that is complete, or whose writer waits for this copy.
+    pub(super) async fn copy_memory(&self, from: &Memory, to: &Memory, length: usize) -> Result<(), Failure> {
+        let source = from.span(0..length);
+        let mut target = to.span_mut(0..length).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
+        // SAFETY: nothing writes the bytes of such a block.
+        #[allow(unsafe_code)]
+        let pieces = unsafe { source.bytes() }.chunks(STEP_BYTES_MAX);
+        for (piece, into) in pieces.zip(target.bytes_mut().chunks_mut(STEP_BYTES_MAX)) {
+            self.executor.step(piece.len()).await;
+            into.copy_from_slice(piece);
+        }
+        Ok(())
     }
 
     /// Inserts a completely written block into the index, as complete and dirty.
@@ -606,9 +620,17 @@ impl Shard {
     ///
     /// # Errors
     /// As [`Shard::stage`].
-    pub(crate) async fn publish(&self, file: &AttachedFile, length: u64, closing: Closing) -> Result<FileKey, Failure> {
+    pub(crate) async fn publish(
+        self: &Rc<Self>,
+        file: &AttachedFile,
+        length: u64,
+        closing: Closing,
+    ) -> Result<FileKey, Failure> {
         let _timer = Timer::start("publish", || subject_of(&file.right));
-        self.publisher_step(file, |done| Step::Publish { length, closing: closing.into(), done }).await
+        let key = self.publisher_step(file, |done| Step::Publish { length, closing: closing.into(), done }).await?;
+        let block_bytes = citius_wire::units::BLOCK_BYTES_DEFAULT;
+        self.join_in_a_pause(Layout { key, place: file.right.place, length, block_bytes });
+        Ok(key)
     }
 
     /// Sends a step to the publisher, and waits for its result.
@@ -663,13 +685,4 @@ pub(super) fn write_aborted(right: &Right) -> Failure {
 
 pub(super) fn stopping() -> Failure {
     Failure::new(Status::Unavailable, "the worker is stopping")
-}
-
-fn copy(from: &Memory, to: &Memory, length: usize) -> Result<(), Failure> {
-    let source = from.span(0..length);
-    let mut target = to.span_mut(0..length).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
-    // SAFETY: nothing writes the source: its writer waits for this copy, or the kernel has sealed it.
-    #[allow(unsafe_code)]
-    target.bytes_mut().copy_from_slice(unsafe { source.bytes() });
-    Ok(())
 }

@@ -5,9 +5,9 @@ use citius_engine::cache::policy::Eviction;
 use citius_engine::{Worker, WorkerConfig};
 use citius_understore::{FOLDERS, MountSpec, Registry, StorePath};
 use citius_wire::{
-    Access, ClusterView, Counters, CountersRequest, Encoder, Epoch, FileKey, FrameBuffer, Heartbeat, HeartbeatReply,
-    Incarnation, Kind, MacKey, Member, MountId, MountSecret, Operation, Origin, Outcome, Place, Register, Registered,
-    Right, Ring, ServerHandshake, Task, Token, Welcome, Work, WorkerId, WriteType,
+    Access, ClusterView, Counters, CountersRequest, Encoder, Epoch, Failure, FileKey, FrameBuffer, Heartbeat,
+    HeartbeatReply, Incarnation, Kind, MacKey, Member, MountId, MountSecret, Operation, Origin, Outcome, Place,
+    Register, Registered, Right, Ring, ServerHandshake, Status, Task, Token, Welcome, Work, WorkerId, WriteType,
 };
 use rustix::time::{ClockId, clock_gettime};
 use std::io::{Read, Write};
@@ -213,6 +213,11 @@ impl Cluster {
         state.view.ring.clone()
     }
 
+    /// Removes the worker from the ring, as if it had missed its heartbeats.
+    pub(crate) fn remove_worker(&self) {
+        self.state.lock().unwrap().view.ring.members.clear();
+    }
+
     /// Adds a task for the worker's next heartbeat.
     pub(crate) fn add_task(&self, work: Work) {
         self.state.lock().unwrap().tasks.push(Task { number: 1, work });
@@ -279,6 +284,9 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                     let registered =
                         Registered { view: state.view.clone(), heartbeat_ms: state.heartbeat_ms, now_ms: now_ms() };
                     encoder.reply::<Register>(&mut out, id, &Ok(registered));
+                }
+                Kind::Heartbeat if state.view.ring.members.is_empty() => {
+                    encoder.reply::<Heartbeat>(&mut out, id, &Err(Failure::new(Status::NotFound, "unknown worker")));
                 }
                 Kind::Heartbeat => {
                     let beat: Heartbeat = head.read().unwrap();

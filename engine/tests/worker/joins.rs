@@ -3,7 +3,7 @@
 use crate::cluster::{BLOCK_BYTES, Cluster, MEMORY_BYTES, noise, unique_noise, wait_until};
 use crate::peer::Peer;
 use crate::reads::flip_first_bit_of_block;
-use citius_wire::{Free, Handle, Map, MapFile, MapMode, ReadAhead, Resident, Status};
+use citius_wire::{Free, Handle, JoinFiles, Map, MapFile, MapMode, ReadAhead, Resident, Status};
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::AsRawFd;
@@ -15,15 +15,28 @@ const JOINED_BYTES: u64 = 26 << 20;
 
 fn cache(cluster: &Cluster, peer: &mut Peer, name: &str, bytes: &[u8]) -> Handle {
     let handle = peer.attach(&cluster.put(name, bytes));
-    for offset in (0..bytes.len() as u64).step_by(BLOCK_BYTES as usize) {
+    fetch(peer, handle, bytes.len())
+}
+
+fn fetch(peer: &mut Peer, handle: Handle, length: usize) -> Handle {
+    for offset in (0..length as u64).step_by(BLOCK_BYTES as usize) {
         peer.ask(&ReadAhead { handle, offset, length: u32::MAX }).unwrap();
     }
     handle
 }
 
 fn join(peer: &mut Peer, handle: Handle) -> File {
-    peer.ask(&MapFile { handle }).unwrap();
+    assert_eq!(open_when_joined(peer, handle), Ok(()));
     peer.descriptor().into()
+}
+
+fn open_when_joined(peer: &mut Peer, handle: Handle) -> Result<(), Status> {
+    let mut opened = Ok(());
+    wait_until("the file is joined", || {
+        opened = peer.ask(&MapFile { handle }).map(drop).map_err(|failure| failure.status);
+        opened != Err(Status::NotFound)
+    });
+    opened
 }
 
 fn content(mut file: &File) -> Vec<u8> {
@@ -55,6 +68,47 @@ fn a_joined_file_is_the_memory_of_its_blocks() {
 }
 
 #[test]
+fn no_open_waits_for_a_join_and_no_file_needs_room_twice() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.unix();
+    let other = peer.attach(&cluster.put("incomplete", &noise(LENGTH, 7)));
+    peer.ask(&ReadAhead { handle: other, offset: 0, length: u32::MAX }).unwrap();
+    let bytes = noise(MEMORY_BYTES as usize / 2, 8);
+    let handle = cache(&cluster, &mut peer, "f", &bytes);
+    assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NotFound);
+    assert!(content(&join(&mut peer, handle)) == bytes);
+    assert_eq!(cluster.counters().evictions, 0);
+}
+
+#[test]
+fn files_that_were_cached_before_a_mount_are_ready_for_its_first_open() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.unix();
+    let handle = cache(&cluster, &mut peer, "f", &noise(LENGTH, 9));
+    peer.ask(&JoinFiles {}).unwrap();
+    peer.ask(&MapFile { handle }).unwrap();
+}
+
+/// The mount's own mapping was taken for the file map that had ended, so the file was never passed through.
+#[test]
+fn a_file_that_was_mapped_as_a_whole_is_joined_at_its_next_open() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.unix();
+    let handle = cache(&cluster, &mut peer, "f", &noise(LENGTH, 10));
+    let [file_map, of_mount] = [MapMode::Copy, MapMode::Resident].map(|mode| {
+        peer.ask(&Map { handle, index: 1, mode, accepts_offset: true }).unwrap();
+        peer.descriptor()
+    });
+    drop(file_map);
+    peer.ask(&JoinFiles {}).unwrap();
+    assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NotFound);
+    // The old block counts as a file map until it is unmapped, which may leave writers no room.
+    assert!(matches!(open_when_joined(&mut peer, handle), Ok(()) | Err(Status::NoSpace)));
+    drop(of_mount);
+    wait_until("the file is passed through", || peer.ask(&MapFile { handle }).is_ok());
+}
+
+#[test]
 fn incomplete_corrupt_and_too_large_files_are_not_joined() {
     let (cluster, bytes) = (Cluster::start(), unique_noise(LENGTH));
     let mut peer = cluster.unix();
@@ -65,10 +119,14 @@ fn incomplete_corrupt_and_too_large_files_are_not_joined() {
 
     let handle = cache(&cluster, &mut peer, "corrupt", &bytes);
     flip_first_bit_of_block(&bytes[BLOCK_BYTES as usize..][..16]);
-    // The second attempt has room only if the first has given its pages back.
-    for _ in 0..2 {
-        assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::Corrupt);
-    }
+    peer.ask(&JoinFiles {}).unwrap();
+    // The first block has moved, into a file that no client gets.
+    assert!(peer.read(handle, 0, 4096).unwrap() == bytes[..4096]);
+    peer.ask(&Map { handle, index: 0, mode: MapMode::Complete, accepts_offset: true }).unwrap();
+    assert!(content(&peer.descriptor().into()) == bytes[..BLOCK_BYTES as usize]);
+    assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NotFound);
+    peer.ask(&Free { handle }).unwrap();
+    wait_until("the memory is free", || cluster.counters().memory_used_bytes <= 2 << 20);
 
     let handle = cache(&cluster, &mut peer, "large", &noise(MEMORY_BYTES as usize / 2 + 1, 3));
     assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NoSpace);
@@ -84,7 +142,7 @@ fn open_files_leave_writers_their_room() {
     let [first, second, third] =
         [1, 2, 3].map(|seed| cache(&cluster, &mut peer, &seed.to_string(), &noise(length, seed)));
     let mut open = vec![join(&mut peer, first), join(&mut peer, second)];
-    assert_eq!(peer.ask(&MapFile { handle: third }).unwrap_err().status, Status::NoSpace);
+    assert_eq!(open_when_joined(&mut peer, third), Err(Status::NoSpace));
     // A file that is open already takes no further room.
     drop(join(&mut peer, first));
     open.pop();
@@ -114,10 +172,14 @@ fn a_joined_file_is_evicted_as_a_whole_and_gives_all_pages_back() {
     let mut peer = cluster.unix();
     let joined = cache(&cluster, &mut peer, "joined", &noise(LENGTH, 5));
     drop(join(&mut peer, joined));
-    let half = noise(MEMORY_BYTES as usize / 2, 6);
-    let older = cache(&cluster, &mut peer, "older", &half);
+    // These files stay incomplete, so that they are not joined.
+    let cache_half = |peer: &mut Peer, name| {
+        let handle = peer.attach(&cluster.put(name, &noise(MEMORY_BYTES as usize / 2 + 1, 6)));
+        fetch(peer, handle, MEMORY_BYTES as usize / 2)
+    };
+    let older = cache_half(&mut peer, "older");
     // By itself, this block would now outlast the other file.
     peer.read(joined, 0, 4096).unwrap();
-    let newer = cache(&cluster, &mut peer, "newer", &half);
+    let newer = cache_half(&mut peer, "newer");
     assert_eq!([joined, older, newer].map(|handle| peer.ask(&Resident { handle }).unwrap().blocks.len()), [0, 2, 2]);
 }

@@ -56,29 +56,6 @@ fn many_readers_of_one_grain_make_one_fetch() {
 }
 
 #[test]
-fn reads_ahead_only_for_sequential_reads() {
-    let cluster = Cluster::start();
-    let bytes = noise(16 << 20, 3);
-    let right = cluster.put("f", &bytes);
-    let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
-    for i in 0..16_u64 {
-        let offset = (i * 7 % 16) << 20;
-        peer.read(handle, offset, 4096).unwrap();
-    }
-    assert_eq!(cluster.counters().fetched_bytes, 16 * GRAIN, "random reads fetch only their own grains");
-    let misses = cluster.counters().misses;
-    for i in 0..512_u64 {
-        let offset = i * GRAIN;
-        let got = peer.read(handle, offset, GRAIN as u32).unwrap();
-        assert!(got == bytes[offset as usize..offset as usize + GRAIN_BYTES]);
-    }
-    let misses = cluster.counters().misses - misses;
-    assert!(misses < 512 / 4, "{misses} of 512 sequential reads waited");
-    assert_eq!(cluster.counters().fetched_bytes, 16 << 20, "nothing is fetched twice");
-}
-
-#[test]
 fn no_cache_read_caches_nothing() {
     let cluster = Cluster::start();
     let bytes = noise(5 << 20, 4);
@@ -231,6 +208,16 @@ fn refreshes_view_for_an_unknown_mount() {
     right.file.0[15] = 1;
     let handle = peer.attach(&right);
     assert_eq!(peer.read(handle, 0, 4096).unwrap_err().status, Status::NotFound);
+}
+
+#[test]
+fn removed_worker_does_not_report_files_as_missing() {
+    let cluster = Cluster::start();
+    let right = Right { mount: LATE_MOUNT, ..cluster.put("f", &noise(4096, 9)) };
+    cluster.remove_worker();
+    let mut peer = cluster.tcp();
+    let handle = peer.attach(&right);
+    assert_eq!(peer.read(handle, 0, 4096).unwrap_err().status, Status::Unavailable);
 }
 
 #[test]

@@ -571,8 +571,8 @@ impl Request for Map {
 /// Requests a read-only descriptor of a sealed memfd with exactly the bytes of a file, which the worker has verified. It goes to the
 /// shard that has block 0. Unix socket only.
 ///
-/// Nothing is fetched: the reply is `NotFound` unless this worker has all blocks in memory. The first request moves them into that
-/// memfd, and gets `NoSpace` if there is no room for a second copy meanwhile.
+/// Nothing is fetched, and no copy is awaited: the reply is `NotFound` unless the blocks are joined in such a memfd. If
+/// the worker has them all in memory, it then begins to join them, or answers `NoSpace`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct MapFile {
     /// The file.
@@ -581,6 +581,17 @@ pub struct MapFile {
 
 impl Request for MapFile {
     const KIND: Kind = Kind::MapFile;
+    type Reply = Done;
+}
+
+/// Tells a worker that a client will send [`MapFile`]. From now on it joins the blocks of each file of at least
+/// [`JOINED_BYTES_MIN`](crate::units::JOINED_BYTES_MIN) that it has completely. The reply comes when it has done so for
+/// the files that it has fetched before. It goes to any shard. Unix socket only.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct JoinFiles {}
+
+impl Request for JoinFiles {
+    const KIND: Kind = Kind::JoinFiles;
     type Reply = Done;
 }
 

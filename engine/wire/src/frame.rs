@@ -133,6 +133,8 @@ kinds! {
     ReadAhead = 43,
     /// Asks the owner of a block for a worker to copy it from.
     FindSource = 44,
+    /// Has a worker keep its large files ready for passthrough (Unix socket only).
+    JoinFiles = 45,
 }
 
 /// Flag bits of a frame.

@@ -116,9 +116,9 @@ pub use cluster::{
 pub use codec::{Encode, Encoder, FrameBuffer, Head, Message, Request};
 pub use data::{
     Attach, Attached, COPIED_RANGES_MAX, Commit, CopiedRange, CountersRequest, Detach, Done, FindSource, FoundSource,
-    Free, Freed, Get, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped, PATCH_BYTES_MAX, PATCH_RANGES_MAX,
-    PUT_BYTES_MAX, Patch, Patched, PatchedBlock, Publish, Published, Put, Read, ReadAhead, ReadMode, ReadReply,
-    ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal, Stage, StageCopy, Staged,
+    Free, Freed, Get, JoinFiles, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped, PATCH_BYTES_MAX,
+    PATCH_RANGES_MAX, PUT_BYTES_MAX, Patch, Patched, PatchedBlock, Publish, Published, Put, Read, ReadAhead, ReadMode,
+    ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal, Stage, StageCopy, Staged,
     TRANSFER_BYTES_MAX, Write,
 };
 pub use deferrable::DeferrableChange;

@@ -42,6 +42,8 @@ pub const fn is_block_bytes(bytes: u32) -> bool {
 
 /// From this length on, rounding up to whole pages adds at most a tenth.
 pub const PACKED_BYTES_MAX: usize = 10 * PAGE_BYTES;
+/// The shortest file that is joined for passthrough. A shorter one would waste too much of its last page.
+pub const JOINED_BYTES_MIN: u64 = 8 << 20;
 
 /// Whether whole pages would take over 1.1 times the bytes of a block.
 pub const fn wastes_pages(length: usize) -> bool {

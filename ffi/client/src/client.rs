@@ -8,10 +8,10 @@ use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::mapped::blocks::BlockCache;
 use crate::mapped::file_map::FileMaps;
-use crate::mapped::readahead::Readahead;
 use crate::mapped::recall::RecallListeners;
 use crate::namespace::cache::MetadataCache;
 use crate::prefetch::Prefetcher;
+use crate::read::ahead::map_queue::MapQueue;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
 use crate::write::lease::LeaseRenewer;
@@ -54,7 +54,7 @@ pub(crate) struct ClientInner {
     pub(crate) unfinished_blocks: Arc<()>,
     pub(crate) file_maps: FileMaps,
     pub(crate) leases: Arc<LeaseRenewer>,
-    pub(crate) readahead: Arc<Readahead>,
+    pub(crate) map_queue: Arc<MapQueue>,
     pub(crate) prefetcher: Mutex<Prefetcher>,
     pub(crate) recall_listeners: RecallListeners,
     pub(crate) host: String,
@@ -99,7 +99,7 @@ impl AsyncClient {
             unfinished_blocks: Arc::default(),
             file_maps: FileMaps::default(),
             leases: Arc::default(),
-            readahead: Arc::default(),
+            map_queue: Arc::default(),
             prefetcher: Mutex::default(),
             recall_listeners: RecallListeners::default(),
             host: config

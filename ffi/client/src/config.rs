@@ -94,11 +94,14 @@ pub struct Config {
     pub cached_names_max: usize,
     /// Whether the master may answer listings from its cache, within the sync interval of their mount. Default: true.
     pub cached_listings: bool,
-    /// Number of blocks to map ahead of a sequential reader. Default: 3.
+    /// Number of blocks that are fetched and mapped beyond the one that a sequential reader is in. Default: 3.
     pub readahead_blocks: u32,
     /// Number of connections that concurrent calls may use to each shard and to the master; further calls share
     /// them. Default: 64; at least 1. Writers and listings have connections of their own, which do not count.
     pub connections_max: usize,
+    /// Whether all threads and short listings share one connection to the master. That suits a client which runs on
+    /// every host of a large cluster. Default: false.
+    pub shares_master_connection: bool,
     /// The clock, the sockets and the executor of background tasks. Default: [`System`], which suits every program, whether it
     /// has an async runtime or not.
     pub runtime: &'static dyn Runtime,
@@ -114,12 +117,13 @@ impl Config {
     /// This configuration for a POSIX mount whose changes have this write type.
     #[must_use]
     pub fn for_mount(self, write_type: WriteType) -> Self {
-        Self { is_async_through: write_type == WriteType::AsyncThrough, ..self }
+        Self { is_async_through: write_type == WriteType::AsyncThrough, shares_master_connection: true, ..self }
     }
 
     pub(crate) fn dialer(&self, token: Token, client: ClientId) -> Dialer {
         let mut dialer = Dialer::new(self.runtime, token, client);
         (dialer.connect_timeout, dialer.connections_max) = (self.connect_timeout, self.connections_max.max(1));
+        dialer.shares_leader_connection = self.shares_master_connection;
         dialer.tls = self.tls;
         // Containers often run as a user without a name.
         dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
@@ -153,6 +157,7 @@ impl Default for Config {
             cached_listings: true,
             readahead_blocks: 3,
             connections_max: 64,
+            shares_master_connection: false,
             runtime: &System,
         }
     }

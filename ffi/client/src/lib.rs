@@ -25,7 +25,7 @@
 //! | `cluster/` | signing in, calls to the master, routes to workers, retries, and why a call waits |
 //! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
 //! | `read/` | open files, and their requests to the owners of blocks |
-//! | `prefetch` | has workers fetch what a reader will want: the next bytes of its file, and other files of its directory |
+//! | `prefetch` | has workers fetch other files of a directory that is being read; `read/ahead` does so within a file |
 //! | `mapped/` | reads through memory that is shared with a local worker; the only unsafe code |
 //! | `write/` | files being written |
 //! | `draft/` | [`Draft`]: an open file that can be changed anywhere, and is published as a whole |

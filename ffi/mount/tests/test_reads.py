@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 import servers
-from conftest import on_a_folder, raises, shell, stopped, wait_until
+from conftest import folder_cluster, on_a_folder, raises, shell, stopped, wait_until
 
 MIB = 1 << 20
 DATA = random.randbytes(9 * MIB + 5)
@@ -26,10 +26,14 @@ def is_passed_through(file):
     return os.getxattr(file.fileno(), "user.citius.passthrough") == b"1"
 
 
-def joined_files(cluster):
-    """The inodes of the memfds that the worker has for whole files."""
-    maps = Path(f"/proc/{int((cluster.home / 'lock').read_text())}/maps").read_text()
-    return {line.split()[4] for line in maps.splitlines() if "memfd:citius-file" in line}
+def joined_files(cluster, length):
+    """The inodes of the memfds that the worker has for whole files of a length."""
+    inodes = set()
+    for descriptor in Path(f"/proc/{int((cluster.home / 'lock').read_text())}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if "memfd:citius-file" in os.readlink(descriptor) and (found := descriptor.stat()).st_size == length:
+                inodes.add(found.st_ino)
+    return inodes
 
 
 @pytest.fixture
@@ -58,14 +62,27 @@ def test_a_cached_file_is_read_without_the_server_and_outlives_it(here, cached):
             assert memory[1:] == DATA[1:] and file.read() == DATA
 
 
+def test_files_that_were_read_or_written_are_joined_without_another_open(tmp_path, monkeypatch):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    with folder_cluster(tmp_path, f"--fuse={tmp_path}/mount") as local, contextlib.ExitStack() as stack:
+        stack.callback(shell, "umount --lazy mount", tmp_path)
+        (tmp_path / "folder/read").write_bytes(DATA + b"read")
+        # A file that has just changed is not cached.
+        wait_until(lambda: local.run("cat", "/folder/read") or joined_files(local, len(DATA + b"read")))
+        (tmp_path / "mount/folder/written").write_bytes(DATA + b"written")
+        wait_until(lambda: joined_files(local, len(DATA + b"written")))
+        for name in "read", "written":
+            assert (tmp_path / "mount/folder" / name).read_bytes() == DATA + name.encode()
+
+
 @on_a_folder
 def test_the_worker_frees_a_file_only_after_its_last_mapping(here, cluster, directory, cached):
     cached("cat", Path(shutil.which("cat")).read_bytes() + DATA)
     (here / "cat").chmod(0o755)
     cluster.run("load", f"{directory}/cat")
-    before = joined_files(cluster)
     assert shell("echo runs | ./cat", here.path) == "runs\n"
-    (inode,) = joined_files(cluster) - before
+    length = (here / "cat").stat().st_size
+    inode = max(joined_files(cluster, length))
     # Python's own mmap keeps a descriptor.
     libc = ctypes.CDLL(None)
     libc.mmap.restype = ctypes.c_void_p
@@ -73,9 +90,9 @@ def test_the_worker_frees_a_file_only_after_its_last_mapping(here, cluster, dire
         address = libc.mmap(None, ctypes.c_size_t(4), mmap.PROT_READ, mmap.MAP_SHARED, file.fileno(), ctypes.c_long(0))
         here.kill_server()
     cluster.run("free", f"{directory}/cat")
-    assert inode in joined_files(cluster) and ctypes.string_at(address, 4) == b"\x7fELF"
+    assert inode in joined_files(cluster, length) and ctypes.string_at(address, 4) == b"\x7fELF"
     libc.munmap(ctypes.c_void_p(address), ctypes.c_size_t(4))
-    wait_until(lambda: inode not in joined_files(cluster))
+    wait_until(lambda: inode not in joined_files(cluster, length))
 
 
 @on_a_folder
@@ -147,7 +164,8 @@ def test_a_file_of_several_shards_stays_joined_through_a_restart(tmp_path, monke
                     local.run("fuse", tmp_path / name, "--background", f"--passthrough={flag}", f"--log-file={tmp_path}/log")
                     stack.callback(shell, f"umount --lazy {name}", tmp_path)
                     shell(f"cmp f {name}/f", tmp_path)
-                inodes.append(joined_files(local))
+                local.run("load", "/f")
+                inodes.append(joined_files(local, 15 * len(DATA)))
             (local.home / "endpoint").unlink()
     finally:
         # The keeper ends without its socket.

@@ -142,6 +142,7 @@ def test_several_users_follow_the_appends_to_a_file(shared, there, users):
 def test_the_master_refuses_what_the_kernel_allows_and_another_user_has_cached(cluster, directory, shared, users):
     ada, bo, eve = users
     run(ada, "umask 007; mkdir d; mkdir -m 775 open; echo a | tee d/f closed held open/f; chmod 664 d/f open/f; head -c 9M /dev/zero >large", shared.path)
+    cluster.run("load", f"{directory}/large")
     holding = "umask 007; exec 3<held 4<large 5>new 6>>log 7>>open/f 8>>open/log; python3 -c 'import os; print(os.getxattr(4, \"user.citius.passthrough\"))'; read"
     with start(ada, holding, shared.path) as holder:
         assert holder.stdout.readline() == "b'1'\n"

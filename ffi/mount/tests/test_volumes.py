@@ -288,6 +288,8 @@ def test_a_bucket_is_read_from_the_memory_of_a_worker_that_restarts(tmp_path, pu
                 if run == 0:
                     (volume / "f").write_bytes(data)
                     fetches.value = 0
+                    # The open tells this new worker of the mount, and the load waits until the file is joined.
+                    open(volume / "f").close(), master.run("load", "/buckets/lake/f")
                 with open(driver.publish(**settings) / "f", "rb") as file:
                     assert file.read() == data and os.getxattr(file.fileno(), "user.citius.passthrough") == b"1"
                 if run == 1:

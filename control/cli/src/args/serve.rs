@@ -75,6 +75,10 @@ pub(crate) struct MasterFlags {
     /// New async-through writers wait while this much data of their mount waits to be persisted [default: 16GiB].
     #[arg(long, env = "CITIUS_BACKLOG_LIMIT", value_name = "SIZE", value_parser = parse_size)]
     pub(crate) backlog_limit: Option<u64>,
+    /// Memory for the cached names of under-stores; a million take about 512MiB [default: an eighth of the memory of
+    /// this machine or container].
+    #[arg(long, env = "CITIUS_METADATA_CACHE", value_name = "SIZE", value_parser = parse_size)]
+    pub(crate) metadata_cache: Option<u64>,
     /// File for the audit log of changes and refusals. It is rotated at 64 MiB, and 15 old ones are kept [default: audit.jsonl in the
     /// home directory].
     #[arg(long, env = "CITIUS_AUDIT_LOG", value_name = "FILE")]

@@ -95,6 +95,7 @@ fn drain(client: &Client, global: &GlobalArgs, listed: WorkerStatus) -> Result<W
             let failure = status.holdings.failure.as_ref().map(|failure| format!("; retrying after: {failure}"));
             let (writes, failure) = (counted(status.writes, "open file"), failure.unwrap_or_default());
             match status.holdings.files + status.writes {
+                0 if status.journal.unsynced_bytes > 0 => eprint_line!("waiting for its journal to reach the disk"),
                 0 => eprint_line!("handing the cache on to the other workers"),
                 _ => eprint_line!("waiting for {files} ({bytes}) and {writes}{}", escape_unprintable(&failure)),
             }

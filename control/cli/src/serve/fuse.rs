@@ -24,6 +24,8 @@ use tokio::signal::unix::{SignalKind, signal};
 const THREADS_MAX: usize = 8;
 /// How often a server tries to reach a master, and a command looks whether its mount in the background is there.
 const START_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a new mount waits until cached files can be passed through. The worker then goes on by itself.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// An unmount that takes longer says why.
 const QUIET_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -170,6 +172,9 @@ async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliErr
         return Err(refusal(&dir, "it is in use; choose an empty directory"));
     }
     args.server.spool.check().map_err(|error| refusal(&dir, error))?;
+    if args.server.passthrough && !args.background && citius_mount::can_pass_through() {
+        drop(tokio::time::timeout(JOIN_TIMEOUT, client.join_local_files()).await);
+    }
     Ok(dir)
 }
 
@@ -257,6 +262,7 @@ fn refusal(dir: &Path, reason: impl std::fmt::Display) -> CliError {
 
 pub(super) fn run_on(threads: usize, main: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    runtime.spawn(crate::memory::keep_purging());
     let result = runtime.block_on(main);
     runtime.shutdown_background();
     result

@@ -68,6 +68,7 @@ fn run_on(cores: &Cores, services: impl Future<Output = Result<(), CliError>>) -
         .enable_all()
         .build()
         .map_err(|error| CliError::failure(format!("cannot start the tokio runtime: {error}")))?;
+    runtime.spawn(crate::memory::keep_purging());
     let result = runtime.block_on(services);
     runtime.shutdown_timeout(BLOCKING_CALLS_TIMEOUT);
     result

@@ -31,6 +31,8 @@ const DATA_LISTEN_DEFAULT: &str = "127.0.0.1:7701";
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Minimum size of the memory tier.
 const MEMORY_BYTES_MIN: u64 = 16 << 20;
+/// With less, the master could not keep one page of a listing.
+const METADATA_CACHE_BYTES_MIN: u64 = 1 << 20;
 /// Pause between two attempts of a starting worker to reach its master.
 const MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const MASTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -290,6 +292,7 @@ async fn start_master(
     config.providers.clone_from(&listen.oidc);
     config.under_stores = UNDER_STORES;
     config.backlog_bytes_max = listen.backlog_limit.unwrap_or(config.backlog_bytes_max);
+    config.cache_bytes_max = metadata_cache_bytes(listen)? as usize;
     config.hosts = listen.http_host.iter().cloned().chain([host_name()]).collect();
     config.tls = tls.acceptor(listen.http_host.iter().cloned(), config.advertise.as_deref());
     let audit = listen.audit_log.clone().unwrap_or_else(|| home.state().join("audit.jsonl"));
@@ -300,6 +303,7 @@ async fn start_master(
     show_default(&mut settings, "home", &home.dir().display());
     show_default(&mut settings, "http-listen", &http);
     show_default(&mut settings, "backlog-limit", &human_bytes(config.backlog_bytes_max));
+    show_default(&mut settings, "metadata-cache", &human_bytes(config.cache_bytes_max as u64));
     home.write_settings(&settings)?;
     config.http_application = web::application(config.token.clone(), settings);
     config.root = mounts.iter().find(|mount| mount.path == "/").map(|mount| RootSpec {
@@ -308,6 +312,23 @@ async fn start_master(
         sync_interval_ms: None,
     });
     Master::start(config).await.map_err(|error| CliError::failure(format!("cannot start the master: {error}")))
+}
+
+fn metadata_cache_bytes(flags: &MasterFlags) -> Result<u64, CliError> {
+    match flags.metadata_cache {
+        Some(bytes @ ..METADATA_CACHE_BYTES_MIN) => Err(CliError::usage(format!(
+            "--metadata-cache {} is too small: the minimum is {}",
+            human_bytes(bytes),
+            human_bytes(METADATA_CACHE_BYTES_MIN)
+        ))),
+        Some(bytes) if bytes > installed_memory() => Err(CliError::usage(format!(
+            "--metadata-cache {} is too large: this machine has {}",
+            human_bytes(bytes),
+            human_bytes(installed_memory())
+        ))),
+        Some(bytes) => Ok(bytes),
+        None => Ok(installed_memory().min(crate::memory::cgroup_limit().unwrap_or(u64::MAX)) / 8),
+    }
 }
 
 /// Resolves an address to listen on.
@@ -480,9 +501,10 @@ async fn shut_down(shutdown: impl Future) {
 fn describe_worker(worker: &Worker) -> String {
     let memory = worker.memory();
     format!(
-        "data {}, {}, {} of memory ({})",
+        "data {}, {}{}, {} of memory ({})",
         worker.data_address(),
         counted(worker.shards() as u64, "shard"),
+        if worker.uses_glommio() { " on glommio" } else { "" },
         human_bytes(memory.bytes),
         memory.backing
     )

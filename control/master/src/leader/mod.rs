@@ -52,7 +52,7 @@ pub(crate) struct ServiceConfig {
     pub(crate) heartbeats_missed_max: u32,
     pub(crate) capability_ms: u64,
     pub(crate) backlog_bytes_max: u64,
-    pub(crate) cache_entries_max: usize,
+    pub(crate) cache_bytes_max: usize,
     /// The URI of the folder that `HOME_ROOT` stands for.
     pub(crate) home_root: String,
     pub(crate) under_stores: Registry,

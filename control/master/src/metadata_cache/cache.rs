@@ -15,7 +15,6 @@
 use std::borrow::Borrow;
 use std::future::Future;
 use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
-use std::num::NonZeroUsize;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
@@ -32,8 +31,14 @@ use parking_lot::{Mutex, MutexGuard};
 use super::directories::{Directories, split};
 use super::{Found, FoundFile, SyncInterval};
 
-/// Default number of entries; they take about 60 MB, and as many names in listings 20 MB.
-pub(crate) const CACHE_ENTRIES_DEFAULT: usize = 256 << 10;
+/// The size of a cache that is not configured.
+pub(crate) const CACHE_BYTES_DEFAULT: usize = 128 << 20;
+/// The usual memory for a file with a short path, in its entry and in the listing of its directory.
+pub(crate) const BYTES_PER_NAME: usize = 512;
+/// Listings get one part in this many of the cache, and entries the rest.
+const LISTINGS_PART: usize = 4;
+/// The memory of an entry beside its key, value and texts: two links, a slot in a table, and heads of allocations.
+const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// Number of shards, so that threads that answer `stat` rarely wait for the same lock.
 const SHARDS: usize = 16;
 
@@ -50,6 +55,10 @@ pub(crate) struct MetadataCache {
 
 struct Shard {
     entries: LruCache<Key, Entry, PrehashedBuildHasher>,
+    bytes: usize,
+    bytes_max: usize,
+    /// The number of entries below each directory, by [`hash_of_directory`]. A search for them ends when it has all.
+    descendants: HashMap<u64, u32, PrehashedBuildHasher>,
     in_flight: HashMap<Key, InFlight, PrehashedBuildHasher>,
     /// Changes that this master made to paths of this shard.
     changes: u64,
@@ -80,6 +89,24 @@ impl SavedRequests {
 struct Entry {
     found: Found,
     requested_ms: u64,
+}
+
+impl Entry {
+    fn bytes(&self, path: &str) -> usize {
+        let token_bytes = self.found.file().map_or(0, |file| file.token.as_bytes().len());
+        size_of::<(Key, Self)>() + ENTRY_OVERHEAD_BYTES + path.len() + token_bytes
+    }
+}
+
+/// A collision only makes a search longer.
+fn hash_of_directory(mount: MountId, path: &str) -> u64 {
+    SeedableRandomState::with_seed(0, &HASH_SEED).hash_one((mount, path))
+}
+
+/// The hashes of the directories above a path.
+fn ancestors(mount: MountId, path: &str) -> impl Iterator<Item = u64> {
+    let ends = path.match_indices('/').map(|(slash, _)| slash).chain([0]);
+    ends.map(move |end| hash_of_directory(mount, &path[..end]))
 }
 
 /// A fetch in progress, which other callers may join.
@@ -115,15 +142,15 @@ pub(crate) struct FetchStamp {
 }
 
 impl MetadataCache {
-    /// An empty cache of at most `entries_max` entries, but at least one for each shard.
-    pub(crate) fn new(entries_max: usize) -> Self {
-        let each = NonZeroUsize::new(entries_max / SHARDS).unwrap_or(NonZeroUsize::MIN);
+    /// An empty cache that takes at most about `bytes_max` of memory.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let listings_bytes = bytes_max / LISTINGS_PART;
         let shard = || {
-            // The table grows as needed; allocating it for all entries would take the memory at the start.
-            let mut entries = LruCache::unbounded_with_hasher(PrehashedBuildHasher::default());
-            entries.resize(each);
             Mutex::new(Shard {
-                entries,
+                entries: LruCache::unbounded_with_hasher(PrehashedBuildHasher::default()),
+                bytes: 0,
+                bytes_max: (bytes_max - listings_bytes) / SHARDS,
+                descendants: HashMap::default(),
                 in_flight: HashMap::default(),
                 changes: 0,
                 hits: 0,
@@ -131,7 +158,7 @@ impl MetadataCache {
             })
         };
         Self {
-            directories: Mutex::new(Directories::new(entries_max)),
+            directories: Mutex::new(Directories::new(listings_bytes)),
             shards: (0..SHARDS).map(|_| shard()).collect(),
             hasher: SeedableRandomState::with_seed(RandomState::new().hash_one(()), &HASH_SEED),
             figures: Figures::default(),
@@ -297,10 +324,10 @@ impl MetadataCache {
         shard.changes += 1;
         match found {
             Some(found) => {
-                shard.entries.put(key.to_owned_key(), Entry { found, requested_ms: now_ms });
+                shard.put(&key, Entry { found, requested_ms: now_ms });
             }
             None => {
-                shard.entries.pop(&key as &dyn KeyParts);
+                shard.remove(&key);
             }
         }
     }
@@ -312,11 +339,11 @@ impl MetadataCache {
         shard.changes += 1;
         // A directory outlasts its last entry, so one without a time stays as it is.
         if shard.entries.peek(&key as &dyn KeyParts).is_some_and(|it| it.found != Found::directory(0)) {
-            shard.entries.pop(&key as &dyn KeyParts);
+            shard.remove(&key);
         }
     }
 
-    /// Records that a path and everything below it may have changed. Scans all entries, so use it only for rare and
+    /// Records that a path and everything below it may have changed. May scan all entries, so use it only for rare and
     /// expensive operations such as renaming or deleting a directory. Returns the files that were cached there.
     pub(crate) fn changed_under(&self, mount: MountId, path: &str) -> Vec<(String, FoundFile)> {
         let mut files = Vec::new();
@@ -324,15 +351,12 @@ impl MetadataCache {
         for shard in &self.shards {
             let mut shard = shard.lock();
             shard.changes += 1;
-            let gone: Vec<Key> = shard
-                .entries
-                .iter()
-                .map(|(key, _)| key)
-                .filter(|key| key.mount == mount && is_at_or_below(&key.path, path))
-                .cloned()
-                .collect();
+            let count = shard.descendants.get(&hash_of_directory(mount, path)).map_or(0, |count| *count as usize);
+            let is_below = |key: &&Key| key.mount == mount && *key.path != *path && is_at_or_below(&key.path, path);
+            let below = shard.entries.iter().map(|(key, _)| key).filter(is_below).take(count);
+            let gone: Vec<Key> = below.cloned().chain([self.key(mount, path).to_owned_key()]).collect();
             for key in gone {
-                if let Some(Entry { found: Found::File(file), .. }) = shard.entries.pop(&key) {
+                if let Some(Entry { found: Found::File(file), .. }) = shard.remove(&key) {
                     files.push((key.path.to_string(), file));
                 }
             }
@@ -380,11 +404,35 @@ impl MetadataCache {
 impl Shard {
     /// Keeps the entry of the later request. A listing may take so long that entries fetched meanwhile are newer.
     fn keep(&mut self, key: &BorrowedKey<'_>, entry: Entry) {
-        match self.entries.get_mut(key as &dyn KeyParts) {
-            Some(known) if known.requested_ms <= entry.requested_ms => *known = entry,
-            Some(_) => {}
-            None => drop(self.entries.put(key.to_owned_key(), entry)),
+        if self.entries.get(key as &dyn KeyParts).is_none_or(|known| known.requested_ms <= entry.requested_ms) {
+            self.put(key, entry);
         }
+    }
+
+    /// Evicts the oldest entries if there is no room, but never this one.
+    fn put(&mut self, key: &BorrowedKey<'_>, entry: Entry) {
+        self.bytes += entry.bytes(key.path);
+        if let Some(known) = self.entries.get_mut(key as &dyn KeyParts) {
+            self.bytes -= std::mem::replace(known, entry).bytes(key.path);
+        } else {
+            self.entries.put(key.to_owned_key(), entry);
+            ancestors(key.mount, key.path).for_each(|directory| *self.descendants.entry(directory).or_default() += 1);
+        }
+        while self.entries.len() > 1
+            && self.bytes + self.descendants.len() * 2 * size_of::<(u64, u32)>() > self.bytes_max
+            && let Some(oldest) = self.entries.peek_lru().map(|(key, _)| key.clone())
+        {
+            self.remove(&oldest);
+        }
+    }
+
+    fn remove(&mut self, key: &dyn KeyParts) -> Option<Entry> {
+        let (Key { mount, path, .. }, entry) = self.entries.pop_entry(key)?;
+        self.bytes -= entry.bytes(&path);
+        for directory in ancestors(mount, &path) {
+            self.descendants.entry(directory).and_replace_entry_with(|_, count| (count > 1).then(|| count - 1));
+        }
+        Some(entry)
     }
 
     /// Removes a fetch when it has finished or no caller waits for it any more.
@@ -526,7 +574,7 @@ mod tests {
     /// At the end of the interval the store is asked again, but not a millisecond before. Callers pass the time.
     #[tokio::test]
     async fn entries_expire_after_their_interval() {
-        let cache = MetadataCache::new(1024);
+        let cache = MetadataCache::new(1 << 20);
         let requests = Arc::new(AtomicUsize::new(0));
         assert_eq!(ask(&cache, "a", MINUTE, 1_000, &requests).await, directory(0));
         assert_eq!(ask(&cache, "a", MINUTE, 60_999, &requests).await, directory(0));
@@ -538,7 +586,7 @@ mod tests {
 
     #[tokio::test]
     async fn caches_missing_files_but_not_failures() {
-        let cache = MetadataCache::new(1024);
+        let cache = MetadataCache::new(1 << 20);
         cache.get(MOUNT, "a", MINUTE, 0, async { Ok(Found::Nothing) }).await.unwrap();
         assert_eq!(cache.fresh(MOUNT, "a", MINUTE, 1), Some(Found::Nothing));
         let failure = async { Err(Failure::new(Status::Unavailable, "down")) };
@@ -548,18 +596,19 @@ mod tests {
 
     #[tokio::test]
     async fn size_is_bounded() {
-        let cache = MetadataCache::new(64);
+        let cache = MetadataCache::new(64 << 10);
+        let path_of = |number| format!("{number:01000}");
         for i in 0..10_000_u64 {
-            cache.changed(MOUNT, &format!("f{i}"), Some(directory(i)), 0);
+            cache.changed(MOUNT, &path_of(i), Some(directory(i)), 0);
         }
         assert!(cache.figures().entries <= 64, "{:?}", cache.figures());
-        assert_eq!(cache.fresh(MOUNT, "f9999", MINUTE, 0), Some(directory(9_999)), "the newest entry is there");
+        assert_eq!(cache.fresh(MOUNT, &path_of(9_999), MINUTE, 0), Some(directory(9_999)), "the newest entry is there");
     }
 
     /// A hundred callers share one request, and nothing of it is left afterwards.
     #[tokio::test]
     async fn concurrent_callers_share_one_fetch() {
-        let cache = Arc::new(MetadataCache::new(1024));
+        let cache = Arc::new(MetadataCache::new(1 << 20));
         let requests = Arc::new(AtomicUsize::new(0));
         let gate = Arc::new(Notify::new());
         let mut callers = Vec::new();
@@ -598,7 +647,7 @@ mod tests {
     /// shared.
     #[tokio::test]
     async fn an_answer_older_than_a_change_is_dropped() {
-        let cache = Arc::new(MetadataCache::new(1024));
+        let cache = Arc::new(MetadataCache::new(1 << 20));
         let gate = Arc::new(Notify::new());
         let slow = {
             let cache = Arc::clone(&cache);
@@ -624,7 +673,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_changed_subtree_is_removed_and_its_neighbours_stay() {
-        let cache = MetadataCache::new(1024);
+        let cache = MetadataCache::new(1 << 20);
         for path in ["d", "d/a", "d/a/b", "dx", "e"] {
             cache.changed(MOUNT, path, Some(directory(1)), 0);
         }

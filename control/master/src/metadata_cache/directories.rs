@@ -20,6 +20,11 @@ use super::SyncInterval;
 const TREES_MAX: usize = 32;
 const TREE_CHANGES_MAX: usize = 1024;
 
+/// The memory of a name beside its text. The nodes of a tree that is filled in order are half empty.
+const NAME_BYTES: usize = 2 * size_of::<(Box<str>, Name)>();
+/// The memory of a directory without names, whose tree has one node.
+const DIRECTORY_BYTES: usize = 640;
+
 /// The beginning of a listing.
 #[derive(Clone, Debug)]
 pub(crate) struct ListingStamp {
@@ -34,8 +39,8 @@ type DirectoryKey = (MountId, String);
 /// The directories that were listed last.
 pub(super) struct Directories {
     by_path: LruCache<DirectoryKey, Directory>,
-    names: usize,
-    names_max: usize,
+    bytes: usize,
+    bytes_max: usize,
     /// Orders changes and the beginnings of listings.
     serial: u64,
     trees: VecDeque<Tree>,
@@ -57,6 +62,8 @@ impl Tree {
 pub(super) struct Directory {
     /// The empty name has the gap in front of the first one.
     names: BTreeMap<Box<str>, Name>,
+    /// The memory that it takes.
+    bytes: usize,
     /// Listings that began earlier are ignored: the changes since then are no longer all known.
     serial_min: u64,
     /// When a listing began whose first page may still arrive.
@@ -82,8 +89,8 @@ pub(super) fn split(path: &str) -> (&str, &str) {
 }
 
 impl Directories {
-    pub(super) fn new(names_max: usize) -> Self {
-        Self { by_path: LruCache::unbounded(), names: 0, names_max, serial: 0, trees: VecDeque::new() }
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { by_path: LruCache::unbounded(), bytes: 0, bytes_max, serial: 0, trees: VecDeque::new() }
     }
 
     pub(super) fn get(&mut self, mount: MountId, path: &str) -> Option<&Directory> {
@@ -95,8 +102,10 @@ impl Directories {
         self.trim();
         self.serial += 1;
         self.by_path.get_or_insert_mut_ref(directory, || {
-            self.names += 1;
+            let bytes = DIRECTORY_BYTES + directory.1.len();
+            self.bytes += bytes;
             Directory {
+                bytes,
                 names: [Default::default()].into(),
                 serial_min: self.serial,
                 begun_ms: None,
@@ -157,9 +166,9 @@ impl Directories {
     pub(super) fn update<T>(&mut self, stamp: &ListingStamp, apply: impl FnOnce(&mut Directory) -> T) -> Option<T> {
         let directory = self.by_path.get_mut(&stamp.directory).filter(|it| it.serial_min <= stamp.serial)?;
         directory.serial_min = stamp.serial;
-        self.names -= directory.names.len();
+        self.bytes -= directory.bytes;
         let result = apply(directory);
-        self.names += directory.names.len();
+        self.bytes += directory.bytes;
         self.trim();
         Some(result)
     }
@@ -171,13 +180,15 @@ impl Directories {
         let Some(directory) = self.by_path.peek_mut(&(mount, parent.to_owned())) else { return };
         self.serial += 1;
         let changed = Name { changed_serial: self.serial, gap_ms: directory.gap_at(name).1 };
-        self.names += usize::from(directory.names.insert(name.into(), changed).is_none());
+        self.bytes -= directory.bytes;
+        *directory.add(name, changed) = changed;
+        self.bytes += directory.bytes;
         self.trim();
     }
 
     pub(super) fn remove(&mut self, mount: MountId, path: &str) {
         self.outdate(mount, path);
-        self.names -= self.by_path.pop(&(mount, path.to_owned())).map_or(0, |directory| directory.names.len());
+        self.bytes -= self.by_path.pop(&(mount, path.to_owned())).map_or(0, |directory| directory.bytes);
     }
 
     pub(super) fn remove_tree(&mut self, mount: MountId, top: &str) {
@@ -187,8 +198,8 @@ impl Directories {
     }
 
     fn trim(&mut self) {
-        while self.names > self.names_max {
-            self.names -= self.by_path.pop_lru().expect("each name is in a directory").1.names.len();
+        while self.bytes > self.bytes_max {
+            self.bytes -= self.by_path.pop_lru().expect("each name is in a directory").1.bytes;
         }
     }
 }
@@ -237,10 +248,10 @@ impl Directory {
         let end = listed.last().copied();
         if let Some(last) = end {
             let gap_ms = self.gap_at(last).1;
-            self.names.entry(last.into()).or_insert(Name { gap_ms, ..Name::default() });
+            self.add(last, Name { gap_ms, ..Name::default() });
         }
         for name in listed {
-            self.names.entry((*name).into()).or_default();
+            self.add(name, Name::default());
         }
         let mut gone = Vec::new();
         let from_start = self.names.range_mut::<str, _>((Included(after), Unbounded));
@@ -256,7 +267,16 @@ impl Directory {
         }
         for name in gone {
             self.names.remove(&name);
+            self.bytes -= NAME_BYTES + name.len();
         }
+    }
+
+    /// Adds a name unless it is there.
+    fn add(&mut self, name: &str, new: Name) -> &mut Name {
+        self.names.entry(name.into()).or_insert_with(|| {
+            self.bytes += NAME_BYTES + name.len();
+            new
+        })
     }
 
     /// Makes all gaps unknown.

@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn a_listing_follows_changes_and_ends_with_its_interval() {
-        let cache = MetadataCache::new(1024);
+        let cache = MetadataCache::new(1 << 20);
         let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1_000);
         cache.changed(MOUNT, "d/b", Some(entry("b", 2).1), 1_001);
         keep_all(&cache, &stamp, &[entry("a", 1)]);
@@ -335,7 +335,7 @@ mod tests {
     /// of a file, which then stayed wrong for the rest of its interval.
     #[test]
     fn a_slow_listing_does_not_replace_newer_entries() {
-        let cache = MetadataCache::new(1024);
+        let cache = MetadataCache::new(1 << 20);
         cache.changed(MOUNT, "d/a", Some(entry("a", 1).1), 0);
         let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1_000);
         cache.keep(cache.fetch_stamp(MOUNT, "d/a", 2_000), MOUNT, "d/a", entry("a", 2).1);
@@ -348,7 +348,7 @@ mod tests {
     #[test]
     fn the_listing_of_a_tree_skips_directories_that_have_changed_since() {
         let after = |change: fn(&MetadataCache)| {
-            let cache = MetadataCache::new(1024);
+            let cache = MetadataCache::new(1 << 20);
             let tree = cache.begin_tree(MOUNT, "", 1_000);
             assert_eq!(cache.listing_age_ms(MOUNT, "d", MINUTE, 2_000), 1_000, "a lease ends with the listing");
             change(&cache);
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn a_listing_that_lags_is_not_repeated() {
-        let cache = MetadataCache::new(1024);
+        let cache = MetadataCache::new(1 << 20);
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 0), &[entry("a", 1)]);
         cache.changed(MOUNT, "d/b", Some(entry("b", 2).1), 1);
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 2), &[entry("a", 1)]);
@@ -371,7 +371,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_listing_that_omits_a_readable_name_proves_nothing() {
-        let cache = MetadataCache::new(1024);
+        let cache = MetadataCache::new(1 << 20);
         assert!(cache.get(MOUNT, "d/z", MINUTE, 0, async { Ok(entry("z", 1).1) }).await.is_ok());
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 1), &[entry("b", 1)]);
         assert_eq!(cache.missing_since(MOUNT, "d/a"), None);
@@ -379,7 +379,7 @@ mod tests {
 
     #[test]
     fn a_name_in_a_gap_is_reported_so_that_leases_are_recalled() {
-        let cache = MetadataCache::new(1024);
+        let cache = MetadataCache::new(1 << 20);
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 0), &[entry("a", 1)]);
         let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1);
         let entries = [entry("a", 1), entry("b", 1)];
@@ -391,11 +391,11 @@ mod tests {
         /// Listings begin anywhere, and their pages arrive at any later time, also in a cache that overflows.
         #[test]
         fn answers_agree_with_a_store_that_only_this_master_changes(
-            entries_max in prop::sample::select(&[5, 1024]),
+            bytes_max in prop::sample::select(&[4000, 1 << 20]),
             steps in prop::collection::vec((0..10, 0..6_usize), 0..100),
         ) {
             const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
-            let cache = MetadataCache::new(entries_max);
+            let cache = MetadataCache::new(bytes_max);
             let mut store = BTreeMap::from([entry("b", 0), entry("e", 0)]);
             let mut listings: Vec<(ListingStamp, String, Entries)> = Vec::new();
             for (now_ms, (step, at)) in (1..).zip(steps) {

@@ -78,10 +78,10 @@ impl Resolver {
         Arc::new_cyclic(|weak| Self {
             leader: Arc::clone(leader),
             weak: Weak::clone(weak),
-            cache: MetadataCache::new(leader.config.cache_entries_max),
+            cache: MetadataCache::new(leader.config.cache_bytes_max),
             stored: StoredAttributes::new(leader),
             directory_times: DirectoryTimes::default(),
-            revalidations: Revalidations::new(leader.config.cache_entries_max),
+            revalidations: Revalidations::new(leader.config.cache_bytes_max),
             walks: SharedWalks::default(),
             locks: PathLocks::default(),
             lock_waits: LockWaits::default(),

@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Resolver;
 use super::resolve::relative_to_mount;
 use super::store_listing::StoreListing;
-use crate::metadata_cache::{Readers, RevalidationId, SyncInterval, Trust};
+use crate::metadata_cache::{BYTES_PER_NAME, Readers, RevalidationId, SyncInterval, Trust};
 use crate::stores::table::Mounted;
 
 /// Pages in flight, which leaves the store to the requests that programs wait for.
@@ -32,11 +32,11 @@ pub(super) struct Revalidations {
 }
 
 impl Revalidations {
-    pub(super) fn new(cache_entries_max: usize) -> Self {
+    pub(super) fn new(cache_bytes_max: usize) -> Self {
         Self {
             readers: Mutex::default(),
             pages: Semaphore::new(PAGES_IN_FLIGHT_MAX),
-            entries: Arc::new(Semaphore::new((cache_entries_max / 2).min(Semaphore::MAX_PERMITS))),
+            entries: Arc::new(Semaphore::new((cache_bytes_max / BYTES_PER_NAME / 2).min(Semaphore::MAX_PERMITS))),
         }
     }
 }

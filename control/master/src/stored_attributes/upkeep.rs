@@ -116,7 +116,8 @@ impl StoredAttributes {
 
 impl MountedBucket {
     fn is_overfull(&self) -> bool {
-        let paths_max = RESIDENT_PATHS_MAX.min(self.leader.config.cache_entries_max);
+        let paths_max =
+            RESIDENT_PATHS_MAX.min(self.leader.config.cache_bytes_max / crate::metadata_cache::BYTES_PER_NAME);
         self.leader.state(|state| state.described_paths(self.mounted.id)) > paths_max
     }
 

@@ -53,7 +53,7 @@ fn evicted_modes_come_back_for_a_stat_a_listing_and_a_rename() {
     files.iter().for_each(|key| bucket.put_object(key, "secret"));
     let small = |config: &mut MasterConfig| {
         with_buckets(config);
-        config.cache_entries_max = 20;
+        config.cache_bytes_max = 20 * 512;
     };
     let mut rig = Rig::with(small);
     let mut client = rig.client();
@@ -89,7 +89,7 @@ fn the_log_keeps_a_bounded_number_of_paths_however_many_have_attributes() {
     let rig = Rig::with(|config| {
         with_buckets(config);
         if files < 100_000 {
-            config.cache_entries_max = paths_max;
+            config.cache_bytes_max = paths_max * 512;
             config.snapshot_log_bytes = Some(1 << 20);
         }
     });

@@ -15,14 +15,18 @@ mod uptime;
 
 use crate::runtime::{Address, Runtime, Socket};
 use core::pin::pin;
+use core::sync::atomic::Ordering;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use driver::{Entered, Sleep};
+use driver::{Driver, Entered, Sleep, Source};
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use io_thread::IoThread;
 use once_cell::race::OnceBox;
+use rustix::event::PollFlags;
 use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// The longest time for which [`block_on_until`] waits without asking whether to stop.
@@ -64,6 +68,30 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 /// every [`STOP_CHECK_INTERVAL`].
 pub fn block_on_until<T>(future: impl Future<Output = T>, should_stop: impl FnMut() -> bool) -> Option<T> {
     run(future, Some(STOP_CHECK_INTERVAL), should_stop)
+}
+
+/// A descriptor from which a thread takes its work.
+pub struct Watched(Arc<Source>);
+
+impl Watched {
+    /// Takes a duplicate of that descriptor.
+    pub fn new(descriptor: OwnedFd) -> Self {
+        Self(Arc::new(Source { socket: descriptor, is_readable: false.into() }))
+    }
+
+    /// As [`block_on`], but returns `None` as soon as the future waits while the descriptor can be read. Any executor
+    /// can then go on with the future.
+    pub fn block_on<T>(&self, future: &mut (impl Future<Output = T> + Unpin)) -> Option<T> {
+        self.0.is_readable.store(false, Ordering::Relaxed);
+        block_on(core::future::poll_fn(|context| {
+            if let Poll::Ready(output) = pin!(&mut *future).poll(context) {
+                return Poll::Ready(Some(output));
+            }
+            let can_wait = !self.0.is_readable.load(Ordering::Relaxed)
+                && Driver::watch(&self.0, PollFlags::IN, context.waker(), &mut Vec::new()).is_ok();
+            if can_wait { Poll::Pending } else { Poll::Ready(None) }
+        }))
+    }
 }
 
 fn run<T>(

@@ -20,17 +20,19 @@ use crate::warm_restart::{HeldMemfd, Keeper, MemfdId, Record};
 use citius_wire::units::{PAGE_BYTES, SECTOR_BYTES};
 use core::ops::Range;
 use rustix::fs::{self, FallocateFlags};
+use rustix::mm::{Advice, madvise};
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use tokio::sync::watch;
 
 /// Threads that fill one memfd, and the pages for which a further one is started.
 const THREADS_MAX: usize = 8;
-const PAGES_PER_THREAD: usize = 16;
+const PAGES_PER_THREAD: usize = 4;
 /// The kernel refuses a seal while it uses one of the pages itself.
 const SEAL_ATTEMPTS_MAX: usize = 20;
 /// From `asm-generic/fcntl.h`; the crate libc lacks it.
@@ -45,38 +47,87 @@ pub(crate) struct JoinedFile {
     inode: u64,
     held: OnceLock<HeldMemfd>,
     is_leaving: AtomicBool,
+    granted_pages: AtomicU32,
+    /// Its [`Filler`] has the sender.
+    is_sealed: watch::Receiver<bool>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JoinState {
+    Filling,
+    /// It is complete, and clients may have it.
+    Sealed,
+    /// It will stay incomplete. Only the worker reads its parts.
+    Abandoned,
+}
+
+/// Writes the blocks of a joined file, in order. Dropping it abandons the file. Its methods block the thread.
+pub(crate) struct Filler {
+    fd: OwnedFd,
+    map: Mapping,
+    backing: Backing,
+    /// The bytes that are still to be written.
+    rest: Range<usize>,
+    is_sealed: watch::Sender<bool>,
 }
 
 // SAFETY: a mapping belongs to no thread.
+unsafe impl Send for Filler {}
+
+// SAFETY: a mapping belongs to no thread.
 unsafe impl Send for JoinedFile {}
-// SAFETY: the mapped bytes are sealed, and all other fields are `Sync`.
+// SAFETY: the bytes of a part never change, and all other fields are `Sync`.
 unsafe impl Sync for JoinedFile {}
 
 impl JoinedFile {
-    /// Copies blocks into a new memfd, and verifies the copy by their checksums. All but the last must consist of whole pages. Blocks
-    /// the thread.
-    ///
-    /// # Errors
-    /// `InvalidData` if a sector is corrupt; otherwise the error of the system.
-    pub(crate) fn copy_of(blocks: &[(&[u8], &[u32])], backing: Backing) -> io::Result<Self> {
-        let length: usize = blocks.iter().map(|(bytes, _)| bytes.len()).sum();
+    /// Creates a file of `length` bytes without any pages.
+    pub(crate) fn create(length: usize, backing: Backing) -> io::Result<(Self, Filler)> {
         let fd = Memfd::create(backing, "citius-file", length)?.duplicate()?;
-        let memfd = Memfd::adopt(fd, backing, length.next_multiple_of(PAGE_BYTES));
-        fill(&memfd, blocks, length)?;
-        let mut attempts = 1..SEAL_ATTEMPTS_MAX;
-        while let Err(error) = memfd.seal(SEALS_IMMUTABLE) {
-            attempts.next().filter(|_| error.raw_os_error() == Some(libc::EBUSY)).ok_or(error)?;
-        }
-        Self::open(memfd.reopen_read_only()?.duplicate()?, None, backing)
+        let memfd = Memfd::adopt(fd.try_clone()?, backing, length.next_multiple_of(PAGE_BYTES));
+        let map = Mapping::writable(&memfd)?;
+        // SAFETY: the advice changes no content. A mapping in a child process would prevent the seal.
+        unsafe { madvise(map.start().as_ptr().cast(), map.bytes(), Advice::LinuxDontFork)? };
+        let (sender, is_sealed) = watch::channel(false);
+        let opened = Self::open(memfd.reopen_read_only()?.duplicate()?, None, backing)?;
+        let file = Self { granted_pages: AtomicU32::new(0), is_sealed, ..opened };
+        Ok((file, Filler { fd, map, backing, rest: 0..length, is_sealed: sender }))
     }
 
-    /// Maps a sealed memfd that is open for reading only.
+    /// Maps a sealed memfd that is open for reading only, and whose pages are granted.
     pub(super) fn open(fd: OwnedFd, held: Option<HeldMemfd>, backing: Backing) -> io::Result<Self> {
         let stat = fs::fstat(&fd)?;
         let length = stat.st_size as usize;
         let map = Mapping::read_only(&Memfd::adopt(fd.try_clone()?, backing, length.next_multiple_of(PAGE_BYTES)))?;
         let held = held.map_or_else(OnceLock::new, OnceLock::from);
-        Ok(Self { fd: Mutex::new(fd), map, length, inode: stat.st_ino, held, is_leaving: AtomicBool::new(false) })
+        Ok(Self {
+            fd: Mutex::new(fd),
+            map,
+            length,
+            inode: stat.st_ino,
+            held,
+            is_leaving: AtomicBool::new(false),
+            granted_pages: AtomicU32::new(length.div_ceil(PAGE_BYTES) as u32),
+            is_sealed: watch::channel(true).1,
+        })
+    }
+
+    pub(crate) fn state(&self) -> JoinState {
+        let has_ended = self.is_sealed.has_changed().is_err();
+        match *self.is_sealed.borrow() {
+            true => JoinState::Sealed,
+            false if has_ended => JoinState::Abandoned,
+            false => JoinState::Filling,
+        }
+    }
+
+    /// Waits until it is sealed or abandoned.
+    pub(crate) async fn until_ended(&self) {
+        drop(self.is_sealed.clone().wait_for(|is_sealed| *is_sealed).await);
+    }
+
+    /// Takes pages that the cache has granted for its next block.
+    pub(crate) fn add_granted(&self, pages: u32) {
+        self.granted_pages.fetch_add(pages, Ordering::Relaxed);
     }
 
     /// Whether this system can tell when a joined file is no longer used.
@@ -89,7 +140,7 @@ impl JoinedFile {
     }
 
     pub(crate) fn page_count(&self) -> u32 {
-        self.length.div_ceil(PAGE_BYTES) as u32
+        self.granted_pages.load(Ordering::Relaxed)
     }
 
     pub(crate) fn inode(&self) -> u64 {
@@ -110,10 +161,14 @@ impl JoinedFile {
 
     /// Whether a client, or a program on a mount, has any of it open or mapped.
     pub(super) fn is_in_use(&self) -> bool {
-        is_open_elsewhere(&self.fd()).unwrap_or(false)
+        self.state() == JoinState::Sealed && is_open_elsewhere(&self.fd()).unwrap_or(false)
     }
 
+    /// Only a sealed file is kept for the next worker.
     pub(super) fn hold_in(&self, keeper: &Arc<Keeper>) -> Option<MemfdId> {
+        if self.state() != JoinState::Sealed {
+            return None;
+        }
         let duplicate = self.fd().try_clone().ok()?;
         Some(self.held.get_or_init(|| keeper.hold(duplicate)).id)
     }
@@ -133,7 +188,7 @@ pub struct FilePart {
 }
 
 impl FilePart {
-    /// The bytes at `range` of a file whose pages the cache has granted.
+    /// The bytes at `range` of a file. They must have been written, and the cache must have granted their pages.
     pub(crate) fn new(pool: &PagePool, file: Arc<JoinedFile>, range: Range<usize>) -> Rc<Self> {
         assert!(range.start.is_multiple_of(PAGE_BYTES) && range.end <= file.length, "{range:?} of {}", file.length);
         let part = Self { record: RefCell::default(), file: Some(file), range, pool: pool.clone() };
@@ -160,7 +215,7 @@ impl FilePart {
 
     pub(super) fn span(self: &Rc<Self>, range: Range<usize>) -> Span {
         assert!(range.start <= range.end && range.end <= self.length(), "bytes {range:?} of {}", self.length());
-        // SAFETY: the range lies within the file, which is complete, sealed, and mapped while the span holds this part.
+        // SAFETY: the range is written and never changes, and the file is mapped while the span holds this part.
         unsafe {
             Span::new(self.file().map.start().add(self.offset() + range.start), range.len(), Rc::clone(self) as _)
         }
@@ -183,16 +238,49 @@ impl Drop for FilePart {
     }
 }
 
+impl Filler {
+    /// Copies the next block, and verifies the copy by its checksums. All blocks but the last consist of whole pages.
+    ///
+    /// # Errors
+    /// `InvalidData` if a sector is corrupt; otherwise the error of the system.
+    pub(crate) fn append(&mut self, block: &[u8], crcs: &[u32]) -> io::Result<()> {
+        let start = self.rest.start;
+        assert!(start.is_multiple_of(PAGE_BYTES) && block.len() <= self.rest.len(), "{} bytes at {start}", block.len());
+        // SAFETY: the range lies within the memfd, which cannot shrink, and no part refers to it yet.
+        let target = unsafe { core::slice::from_raw_parts_mut(self.map.start().as_ptr().add(start), block.len()) };
+        let sources = block.chunks(PAGE_BYTES).zip(crcs.chunks(PAGE_BYTES / SECTOR_BYTES));
+        let pages = (start / PAGE_BYTES..(start + block.len()).div_ceil(PAGE_BYTES))
+            .zip(target.chunks_mut(PAGE_BYTES).zip(sources));
+        fill(&self.fd, self.backing, pages)?;
+        self.rest.start += block.len();
+        Ok(())
+    }
+
+    pub(crate) fn seal(self) -> io::Result<()> {
+        assert!(self.rest.is_empty(), "the bytes {:?} are missing", self.rest);
+        drop(self.map);
+        let mut attempts = 1..SEAL_ATTEMPTS_MAX;
+        while let Err(error) = fs::fcntl_add_seals(&self.fd, SEALS_IMMUTABLE) {
+            attempts.next().filter(|_| error == rustix::io::Errno::BUSY).ok_or(error)?;
+        }
+        // While it is open, the file would count as in use.
+        drop(self.fd);
+        self.is_sealed.send_replace(true);
+        Ok(())
+    }
+}
+
+/// The number of a page in its file, its memory, and the bytes and checksums that it gets.
+type PageCopy<'a> = (usize, (&'a mut [u8], (&'a [u8], &'a [u32])));
+
 /// Goes page by page, so that each is still in the CPU's cache when it is written and verified.
-fn fill(memfd: &Memfd, blocks: &[(&[u8], &[u32])], length: usize) -> io::Result<()> {
-    let (map, fd, backing) = (Mapping::writable(memfd)?, &**memfd.fd(), memfd.backing());
-    // SAFETY: the new memfd has `length` bytes and cannot shrink, nothing else refers to it, and the slice ends before `map`.
-    let target = unsafe { core::slice::from_raw_parts_mut(map.start().as_ptr(), length) };
-    // A mapping in a child process would prevent the seal.
-    advise(target, libc::MADV_DONTFORK)?;
-    let sources =
-        blocks.iter().flat_map(|(bytes, crcs)| bytes.chunks(PAGE_BYTES).zip(crcs.chunks(PAGE_BYTES / SECTOR_BYTES)));
-    let pages = Mutex::new(target.chunks_mut(PAGE_BYTES).zip(sources).enumerate());
+fn fill<'a>(
+    fd: &OwnedFd,
+    backing: Backing,
+    pages: impl ExactSizeIterator<Item = PageCopy<'a>> + Send,
+) -> io::Result<()> {
+    let page_count = pages.len();
+    let pages = Mutex::new(pages);
     let next = || pages.lock().unwrap_or_else(PoisonError::into_inner).next();
     let work = || -> io::Result<()> {
         while let Some((number, (page, (source, crcs)))) = next() {
@@ -209,7 +297,7 @@ fn fill(memfd: &Memfd, blocks: &[(&[u8], &[u32])], length: usize) -> io::Result<
         Ok(())
     };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let count = (length / PAGE_BYTES / PAGES_PER_THREAD).min(cores).min(THREADS_MAX);
+    let count = (page_count / PAGES_PER_THREAD).min(cores).min(THREADS_MAX);
     std::thread::scope(|scope| {
         let others: Vec<_> = (1..count).flat_map(|_| std::thread::Builder::new().spawn_scoped(scope, work)).collect();
         work()?;

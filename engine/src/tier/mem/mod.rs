@@ -50,7 +50,7 @@ pub use block::BlockMem;
 pub(crate) use changes::Changes;
 pub use error::MemError;
 pub use joined::FilePart;
-pub(crate) use joined::JoinedFile;
+pub(crate) use joined::{JoinState, JoinedFile};
 pub(crate) use kept::{KeptMemfd, KeptPart, hugepages_in};
 pub use limits::Limits;
 pub use loan::{LOANS_MAX, Loan, LoanedRange, Loans};

@@ -62,6 +62,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Resident => either::<Resident>(head),
         Kind::Map => either::<Map>(head),
         Kind::MapFile => either::<MapFile>(head),
+        Kind::JoinFiles => either::<JoinFiles>(head),
         Kind::FindSource => either::<FindSource>(head),
         Kind::ReadAhead => either::<ReadAhead>(head),
         Kind::MapWrite => either::<MapWrite>(head),
@@ -325,6 +326,8 @@ fn shard_samples(s: &mut Samples) {
     let file = Attach { capability: vec![7; 40] };
     s.ask("find_source", &FindSource { file, index: 1, copier: WorkerId(2), failed: vec![WorkerId(3)] }, &[]);
     s.answer::<FindSource>("find_source", Ok(FoundSource { worker: WorkerId(4) }), &[]);
+    s.ask("join_files", &JoinFiles {}, &[]);
+    s.answer::<JoinFiles>("join_files", Ok(Done {}), &[]);
     s.ask("read.if_copied", &Read { mode: ReadMode::IfCopied, ..read() }, &[]);
     s.ask("read.copy", &Read { mode: ReadMode::Copy, ..read() }, &[]);
     s.ask("map_write", &MapWrite { handle, index: 1 }, &[]);

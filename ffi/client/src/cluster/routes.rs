@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub(crate) struct Routes {
     ring: Ring,
+    memory_bytes: u64,
     members: Vec<MemberRoutes>,
 }
 
@@ -42,7 +43,7 @@ impl Routes {
                 tcp: empty_peer_cells(member),
             })
             .collect();
-        Self { ring, members }
+        Self { memory_bytes: ring.members.iter().map(Member::memory_bytes).sum(), ring, members }
     }
 
     pub(crate) fn epoch(&self) -> Epoch {
@@ -84,11 +85,6 @@ impl Routes {
         self.owner(place, index).is_some_and(|owner| self.is_local(owner))
     }
 
-    /// Whether there are workers both on this host and on others.
-    pub(crate) fn has_local_copier(&self) -> bool {
-        self.local_member().is_some() && self.members.iter().any(|member| !member.is_local.load(Ordering::Relaxed))
-    }
-
     /// A worker whose Unix socket is used.
     pub(crate) fn local_member(&self) -> Option<usize> {
         self.members.iter().position(|member| member.is_local.load(Ordering::Relaxed))
@@ -115,7 +111,7 @@ impl Routes {
 
     /// Memory of all workers.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.ring.members.iter().map(Member::memory_bytes).sum()
+        self.memory_bytes
     }
 
     /// Memory of the workers whose Unix sockets are used.

@@ -34,8 +34,6 @@ pub(crate) struct Slot {
     /// Reads that were sent to the worker, and the bytes that they requested.
     reads: AtomicU32,
     read_bytes: AtomicU64,
-    /// Whether the block was mapped ahead for a sequential reader. Its first read then maps the next blocks.
-    expects_sequential_read: AtomicBool,
     /// Whether the worker refused to let this block be mapped.
     is_unmappable: AtomicBool,
     /// Whether a read timed out waiting for the block. Reads then no longer wait for it; it is mapped when it is
@@ -77,15 +75,9 @@ impl Slot {
         (reads, self.read_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes)
     }
 
-    /// Marks the block as read ahead for a sequential reader.
-    pub(crate) fn expect_sequential_read(&self) {
-        self.expects_sequential_read.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns `true` once if the block was read ahead for a sequential reader, who has now arrived.
-    pub(crate) fn take_expected_read(&self) -> bool {
-        self.expects_sequential_read.load(Ordering::Relaxed)
-            && self.expects_sequential_read.swap(false, Ordering::Relaxed)
+    /// Unlike a read, asking does not count as a use of the block.
+    pub(crate) fn is_mapped(&self) -> bool {
+        self.block.try_read().is_some_and(|block| block.is_some())
     }
 
     pub(crate) fn mark_unmappable(&self) {

@@ -200,8 +200,9 @@ impl FileState {
                 (MapMode::Copy, Target::Shard(routes.ring().members[member].worker, shard))
             }
         };
-        let request = MapRequest { index, mode, target, mapped: None };
-        self.request_memory(version, request, client.transfer_deadline()).await
+        let request = || MapRequest { index, mode, target, mapped: Ok(None) };
+        let deadline = client.transfer_deadline();
+        self.retry_while_busy(deadline, || self.request_memory(version, request(), deadline)).await
     }
 }
 

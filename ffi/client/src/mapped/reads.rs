@@ -1,12 +1,14 @@
-//! Reads of an open file through mapped memory. A block is mapped once, when [`crate::mapped::access_pattern`] chooses to or a
+//! Reads of an open file through mapped memory. A block is mapped once, when [`crate::read::ahead::method`] chooses to or a
 //! view needs it.
 
 use crate::client::ClientInner;
+use crate::cluster::retry::Retry;
 use crate::error::Error;
-use crate::mapped::access_pattern::{AccessPattern, MAP_BYTES_MIN, ReadMethod, wastes_memory};
 use crate::mapped::blocks::Slot;
-use crate::mapped::mapping::{BadSector, MapError, MappedBlock, Touch};
+use crate::mapped::mapping::{BadSector, MapError, MappedBlock};
 use crate::mapped::view::View;
+use crate::read::ahead::Outlook;
+use crate::read::ahead::method::{BlockRead, MAP_BYTES_MIN, ReadMethod, wastes_memory};
 use crate::read::dispatch::{Target, Tracked, dispatch};
 use crate::read::file::{BlockSpan, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
@@ -87,10 +89,7 @@ impl FileState {
         };
         let start = (span.offset % u64::from(version.info.block_bytes)) as u32;
         match block.copy(start, span.buffer) {
-            Ok(touch) => {
-                self.continue_readahead(version, span.offset, touch, slot);
-                Ok(MappedRead::Done)
-            }
+            Ok(_) => Ok(MappedRead::Done),
             Err(_) => {
                 add(&self.client.stats.refetches, 1);
                 slot.unmap(&block);
@@ -107,20 +106,16 @@ impl FileState {
         slot: &Arc<Slot>,
         budget: &mut TimeBudget,
     ) -> Result<Option<Arc<MappedBlock>>, Error> {
-        let readahead_max = self.client.config.readahead_blocks;
         let length = span.buffer.len() as u64;
         let (reads, read_bytes) = slot.count_read(length);
-        let method = AccessPattern {
+        let method = BlockRead {
             block_bytes: u64::from(version.block_length(span.index)),
             length,
-            is_sequential: span.is_sequential,
-            bytes_before: span.bytes_before,
-            bytes_after: span.bytes_after,
-            is_expected: is_block_start(version, span.offset) && slot.take_expected_read(),
+            sequence_bytes: span.sequence_bytes,
             reads,
             read_bytes,
         }
-        .read_method(readahead_max);
+        .read_method();
         budget.is_block_late |= slot.is_late();
         if method == ReadMethod::Inline
             || wastes_memory(version.block_length(0), reads)
@@ -130,16 +125,13 @@ impl FileState {
             return Ok(None);
         }
         let method = if budget.is_block_late { ReadMethod::MapIfComplete { completes: true } } else { method };
-        let ReadMethod::CompleteAndMap { readahead } = method else {
+        if let ReadMethod::MapIfComplete { completes } = method {
             let mapped = self.map_if_complete(version, span.index, slot, budget.probe_deadline).await;
-            if mapped.is_none() && method == (ReadMethod::MapIfComplete { completes: true }) {
-                self.client.readahead.push(self, span.index);
+            if mapped.is_none() && completes {
+                self.client.map_queue.push(self, span.index);
             }
             return Ok(mapped);
-        };
-        let last_read_block =
-            ((span.offset + length + span.bytes_after - 1) / u64::from(version.info.block_bytes)) as u32;
-        self.queue_readahead(version, span.index, readahead, last_read_block);
+        }
         // Keeps half of the time for the rest of the read, and for reading through the socket if mapping fails.
         let deadline = self.client.deadline_after(budget.deadline.remaining().unwrap_or_default() / 2);
         let mut mapped = self.map_block(version, span.index, slot, deadline).await;
@@ -151,18 +143,10 @@ impl FileState {
         if mapped.as_ref().is_err_and(|error| error.status() == Status::TimedOut || error.status().is_retryable()) {
             slot.mark_late();
             budget.is_block_late = true;
-            self.client.readahead.push(self, span.index);
+            self.client.map_queue.push(self, span.index);
             return Ok(None);
         }
         mapped.map(Some)
-    }
-
-    /// Maps the next blocks if this is the first read of a block that was read ahead for a sequential reader.
-    pub(crate) fn continue_readahead(self: &Arc<Self>, version: &Version, offset: u64, touch: Touch, slot: &Slot) {
-        if touch == Touch::First && is_block_start(version, offset) && slot.take_expected_read() {
-            let index = (offset / u64::from(version.info.block_bytes)) as u32;
-            self.queue_readahead(version, index, self.client.config.readahead_blocks, index);
-        }
     }
 
     /// See [`crate::File::view`].
@@ -193,7 +177,7 @@ impl FileState {
         loop {
             let block = match slot.block() {
                 Some(block) => block,
-                None => self.map_block(version, index, slot, deadline).await?,
+                None => self.retry_while_busy(deadline, || self.map_block(version, index, slot, deadline)).await?,
             };
             if !block.show_to_forks() {
                 slot.unmap(&block);
@@ -201,7 +185,7 @@ impl FileState {
             }
             match block.view(start..end).map(|(_, touch)| touch) {
                 Ok(touch) => {
-                    self.continue_readahead(version, offset, touch, slot);
+                    self.note_mapped_read(version, offset..offset + (end - start) as u64, touch);
                     return Ok(View::new(block, start..end, touch));
                 }
                 Err(bad) => {
@@ -236,24 +220,23 @@ impl FileState {
         {
             return Ok(None);
         }
-        let index = (offset / u64::from(version.info.block_bytes)) as u32;
+        let index = version.block_index(offset);
         let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return Ok(None) };
         let in_block = wanted.min(version.block_end(offset) - offset);
         // Judged as a first read, and not counted: the read that may follow counts itself.
-        let method = AccessPattern {
+        let method = BlockRead {
             block_bytes: u64::from(version.block_length(index)),
             length: in_block,
-            bytes_after: wanted - in_block,
+            sequence_bytes: 0,
             reads: 1,
             read_bytes: in_block,
-            ..AccessPattern::default()
         }
-        .read_method(self.client.config.readahead_blocks);
+        .read_method();
         if method == ReadMethod::Inline || slot.is_unmappable() || !self.is_local(version, index, deadline).await? {
             return Ok(None);
         }
-        if let ReadMethod::CompleteAndMap { readahead } = method {
-            self.queue_readahead(version, index, readahead, u32::MAX);
+        if method == ReadMethod::CompleteAndMap {
+            self.note_read(version, &(offset..offset + in_block), Outlook::NeededUntil(offset + wanted));
         } else if slot.block().is_none()
             && self.map_if_complete(version, index, slot, self.client.deadline_after(PROBE_TIMEOUT)).await.is_none()
         {
@@ -267,8 +250,7 @@ impl FileState {
 
     /// See [`crate::AsyncFile::view_if_cached`].
     pub(crate) async fn map_if_cached(&self, version: &Version, offset: u64, length: u64) -> Option<Arc<MappedBlock>> {
-        let (index, deadline) =
-            ((offset / u64::from(version.info.block_bytes)) as u32, self.client.deadline_after(PROBE_TIMEOUT));
+        let (index, deadline) = (version.block_index(offset), self.client.deadline_after(PROBE_TIMEOUT));
         let may_map = self.client.config.map && version.read_type != ReadType::NoCache && length > 0;
         if !may_map
             || wastes_memory(version.block_length(0), 1)
@@ -363,7 +345,7 @@ impl FileState {
         let copier = version.local_copier(&*version.routes(&self.client, deadline).await?, index);
         let mode = if copier.is_some() && mode == MapMode::Complete { MapMode::CopyIfRoom } else { mode };
         let target = copier.map_or(Target::Block(index), |worker| Target::Copy(worker, index));
-        let request = MapRequest { index, mode, target, mapped: None };
+        let request = MapRequest { index, mode, target, mapped: Ok(None) };
         let Some((descriptor, mapped)) = self.request_memory(version, request, deadline).await? else {
             return Ok(None);
         };
@@ -382,6 +364,21 @@ impl FileState {
         Ok(Some(block))
     }
 
+    /// For callers that cannot do without a mapping.
+    pub(super) async fn retry_while_busy<T, Attempt: Future<Output = Result<T, Error>>>(
+        &self,
+        deadline: Deadline,
+        attempt: impl Fn() -> Attempt,
+    ) -> Result<T, Error> {
+        let mut retry = Retry::new(deadline, &self.client);
+        loop {
+            match attempt().await {
+                Err(busy) if busy.status() == Status::Busy => retry.wait(busy).await?,
+                result => return result,
+            }
+        }
+    }
+
     /// Asks a worker for the memory of a block, which has the length that the file's metadata says.
     pub(crate) async fn request_memory(
         &self,
@@ -391,41 +388,12 @@ impl FileState {
     ) -> Result<Option<(OwnedFd, Mapped)>, Error> {
         let index = request.index;
         let mut requests = dispatch(&self.client, version, vec![Tracked::new(request)], deadline).await?;
-        let memory = requests.pop().and_then(|request| request.mapped);
+        let memory = requests.pop().map_or(Ok(None), |request| request.mapped)?;
         if memory.as_ref().is_some_and(|(_, mapped)| mapped.length != version.block_length(index)) {
             let fault = Fault::Unexpected("it mapped a block with another length than the file's");
             return Err(Error::from_fault(fault, "its worker"));
         }
         Ok(memory)
-    }
-
-    /// Has this host's worker copy the blocks after the one at `offset`, as far as they end before `end`. A chain of
-    /// copiers shares its links among all blocks that its first host copies, so one that asks for fewer falls behind.
-    pub(crate) fn copy_ahead(self: &Arc<Self>, offset: u64, end: u64) {
-        let version = self.current();
-        let config = &self.client.config;
-        if config.map
-            && version.may_be_copied()
-            && self.client.rings.newest().is_some_and(|routes| routes.has_local_copier())
-        {
-            let [index, beyond] = [offset, end].map(|at| (at / u64::from(version.info.block_bytes)) as u32);
-            self.queue_readahead(version, index, beyond.saturating_sub(index + 1).min(config.readahead_blocks), index);
-        }
-    }
-
-    /// Queues up to `readahead` blocks after `index` for mapping. The current read ends in block `last_read_block`; the
-    /// first read of a later block shows that the reader continues.
-    fn queue_readahead(self: &Arc<Self>, version: &Version, index: u32, readahead: u32, last_read_block: u32) {
-        let next = index.saturating_add(1);
-        for index in next..next.saturating_add(readahead).min(version.block_count()) {
-            let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return };
-            if slot.try_read().is_none() {
-                if index > last_read_block {
-                    slot.expect_sequential_read();
-                }
-                self.client.readahead.push(self, index);
-            }
-        }
     }
 
     /// Maps a block ahead of its reader, in the background. Errors are ignored, since the reader will meet them.
@@ -437,16 +405,10 @@ impl FileState {
         if slot.is_unmappable() || slot.try_read().is_some() || slot.map_lock.try_lock().is_none() {
             return;
         }
-        if self.map_block(version, index, slot, deadline).await.is_ok() {
+        let is_local = self.is_local(version, index, deadline).await.unwrap_or(false);
+        if is_local && self.map_block(version, index, slot, deadline).await.is_ok() {
             add(&self.client.stats.readaheads, 1);
         }
-    }
-
-    /// Whether this client maps the block at an offset from its owner, once it reads much of it.
-    pub(crate) async fn can_map(&self, version: &Version, offset: u64) -> Result<bool, Error> {
-        let index = (offset / u64::from(version.info.block_bytes)) as u32;
-        let routes = version.routes(&self.client, self.client.deadline()).await?;
-        Ok(self.client.config.map && routes.has_local_owner(version.place(), index))
     }
 
     /// Whether a worker whose Unix socket is used owns a block, or may copy it.
@@ -466,10 +428,6 @@ pub(crate) fn map_error(error: MapError, what: impl fmt::Display) -> Error {
         ),
         error @ MapError::Invalid(_) => Error::new(Status::Protocol, error.to_string()),
     }
-}
-
-fn is_block_start(version: &Version, offset: u64) -> bool {
-    offset.is_multiple_of(u64::from(version.info.block_bytes))
 }
 
 /// Whether a block that could not be mapped may still be read through the socket.

@@ -21,6 +21,8 @@ const EXPIRED_OPENS_MIN: u32 = 8;
 const ANSWERS_PER_EXPIRED_OPEN: usize = 256;
 /// With their leases, as many as a master answers without a change of thread.
 const RENEWALS_MAX: usize = 32;
+/// After this many stats in a row whose file was opened next, a stat in that directory opens its file too.
+const OPENED_STATS_MIN: u32 = 8;
 
 /// A read of metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +93,10 @@ struct Directory {
     answers: HashMap<String, (Answer, Instant)>,
     refused_until: Option<Instant>,
     expired_opens: u32,
+    /// The last stats in a row that have missed, and whose file was opened next.
+    opened_stats: u32,
+    /// The name of the last stat that has missed, until it is opened.
+    unopened_stat: Option<String>,
     /// Names of files that are still to be renewed.
     expired: Vec<String>,
 }
@@ -125,7 +131,13 @@ impl MetadataCache {
 
     pub(crate) fn look_up(&mut self, query: Query, path: &NamespacePath, now: Instant) -> Lookup {
         let (directory, name) = key(query, path);
-        let directory = self.directories.get(directory);
+        let is_live = self.is_live(now);
+        let mut directory = self.directories.get_mut(directory);
+        if let Some(directory) = directory.as_mut().filter(|_| query == Query::Open) {
+            let follows_stat = directory.unopened_stat.take_if(|last| last == name).is_some();
+            directory.opened_stats = directory.opened_stats.saturating_add(follows_stat.into());
+        }
+        let directory = directory.as_deref();
         if self.size_max == 0 || directory.and_then(|it| it.refused_until).is_some_and(|until| now < until) {
             return Lookup::Uncacheable;
         }
@@ -134,11 +146,21 @@ impl MetadataCache {
             && !matches!((query, answer), (Query::Open, Answer::Info(_)))
         {
             self.was_useful |= self.found_at.replace(now).is_some_and(|before| now < before + RECALL_POLL_INTERVAL);
-            if self.is_live(now) {
+            if is_live {
                 return Lookup::Hit(answer.clone());
             }
         }
         Lookup::Miss(Ticket { generation: self.generation, asked_at: now })
+    }
+
+    /// After a stat has missed: whether an open of the file will probably follow, as it does on a POSIX mount.
+    pub(super) fn expects_open(&mut self, path: &NamespacePath) -> bool {
+        let (parent, name) = key(Query::Stat, path);
+        let Some(directory) = self.directories.get_mut(parent) else { return false };
+        if directory.unopened_stat.replace(name.to_owned()).is_some() {
+            directory.opened_stats = 0;
+        }
+        directory.opened_stats >= OPENED_STATS_MIN
     }
 
     /// After an open has missed: other files of its directory that are worth opening again, because their reader seems to be back.
@@ -494,5 +516,19 @@ mod tests {
             let size: usize = rig.cache.directories.values().map(|directory| 1 + directory.answers.len()).sum();
             assert!(size == rig.cache.size && size <= 8, "{size}");
         }
+    }
+
+    #[test]
+    fn opens_are_expected_only_while_they_follow_each_stat() {
+        let Rig { mut cache, now } = Rig::new();
+        let expected = (0..20).filter(|number| {
+            let path = NamespacePath::parse(&format!("/a/{number}")).unwrap();
+            let is_expected = cache.expects_open(&path);
+            if *number < 10 {
+                cache.look_up(Query::Open, &path, now);
+            }
+            is_expected
+        });
+        assert_eq!(Vec::from_iter(expected), [8, 9, 10]);
     }
 }

@@ -77,14 +77,22 @@ impl ClientInner {
             self.renew_opens(&paths, ticket).await;
         }
         let lease = Operation::Lease { path: path.to_string(), is_listing: false };
-        let batch = Batch { first: self.reserve_serials(0), operations: vec![lease, operation] };
+        let expects_open = query == Query::Stat && self.metadata.lock().expects_open(path);
+        let open = expects_open.then(|| Operation::OpenIfCached(path.to_string()));
+        let operations = [lease].into_iter().chain(open).chain([operation]).collect();
+        let batch = Batch { first: self.reserve_serials(0), operations };
+        let mut opened = None;
         let mut grant = None;
         let on_lease = |results: &[Result<Outcome, Failure>]| {
-            grant = if let [Ok(Outcome::Lease(grant))] = results { *grant } else { None };
+            grant = if let [Ok(Outcome::Lease(grant)), ..] = results { *grant } else { None };
+            opened = if let [_, Ok(Outcome::Opened(opened))] = results { Some(opened.clone()) } else { None };
         };
         let result = self.execute_last(&batch, self.deadline(), Status::is_retryable, on_lease).await;
         let answer = match &result {
-            Ok(Outcome::Info(info)) => Answer::Info(Arc::new(info.clone())),
+            Ok(Outcome::Info(info)) => match opened.filter(|opened| opened.info == *info) {
+                Some(opened) => Answer::Opened(opened.into()),
+                None => Answer::Info(Arc::new(info.clone())),
+            },
             Ok(Outcome::Opened(opened)) => Answer::Opened(opened.clone().into()),
             Err(error) if error.status() == Status::NotFound => Answer::Missing(error.clone()),
             _ => return result,

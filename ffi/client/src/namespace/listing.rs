@@ -85,6 +85,11 @@ impl AsyncListing {
         }
     }
 
+    /// Whether [`AsyncListing::next`] has to wait for another page.
+    pub fn is_between_pages(&self) -> bool {
+        self.page.as_slice().is_empty() && !matches!(self.stream, PageStream::Ended)
+    }
+
     /// The entries as a [`Stream`].
     pub fn into_stream(self) -> impl Stream<Item = Result<FileInfo, Error>> + Send {
         stream::unfold(self, |mut listing| async move { Some((listing.next().await?, listing)) })
@@ -122,6 +127,9 @@ impl AsyncListing {
                 Ok(mut leader) => match self.receive_page(&mut leader, &mut wait).await {
                     Ok(has_more) => {
                         self.cache_page(has_more);
+                        if has_more {
+                            leader.make_exclusive();
+                        }
                         self.stream = if has_more { PageStream::Requested(leader) } else { PageStream::Ended };
                         return Ok(());
                     }
@@ -150,7 +158,8 @@ impl AsyncListing {
         if let PageStream::Requested(leader) = core::mem::replace(&mut self.stream, PageStream::NotRequested) {
             return Ok(leader);
         }
-        let mut leader = self.client.masters.checkout(Usage::Exclusive, deadline).await?;
+        let usage = if self.client.config.shares_master_connection { Usage::Small } else { Usage::Exclusive };
+        let mut leader = self.client.masters.checkout(usage, deadline).await?;
         leader.queue(&List {
             path: self.path.to_string(),
             after: self.after.clone(),

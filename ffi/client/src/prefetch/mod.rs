@@ -1,27 +1,20 @@
-//! Has the workers fetch what a reader will want, while it still waits for what it has asked. Failures are left to the read.
-//!
-//! | file | decides on |
-//! |---|---|
-//! | `sequences` | the next bytes of a file |
-//! | `siblings` | other small files of its directory |
+//! Has the workers fetch other small files of a directory while a reader still waits for its own. `siblings` decides
+//! which. Failures are left to the reads.
 //!
 //! Budget: a cached read looks at the clock twice, and a whole small file into one table. Only reads that have waited cause requests
 //! for other files.
 
-mod sequences;
 mod siblings;
 
 use crate::client::ClientInner;
 use crate::namespace::listing::AsyncListing;
 use crate::read::dispatch::{Tracked, dispatch};
-use crate::read::file::{AsyncFile, FileState};
+use crate::read::file::FileState;
 use crate::read::shard_requests::LoadRequest;
 use crate::read::version::Version;
 use citius_wire::{EntryKind, LoadReason, NamespacePath, Persistence, ReadType, Status};
-use core::ops::Range;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use sequences::Sequences;
 use siblings::{Action, FILE_BYTES_MAX, Listed, Sibling, Siblings};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +43,6 @@ pub(crate) struct ReadHistory(Mutex<History>);
 
 #[derive(Default)]
 struct History {
-    sequences: Sequences,
     bytes: u64,
     has_waited: bool,
 }
@@ -78,17 +70,6 @@ impl Prefetcher {
 
     fn siblings(&mut self, directory: &NamespacePath) -> Option<&mut Siblings> {
         self.directories.get_mut(directory.as_str()).map(|(siblings, _)| siblings)
-    }
-}
-
-impl AsyncFile {
-    /// Tells the client of a read that is about to be made in any way, so that it can fetch ahead of a sequence of them.
-    pub fn announce_read(&self, range: Range<u64>) {
-        let ahead = self.0.history.0.lock().sequences.record(range.clone(), self.0.client.memory_bytes());
-        if !ahead.is_empty() {
-            self.0.copy_ahead(range.start, ahead.end);
-            self.read_ahead(ahead);
-        }
     }
 }
 
@@ -120,7 +101,7 @@ impl FileState {
 }
 
 impl ClientInner {
-    fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         self.rings.newest().map_or(0, |routes| routes.memory_bytes())
     }
 

@@ -15,11 +15,11 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::retry::Retry;
 use crate::config::{READ_PIECE_BYTES, VERSIONS_MAX};
 use crate::error::Error;
-use crate::mapped::access_pattern::SequenceDetector;
 use crate::mapped::reads::{MappedRead, TimeBudget};
 use crate::mapped::view::View;
 use crate::namespace::parse_path;
 use crate::prefetch::ReadHistory;
+use crate::read::ahead::{Outlook, Pattern};
 use crate::read::dispatch::{ShardRequest, Tracked, dispatch, no_worker_running};
 use crate::read::shard_requests::{FreeRequest, LoadRequest, ReadRequest, ResidentRequest};
 use crate::read::version::{Version, is_same_content, version_changed};
@@ -52,7 +52,7 @@ pub(crate) struct FileState {
     first: Version,
     /// Held to replace or pin the current version.
     version_lock: Mutex<()>,
-    sequence: SequenceDetector,
+    pub(crate) pattern: Mutex<Pattern>,
     pub(crate) history: ReadHistory,
 }
 
@@ -88,12 +88,8 @@ pub(crate) struct BlockSpan<'a> {
     /// Offset in the file, in bytes.
     pub(crate) offset: u64,
     pub(crate) buffer: &'a mut [u8],
-    /// Whether the read starts where an earlier one ended.
-    pub(crate) is_sequential: bool,
-    /// Bytes of the block read sequentially before this span, by this and earlier reads.
-    pub(crate) bytes_before: u64,
-    /// Bytes that the same read needs after this span.
-    pub(crate) bytes_after: u64,
+    /// The length of the sequence that it continues, or 0.
+    pub(crate) sequence_bytes: u64,
 }
 
 impl AsyncClient {
@@ -130,7 +126,7 @@ impl AsyncFile {
             client,
             first,
             version_lock,
-            sequence: SequenceDetector::default(),
+            pattern: Mutex::default(),
             history: ReadHistory::default(),
         }))
     }
@@ -517,7 +513,7 @@ impl FileState {
     /// Reads from mapped blocks of a pinned version. Returns `None` unless all requested bytes are mapped, or if
     /// `should_stop` says so before a long copy.
     ///
-    /// This is the warm path: it only loads atomics, takes read locks without waiting, and copies.
+    /// This is the warm path: for verified bytes it only loads atomics, takes read locks without waiting, and copies.
     pub(crate) fn read_warm(
         self: &Arc<Self>,
         buffer: &mut [u8],
@@ -542,7 +538,7 @@ impl FileState {
             let guard = slot.try_read()?;
             let touch = guard.as_ref()?.copy(start as u32, &mut buffer[done..done + count]).ok()?;
             drop(guard);
-            self.continue_readahead(version, at, touch, slot);
+            self.note_mapped_read(version, at..at + count as u64, touch);
             done += count;
         }
         Some(total)
@@ -578,15 +574,19 @@ impl FileState {
     ) -> Result<usize, Error> {
         let (client, mut requests, mut total) = (&*self.client, Vec::new(), 0);
         let mut budget = TimeBudget::new(client);
-        for (offset, buffer) in ranges {
+        let mut rest = ranges;
+        let mut run = 0..0;
+        while let Some(((offset, buffer), later)) = rest.split_first_mut() {
+            if !run.contains(offset) {
+                run = *offset..end_of_run(offset.saturating_add(buffer.len() as u64), later);
+            }
+            rest = later;
             let count = version.info.length.saturating_sub(*offset).min(buffer.len() as u64) as usize;
             total += count;
-            let earlier = self.sequence.record(*offset, count as u64);
-            // A block on this host is completed and mapped instead.
-            if earlier > 0 && version.may_prefetch && !self.can_map(version, *offset).await? {
-                AsyncFile(Arc::clone(self)).announce_read(*offset..*offset + count as u64);
-            }
-            for span in split_by_blocks(version, *offset, &mut buffer[..count], earlier) {
+            let outlook = Outlook::NeededUntil(run.end);
+            for (offset, buffer) in split_by_blocks(version, *offset, &mut buffer[..count]) {
+                let sequence_bytes = self.note_read(version, &(offset..offset + buffer.len() as u64), outlook);
+                let span = BlockSpan { index: version.block_index(offset), offset, buffer, sequence_bytes };
                 let queued_before = requests.len();
                 self.read_span(version, span, &mut requests, &mut budget).await?;
                 if requests.len() == queued_before {
@@ -628,24 +628,30 @@ impl FileState {
     }
 }
 
-/// Splits a range at block boundaries. It must end within the file. `earlier` is the number of bytes read sequentially before it.
+/// The end of the ranges that follow `end` without a gap.
+fn end_of_run(mut end: u64, ranges: &[(u64, &mut [u8])]) -> u64 {
+    for (offset, buffer) in ranges {
+        if *offset != end {
+            break;
+        }
+        end = end.saturating_add(buffer.len() as u64);
+    }
+    end
+}
+
+/// Splits a range at block boundaries. It must end within the file.
 fn split_by_blocks<'a>(
     version: &Version,
     mut offset: u64,
     mut buffer: &'a mut [u8],
-    earlier: u64,
-) -> impl Iterator<Item = BlockSpan<'a>> + Send {
-    let (block_bytes, mut before) = (u64::from(version.info.block_bytes), earlier);
+) -> impl Iterator<Item = (u64, &'a mut [u8])> + Send {
     core::iter::from_fn(move || {
         let rest = Some(core::mem::take(&mut buffer)).filter(|rest| !rest.is_empty())?;
         let length = (rest.len() as u64).min(version.block_end(offset) - offset);
         let part;
         (part, buffer) = rest.split_at_mut(length as usize);
-        let (index, bytes_before) = ((offset / block_bytes) as u32, before.min(offset % block_bytes));
-        let (is_sequential, bytes_after) = (earlier > 0, buffer.len() as u64);
-        let span = BlockSpan { index, offset, buffer: part, is_sequential, bytes_before, bytes_after };
-        (offset, before) = (offset + length, before + length);
-        Some(span)
+        offset += length;
+        Some((offset - length, part))
     })
 }
 

@@ -1,5 +1,6 @@
 //! Open files, and their requests to the owners of blocks. `dispatch` is the one pipeline that all of them take.
 
+pub(crate) mod ahead;
 pub(crate) mod dispatch;
 pub(crate) mod file;
 mod pieces;

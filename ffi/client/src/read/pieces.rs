@@ -4,36 +4,42 @@
 use crate::config::READ_PIECE_BYTES;
 use crate::error::Error;
 use crate::mapped::view::View;
+use crate::read::ahead::Outlook;
 use crate::read::dispatch::{Tracked, dispatch};
 use crate::read::file::AsyncFile;
 use crate::read::shard_requests::ReadRequest;
 use crate::read::version::Version;
 use citius_wire::units::SECTOR_BYTES;
+use core::ops::Range;
 
 impl AsyncFile {
     /// Up to `length` bytes of one block, if that is mapped, or if a worker on this host has all of it and mapping pays.
     pub async fn view_if_cached(&self, offset: u64, length: usize) -> Option<View> {
         let version = self.0.pinned();
         let length = version.block_end(offset).checked_sub(offset)?.min(length as u64) as usize;
-        if let Some(view) = self.view_mapped(offset, length) {
+        if let Some((view, _)) = self.view_without_read_ahead(offset, length) {
             return Some(view);
         }
         Box::pin(self.0.map_if_cached(version, offset, length as u64)).await?;
         self.0.record_read(version.info.length as usize, self.0.client.config.runtime.now());
-        self.view_mapped(offset, length)
+        self.view_without_read_ahead(offset, length).map(|(view, _)| view)
     }
 
-    /// Reads with one request: up to `length` bytes, 1 MiB, and the end of the block. Fixes the version, as [`AsyncFile::len`] does.
+    /// Reads the start of a range with one request: up to `length` bytes, 1 MiB, and the end of the block. Workers fetch
+    /// ahead within the range. Fixes the version, as [`AsyncFile::len`] does.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].
-    pub async fn read_piece(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
+    pub async fn read_piece(&self, range: Range<u64>, length: usize) -> Result<Vec<u8>, Error> {
+        let offset = range.start;
+        let length = range.end.saturating_sub(offset).min(length as u64) as usize;
         if offset >= self.len() || length == 0 {
             return Ok(Vec::new());
         }
         let (client, length) = (&*self.0.client, length.min(READ_PIECE_BYTES - offset as usize % SECTOR_BYTES));
         let read = |version| async move {
             let mut piece = vec![0; length.min((Version::block_end(version, offset) - offset) as usize)];
+            self.0.note_read(version, &(offset..offset + piece.len() as u64), Outlook::StreamedUntil(range.end));
             let request = ReadRequest::new(&client.stats, version, offset, &mut piece, version.read_type.mode());
             dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
             Ok(piece)

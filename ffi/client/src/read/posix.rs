@@ -1,23 +1,42 @@
-//! The calls of a POSIX mount on an open file: a descriptor to pass through to, replies without a copy, and read-ahead.
+//! The calls of a POSIX mount on an open file: a descriptor to pass through to, and replies without a copy.
 
+use crate::client::AsyncClient;
 use crate::error::Error;
+use crate::mapped::mapping::Touch;
 use crate::mapped::view::View;
 use crate::read::dispatch::{ShardRequest, Target, Tracked, dispatch};
 use crate::read::file::AsyncFile;
-use citius_rpc::{Channel, Fault};
-use citius_wire::{Handle, MapFile, ReadAhead, ReadType, Status};
-use core::ops::Range;
+use citius_rpc::{Channel, Fault, Usage};
+use citius_wire::{Epoch, Handle, JoinFiles, MapFile, Owner, Status};
 use rustix::fd::OwnedFd;
 use rustix::fs::{SealFlags, fcntl_get_seals, fstat};
-use std::sync::Arc;
+
+impl AsyncClient {
+    /// Has the worker of this host, if there is one, keep large cached files ready for [`AsyncFile::descriptor`] until
+    /// it restarts. Returns when the files that it has fetched so far are ready.
+    ///
+    /// # Errors
+    /// If the master or that worker does not answer within [`Config::timeout`](crate::Config::timeout).
+    pub async fn join_local_files(&self) -> Result<(), Error> {
+        let deadline = self.0.deadline();
+        let routes = self.0.routes_since(Epoch(0), deadline).await?;
+        let Some(member) = routes.local_member() else { return Ok(()) };
+        let call = async {
+            let mut worker = routes.checkout(Owner { member, shard: 0 }, &self.0.peers, Usage::Bulk, deadline).await?;
+            deadline.limit(worker.call(&JoinFiles {})).await
+        };
+        call.await.map(drop).map_err(|fault| Error::from_fault(fault, "the worker of this host"))
+    }
+}
 
 impl AsyncFile {
     /// A read-only descriptor of a sealed file with exactly the bytes of this one, verified. It is the memory of the worker on this
-    /// host, which cannot reuse it while it is open or mapped. The first call for a file waits while the worker copies it.
+    /// host, which cannot reuse it while it is open or mapped.
     ///
     /// # Errors
-    /// `NotFound` unless that worker has the whole file in memory; `NoSpace` if it has no room for the copy; `Unsupported` without
-    /// such a worker, or if it uses the hugepage pool. Read the file then.
+    /// `NotFound` unless that worker has [joined](AsyncClient::join_local_files) the file; if it has all blocks, it
+    /// then begins to. `NoSpace` if writers would have no room. `Unsupported` without such a worker, or if it uses the
+    /// hugepage pool. Read the file then.
     pub async fn descriptor(&self) -> Result<OwnedFd, Error> {
         let (client, version) = (&*self.0.client, self.0.pinned());
         let routes = version.routes(client, client.deadline()).await?;
@@ -33,6 +52,12 @@ impl AsyncFile {
 
     /// Like [`AsyncFile::read_mapped`] without the copy, for bytes of one block. A forked process must not use this view.
     pub fn view_mapped(&self, offset: u64, length: usize) -> Option<View> {
+        let (view, touch) = self.view_without_read_ahead(offset, length)?;
+        self.0.note_mapped_read(self.0.pinned(), offset..offset + view.len() as u64, touch);
+        Some(view)
+    }
+
+    pub(super) fn view_without_read_ahead(&self, offset: u64, length: usize) -> Option<(View, Touch)> {
         let version = self.0.pinned();
         let (block_bytes, end) = (u64::from(version.info.block_bytes), offset.saturating_add(length as u64));
         let end =
@@ -41,28 +66,7 @@ impl AsyncFile {
         let (block, start) = (slot.block()?, (offset % block_bytes) as usize);
         let range = start..start + (end - offset) as usize;
         let (_, touch) = block.view(range.clone()).ok()?;
-        self.0.continue_readahead(version, offset, touch, slot);
-        Some(View::new(block, range, touch))
-    }
-
-    /// Has the workers fetch a range of bytes in the background, if the read type caches. Errors are left to the read that follows.
-    pub fn read_ahead(&self, range: Range<u64>) {
-        let (version, mut requests) = (self.0.current(), Vec::new());
-        let (mut offset, end) = (range.start, range.end.min(version.info.length));
-        while offset < end && version.read_type != ReadType::NoCache {
-            let index = (offset / u64::from(version.info.block_bytes)) as u32;
-            let length = (version.block_end(offset).min(end) - offset) as u32;
-            if version.slots.get(index).is_none_or(|slot| slot.try_read().is_none()) {
-                requests.push(Tracked::new(ReadAheadRequest { index, offset, length }));
-            }
-            offset += u64::from(length);
-        }
-        if !requests.is_empty() {
-            let file = Arc::clone(&self.0);
-            let send =
-                async move { drop(dispatch(&file.client, file.current(), requests, file.client.deadline()).await) };
-            drop(self.0.client.config.runtime.spawn(Box::pin(send)));
-        }
+        Some((View::new(block, range, touch), touch))
     }
 }
 
@@ -92,25 +96,5 @@ impl ShardRequest for MapFileRequest {
         }
         self.descriptor = Some(descriptor);
         Ok(())
-    }
-}
-
-struct ReadAheadRequest {
-    index: u32,
-    offset: u64,
-    length: u32,
-}
-
-impl ShardRequest for ReadAheadRequest {
-    fn target(&self) -> Target {
-        Target::Block(self.index)
-    }
-
-    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
-        channel.queue(&ReadAhead { handle, length: self.length, offset: self.offset });
-    }
-
-    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
-        channel.reply::<ReadAhead>().map(drop)
     }
 }

@@ -8,8 +8,8 @@ use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Fault};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Attach, Free, Get, Handle, Load, LoadReason, Map, MapMode, Mapped, Read, ReadMode, Resident, ResidentBlock, Status,
-    WorkerId,
+    Attach, Failure, Free, Get, Handle, Load, LoadReason, Map, MapMode, Mapped, Read, ReadAhead, ReadMode, Resident,
+    ResidentBlock, Status, WorkerId,
 };
 use rustix::fd::OwnedFd;
 
@@ -132,13 +132,14 @@ impl ShardRequest for ReadRequest<'_> {
     }
 }
 
-/// Maps a block. `mapped` stays `None` if the worker does not hold all of it in [`MapMode::Resident`], has left the
+/// Maps a block. `mapped` stays `Ok(None)` if the worker does not hold all of it in [`MapMode::Resident`], has left the
 /// ring, or cannot serve a [`Target::Copy`].
 pub(crate) struct MapRequest {
     pub(crate) index: u32,
     pub(crate) mode: MapMode,
     pub(crate) target: Target,
-    pub(crate) mapped: Option<(OwnedFd, Mapped)>,
+    /// A `Busy` worker is left to the caller, who may prefer to read through the socket.
+    pub(crate) mapped: Result<Option<(OwnedFd, Mapped)>, Failure>,
 }
 
 impl ShardRequest for MapRequest {
@@ -155,9 +156,13 @@ impl ShardRequest for MapRequest {
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
         let mapped = match channel.reply::<Map>() {
             Err(fault) if self.mode == MapMode::Resident && fault.status() == Status::NotFound => return Ok(()),
+            Err(Fault::Failed(busy)) if busy.status == Status::Busy => {
+                self.mapped = Err(busy);
+                return Ok(());
+            }
             mapped => mapped?,
         };
-        self.mapped = Some((channel.take_descriptor()?, mapped));
+        self.mapped = Ok(Some((channel.take_descriptor()?, mapped)));
         Ok(())
     }
 }
@@ -234,5 +239,26 @@ impl ShardRequest for ResidentRequest {
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
         self.blocks = channel.reply::<Resident>()?.blocks;
         Ok(())
+    }
+}
+
+/// Has the owner of a block fetch a range of it.
+pub(crate) struct ReadAheadRequest {
+    pub(crate) index: u32,
+    pub(crate) offset: u64,
+    pub(crate) length: u32,
+}
+
+impl ShardRequest for ReadAheadRequest {
+    fn target(&self) -> Target {
+        Target::Block(self.index)
+    }
+
+    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
+        channel.queue(&ReadAhead { handle, length: self.length, offset: self.offset });
+    }
+
+    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
+        channel.reply::<ReadAhead>().map(drop)
     }
 }

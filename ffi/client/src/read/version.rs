@@ -122,6 +122,14 @@ impl Version {
         block_count(self.info.length, self.info.block_bytes) as u32
     }
 
+    pub(crate) fn block_index(&self, offset: u64) -> u32 {
+        (offset / u64::from(self.info.block_bytes)) as u32
+    }
+
+    pub(crate) fn is_mapped(&self, index: u32) -> bool {
+        self.slots.get(index).is_some_and(|slot| slot.is_mapped())
+    }
+
     pub(crate) fn block_length(&self, index: u32) -> u32 {
         block_length(self.info.length, self.info.block_bytes, index)
     }

@@ -108,16 +108,12 @@ fn maps_blocks_ahead_of_a_sequential_reader() {
     check(&file, &bytes, 0, piece);
     assert_eq!((client.stats().maps, client.stats().inline_reads), (0, 1), "it may read only the start of the file");
     check(&file, &bytes, piece, piece);
-    while client.stats().readaheads < 1 {
+    assert_eq!(client.stats().maps, 1, "it reads on: the rest of this block");
+    (2..8).for_each(|number| check(&file, &bytes, number * piece, piece));
+    while client.stats().readaheads < 2 {
         std::thread::yield_now();
     }
-    assert_eq!(client.stats().maps, 2, "it reads on: the rest of this block, and the next one");
-    check(&file, &bytes, 2 * piece, 6 * piece);
-    check(&file, &bytes, BLOCK as usize, 4_096);
-    while client.stats().readaheads < 3 {
-        std::thread::yield_now();
-    }
-    assert_eq!(client.stats().maps, 4, "it reached the next block: two more");
+    assert_eq!(client.stats().maps, 3, "twice as much as it has read");
     check(&file, &bytes, 0, bytes.len());
     assert_eq!((client.stats().maps, client.stats().inline_reads), (6, 1));
 }
@@ -177,6 +173,20 @@ fn reads_by_the_socket_if_mapping_or_caching_is_off() {
         check(&file, &bytes, 0, bytes.len());
         assert_eq!((client.stats().maps, client.stats().inline_bytes), (0, u64::from(BLOCK)));
     }
+}
+
+/// As while the file is joined.
+#[test]
+fn a_busy_worker_holds_up_a_view_but_no_read() {
+    let server = Server::start(1, "x");
+    let bytes = pattern(BLOCK as usize);
+    server.put("/f", bytes.clone(), BLOCK);
+    let client = near(&server);
+    let file = client.open("/f").unwrap();
+    server.inject(Kind::Map, std::iter::repeat_n(InjectedFault::Fail(Failure::new(Status::Busy, "joining")), 4));
+    check(&file, &bytes, 0, bytes.len());
+    assert_eq!(client.stats().inline_bytes, u64::from(BLOCK));
+    assert_eq!(*file.view(0, 10).unwrap(), bytes[..10]);
 }
 
 #[test]

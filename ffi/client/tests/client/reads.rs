@@ -245,16 +245,17 @@ fn refetches_corrupt_data_once() {
     let bytes = pattern(300_000);
     server.put("/f", bytes.clone(), BLOCK);
     let client = tcp(&server);
-    let file = client.open("/f").unwrap();
+    // The reads of one open file could cause read-ahead, which takes a connection.
+    let open = || client.open("/f").unwrap();
     for (offset, length) in [(0, 300_000), (100, 5), (4_095, 2), (123, 250_000)] {
         server.inject(Kind::Read, [InjectedFault::Corrupt]);
         let mut found = vec![0; length];
-        assert_eq!(file.read_at(&mut found, offset as u64).unwrap(), length);
+        assert_eq!(open().read_at(&mut found, offset as u64).unwrap(), length);
         assert!(found == bytes[offset..offset + length]);
     }
     assert_eq!(client.stats().refetches, 4);
     server.inject(Kind::Read, [InjectedFault::Corrupt, InjectedFault::Corrupt]);
-    let error = file.read_at(&mut [0; 100], 0).unwrap_err();
+    let error = open().read_at(&mut [0; 100], 0).unwrap_err();
     assert_eq!(error.status(), Status::Corrupt);
     assert_eq!(error.exit_code(), citius_client::ExitCode::Integrity);
     // Corrupt data does not close the connection.

@@ -2,6 +2,8 @@
 //!
 //! One thread reads the requests and begins each, so they queue for the locks of the `Vfs` in the kernel's order: a release, for
 //! which no program waits, precedes the calls that follow it. A request that has to wait, or copies much, becomes a task.
+//!
+//! A lone lookup, open or read waits on that thread until the next request arrives. That saves waking two others.
 
 use super::interrupts::OnSignal;
 use super::messages::{Device, Opcode, REQUEST_BYTES_MAX, Request, Timeouts};
@@ -12,7 +14,7 @@ use crate::accounts::{CommonAccount, HostAccounts};
 use crate::mount::{Callers, Session};
 use crate::tree::{Accounts, NodeId, Vfs};
 use citius_client::{AsyncClient, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
-use citius_rpc::Spin;
+use citius_rpc::{Spin, Watched};
 use citius_wire::{BacklogInfo, Interface};
 use core::panic::AssertUnwindSafe;
 use core::time::Duration;
@@ -33,6 +35,7 @@ const INLINE_BYTES_MAX: u32 = 128 << 10;
 const THREAD_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 /// The pause while the process has no thread or memory left for a mount.
 const SHORTAGE_INTERVAL: Duration = Duration::from_millis(200);
+const JOIN_REQUEST_INTERVAL: Duration = Duration::from_secs(60);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a server that is to end looks whether it can.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -65,6 +68,8 @@ pub struct Server {
     pub(crate) callers: Callers,
     pub(crate) vfs: Vfs,
     pub(crate) device: Device,
+    /// The same device.
+    requests: Watched,
     /// See [`Session::number`].
     pub(crate) number: Option<String>,
     pub(crate) timeouts: Timeouts,
@@ -186,6 +191,7 @@ impl Server {
             client,
             callers,
             vfs,
+            requests: Watched::new(device.try_clone()?),
             device: Device::new(device)?,
             number,
             timeouts,
@@ -227,8 +233,19 @@ impl Server {
             () = self.meter.keep_reporting(&self.client) => {}
             () = self.follow_recalls() => {}
             () = self.publish_logs() => {}
+            () = self.ask_for_joins() => {}
         }
         self.vfs.finish().await.map_err(io::Error::other)
+    }
+
+    /// Has the worker of this host keep files ready for passthrough, also one that starts later. Never returns.
+    async fn ask_for_joins(&self) {
+        while self.wants_passthrough && super::passthrough::can_pass_through() {
+            // Files can be read without.
+            drop(self.client.join_local_files().await);
+            tokio::time::sleep(JOIN_REQUEST_INTERVAL).await;
+        }
+        core::future::pending().await
     }
 
     /// Waits until the under-stores have the changes of this mount, and logs what is left now and then.
@@ -370,9 +387,12 @@ impl Server {
         }
         let call = RunningCall { opcode: request.opcode, signalled: Arc::clone(&signalled), is_waiting: false };
         calls.running.insert(request.unique, call);
+        let is_short = matches!(request.opcode, Opcode::Lookup | Opcode::GetAttr | Opcode::Open | Opcode::Read);
+        let waits_here = is_short && calls.running.len() == 1;
         drop(calls);
         let mut call = Box::pin(Arc::clone(self).answer(request, signalled));
-        if !is_inline || call.as_mut().now_or_never().is_none() {
+        let mut run = || if waits_here { self.requests.block_on(&mut call) } else { call.as_mut().now_or_never() };
+        if !is_inline || run().is_none() {
             tokio::spawn(call);
         }
     }

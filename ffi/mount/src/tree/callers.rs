@@ -117,7 +117,8 @@ impl Vfs {
     }
 
     fn add_caller(&self, new: Arc<Caller>) -> Result<Arc<Caller>> {
-        let (connected, nodes) = (&mut self.callers.lock().connected, self.nodes.lock());
+        let connected = &mut self.callers.lock().connected;
+        let mut nodes = self.nodes.lock();
         if let Some((first, _)) = connected.iter().find(|(caller, _)| caller.uid == new.uid) {
             return Ok(Arc::clone(first));
         }
@@ -132,7 +133,7 @@ impl Vfs {
             index = idle.min_by_key(|at| connected[*at].1).ok_or(Errno::USERS)?;
             connected[index] = (Arc::clone(&new), self.now());
         }
-        nodes.saved.save_user(index, UserClient { uid: new.uid, client: new.client.id() });
+        nodes.saved().save_user(index, UserClient { uid: new.uid, client: new.client.id() });
         Ok(new)
     }
 

@@ -1,6 +1,10 @@
 //! Listings. Entries are ordered by a hash of their names, which is also their offset. So a reader neither misses nor repeats an
 //! entry when the directory changes, or when another process takes the mount over.
 //!
+//! That order needs all entries. So a directory of several pages is *split* after the last name of its first page, and
+//! the entries up to that name come first. The name stays as long as the node does. An offset tells whether its reader
+//! has begun before the split, and so which order it needs.
+//!
 //! A listing under a lease is kept here and by the kernel. Each open checks the lease, so it never gets an outdated listing. The kernel
 //! has one cache for all handles of a directory, so only handles with the same lease may use it at a time.
 
@@ -9,18 +13,25 @@ use super::nodes::Stamp;
 use super::path_locks::Access;
 use super::{Entry, Metadata, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Error, FileInfo, Lease, Persistence, Status};
+use citius_client::{AsyncListing, Error, FileInfo, Lease, Persistence, Status};
 use core::ops::Bound::{Excluded, Unbounded};
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Entries of a directory that can be listed. They take about 1 GB.
 const ENTRIES_MAX: usize = 4 << 20;
 /// Entries of all listings that are kept under leases. The kernel may keep more.
-const KEPT_ENTRIES_MAX: usize = 256 << 10;
+const KEPT_ENTRIES_MAX: usize = 64 << 10;
+/// A directory is not split within this many entries.
+const HEAD_ENTRIES_MIN: usize = 500;
+/// Set in the offsets of a split directory, and in those of its entries after the split.
+const IN_SPLIT: u64 = 1 << 62;
+const IN_TAIL: u64 = 1 << 61;
+/// The offset of `..`, which precedes all other entries but `.`.
+const PARENT_OFFSET: u64 = 2;
 /// Set in a handle that uses the kernel's cache, so that the next process knows it too.
 const CACHING_HANDLE: u64 = 1;
 /// How long a listing without a lease also answers lookups of its entries.
@@ -81,8 +92,44 @@ struct Listing {
     by_offset: BTreeMap<u64, Listed>,
     asked_at: Stamp,
     received: Instant,
+    is_split: bool,
+    /// Set if this is only the head of a split directory. The first reader who gets to its end takes the content.
+    rest: Option<Mutex<Option<Unfinished>>>,
 }
 
+/// A listing that is being received.
+struct Unfinished {
+    path: String,
+    published: AsyncListing,
+    /// Those so far, the drafts last.
+    entries: VecDeque<Listed>,
+    asked_at: Stamp,
+}
+
+impl Listing {
+    /// Whether it can tell what follows an offset.
+    fn continues(&self, offset: u64) -> bool {
+        let has_order = offset <= PARENT_OFFSET || self.is_split == (offset & IN_SPLIT != 0);
+        has_order && (self.rest.is_none() || self.by_offset.last_key_value().is_some_and(|(last, _)| offset < *last))
+    }
+}
+
+impl Listed {
+    /// `split` is the last name of the head.
+    fn offset(&self, directory: NodeId, split: Option<&str>) -> u64 {
+        let (Self::Local(name, ..) | Self::Published(FileInfo { path: name, .. })) = self;
+        match (name.as_str(), split) {
+            (".", _) => 1,
+            ("..", _) => PARENT_OFFSET,
+            (name, None) => directory.offset_of_child(name),
+            (name, Some(last)) => {
+                IN_SPLIT | if name > last { IN_TAIL } else { 0 } | directory.offset_of_child(name) >> 1
+            }
+        }
+    }
+}
+
+#[derive(Clone)]
 enum Listed {
     Published(FileInfo),
     /// A draft, or one of the two dots: name, node and mode.
@@ -142,8 +189,8 @@ impl Vfs {
             self.listings.by_handle.lock().get(&handle).cloned().unwrap_or_default();
         let kept = || leased.as_ref().filter(|leased| self.is_listing_current(id, leased))?.listing.get().cloned();
         let listing = match listing.filter(|_| offset > 0).or_else(kept) {
-            Some(listing) => listing,
-            None => self.keep_listing(leased.as_deref(), self.list(id, &path).await?),
+            Some(listing) if listing.continues(offset) => listing,
+            earlier => self.keep_listing(leased.as_deref(), Box::pin(self.list(id, &path, offset, earlier)).await?),
         };
         let open = OpenDirectory { node: id, leased: leased.clone(), listing: Some(Arc::clone(&listing)) };
         self.listings.by_handle.lock().insert(handle, open);
@@ -151,6 +198,7 @@ impl Vfs {
         if let Some(leased) = &leased {
             leased.is_in_kernel.fetch_or(handle & CACHING_HANDLE != 0, Ordering::Relaxed);
         }
+        self.nodes.lock().sweep();
         let is_unchanged = self.nodes.lock().get(id)?.changed_at <= listing.asked_at;
         let is_fresh = is_unchanged && (leased.is_some() || self.age(listing.received) < LISTING_AGE_MAX);
         let enter = |info: &FileInfo| {
@@ -178,7 +226,7 @@ impl Vfs {
     /// See [`Vfs::expire_leases`].
     pub(super) fn expire_listings(&self) -> Vec<NodeId> {
         let mut leased = self.listings.leased.lock();
-        leased.retain(|id, leased| self.is_listing_valid(*id, leased));
+        leased.retain(|id, leased| self.is_valid(&leased.lease) && self.nodes.lock().table().contains(*id));
         let kept =
             leased.values().filter_map(|directory| directory.listing.get()).map(|listing| listing.by_offset.len());
         self.listings.kept_entries.store(kept.sum(), Ordering::Relaxed);
@@ -187,7 +235,13 @@ impl Vfs {
             *handle & CACHING_HANDLE != 0
                 && open.leased.as_ref().is_none_or(|leased| !self.is_listing_valid(open.node, leased))
         };
-        self.listings.by_handle.lock().iter().filter(is_outdated).map(|(_, open)| open.node).collect()
+        let handles = self.listings.by_handle.lock();
+        // Each holds a connection to the master.
+        let listings = handles.values().filter_map(|open| open.listing.as_ref());
+        for rest in listings.filter(|head| self.age(head.received) >= LISTING_AGE_MAX).flat_map(|head| &head.rest) {
+            *rest.lock() = None;
+        }
+        handles.iter().filter(is_outdated).map(|(_, open)| open.node).collect()
     }
 
     async fn lease_listing(&self, id: NodeId) -> Result<Option<Arc<LeasedListing>>> {
@@ -208,7 +262,9 @@ impl Vfs {
             |listed: &Listed| matches!(listed, Listed::Published(info) if info.persistence != Persistence::Persisted);
         if listing.by_offset.values().any(is_unpersisted) {
             leased.has_unpersisted_files.store(true, Ordering::Relaxed);
-        } else if self.listings.kept_entries.fetch_add(count, Ordering::Relaxed) + count <= KEPT_ENTRIES_MAX {
+        } else if listing.rest.is_none()
+            && self.listings.kept_entries.fetch_add(count, Ordering::Relaxed) + count <= KEPT_ENTRIES_MAX
+        {
             leased.listing.get_or_init(|| Arc::clone(&listing));
         }
         listing
@@ -216,7 +272,7 @@ impl Vfs {
 
     /// Whether no change is known.
     fn is_listing_valid(&self, id: NodeId, leased: &LeasedListing) -> bool {
-        let is_unchanged = self.nodes.lock().get(id).is_ok_and(|node| node.changed_at <= leased.asked_at);
+        let is_unchanged = self.nodes.lock().table().peek(id, |node| node.changed_at <= leased.asked_at) == Some(true);
         is_unchanged && self.is_valid(&leased.lease) && !leased.has_unpersisted_files.load(Ordering::Relaxed)
     }
 
@@ -225,33 +281,60 @@ impl Vfs {
         self.client().is_current(&leased.lease) && self.is_listing_valid(id, leased)
     }
 
-    async fn list(&self, id: NodeId, path: &str) -> Result<Listing> {
-        self.wait_for_path(path).await?;
-        // Drafts first: one that is published meanwhile would be in neither list.
-        let (mut by_offset, asked_at) = self.local_entries(id)?;
-        let mut published = self.client().list_from(path, "", Some(u64::MAX))?;
-        while let Some(info) = published.next().await.transpose()? {
-            if by_offset.len() == ENTRIES_MAX {
+    /// Receives a listing that continues an offset. It goes on with an `earlier` head, if that is recent.
+    async fn list(&self, id: NodeId, path: &str, offset: u64, earlier: Option<Arc<Listing>>) -> Result<Listing> {
+        let rest = earlier
+            .filter(|head| self.age(head.received) < LISTING_AGE_MAX)
+            .and_then(|head| head.rest.as_ref()?.lock().take());
+        let mut listing = match rest.filter(|rest| rest.path == path) {
+            Some(rest) => rest,
+            None => self.begin_listing(id, path).await?,
+        };
+        let asked_at = listing.asked_at;
+        // Of two entries with one name, the later one stays.
+        let order = |entries: VecDeque<Listed>, split: Option<&str>| -> BTreeMap<_, _> {
+            entries.into_iter().map(|listed| (listed.offset(id, split), listed)).collect()
+        };
+        while let Some(info) = listing.published.next().await.transpose()? {
+            if listing.entries.len() == ENTRIES_MAX {
                 let text = format!("a mount lists at most {ENTRIES_MAX} entries of a directory: use `citius ls`");
                 return Err(Error::new(Status::Unsupported, text).with_path(path).into());
             }
-            if info.path.len() <= super::NAME_BYTES_MAX {
-                let info = super::attributes::without_following(info);
-                by_offset.entry(id.offset_of_child(&info.path)).or_insert(Listed::Published(info));
+            if info.path.len() > super::NAME_BYTES_MAX {
+                continue;
+            }
+            let can_pause =
+                offset == 0 && listing.entries.len() >= HEAD_ENTRIES_MIN && listing.published.is_between_pages();
+            let split = can_pause.then(|| self.nodes.lock().saved().split_after(id, &info.path).to_owned());
+            let reached_split = split.filter(|split| *split <= info.path);
+            listing.entries.push_front(Listed::Published(super::attributes::without_following(info)));
+            if let Some(split) = reached_split {
+                let mut by_offset = order(listing.entries.clone(), Some(&split));
+                by_offset.retain(|offset, _| offset & IN_TAIL == 0);
+                let rest = Some(Mutex::new(Some(listing)));
+                return Ok(Listing { by_offset, asked_at, received: self.now(), is_split: true, rest });
             }
         }
-        Ok(Listing { by_offset, asked_at, received: self.now() })
+        let may_be_split = offset <= PARENT_OFFSET || offset & IN_SPLIT != 0;
+        let split = self.nodes.lock().saved().split_of(id).filter(|_| may_be_split).map(str::to_owned);
+        let by_offset = order(listing.entries, split.as_deref());
+        Ok(Listing { by_offset, asked_at, received: self.now(), is_split: split.is_some(), rest: None })
     }
 
-    fn local_entries(&self, id: NodeId) -> Result<(BTreeMap<u64, Listed>, Stamp)> {
+    async fn begin_listing(&self, id: NodeId, path: &str) -> Result<Unfinished> {
+        self.wait_for_path(path).await?;
+        // Drafts first: one that is published meanwhile would be in neither list.
         let nodes = self.nodes.lock();
         let parent = nodes.get(id)?.record.place.as_ref().map_or(id, |(parent, _)| *parent);
-        let dots = [(1, ".", id), (2, "..", parent)];
-        let dots = dots.map(|(offset, name, node)| (offset, Listed::Local(name.into(), node, DIRECTORY_MODE)));
-        let drafts = nodes.open().map(|node| &node.record).filter(|record| record.is_private).filter_map(|record| {
-            let (_, name) = record.place.as_ref().filter(|(parent, _)| *parent == id)?;
-            Some((id.offset_of_child(name), Listed::Local(name.clone(), record.id, record.metadata.mode)))
-        });
-        Ok((drafts.chain(dots).collect(), nodes.stamp))
+        let dots = [(".", id), ("..", parent)].map(|(name, node)| Listed::Local(name.into(), node, DIRECTORY_MODE));
+        let drafts =
+            nodes.drafts_in(id).map(|(name, record)| Listed::Local(name.into(), record.id, record.metadata.mode));
+        let published = self.client().list_from(path, "", Some(u64::MAX))?;
+        Ok(Unfinished {
+            path: path.to_owned(),
+            published,
+            entries: drafts.chain(dots).collect(),
+            asked_at: nodes.stamp,
+        })
     }
 }

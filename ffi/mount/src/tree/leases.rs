@@ -11,6 +11,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rustix::fs::FileType;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A name that the kernel may have cached under a lease, with the attributes of its node.
@@ -36,14 +37,17 @@ pub(super) struct Leases {
 struct LeasedDirectory {
     /// The one that ends last.
     lease: Lease,
-    entries: HashMap<NodeId, LeasedEntry>,
+    entries: HashMap<NodeId, Arc<Terms>>,
+    /// Those of the last entry. The entries of a listing share theirs.
+    last_terms: Arc<Terms>,
+    /// When the kernel was last told of any entry. It stands in for the time of a dormant node.
+    told_at: Instant,
     prune_at: usize,
 }
 
-struct LeasedEntry {
-    name: String,
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Terms {
     asked_at: Stamp,
-    told_at: Instant,
     until: Instant,
 }
 
@@ -59,12 +63,13 @@ impl Vfs {
         let recalled: Vec<_> = self.leases.by_directory.lock().extract_if(|_, it| it.lease.is_recalled()).collect();
         let now = self.lease_time();
         let names = |(parent, directory): (NodeId, LeasedDirectory)| {
-            directory.entries.into_iter().map(move |(node, it)| LeasedName {
-                parent,
-                name: it.name,
-                node,
-                age: now - it.told_at,
-            })
+            let name_of = move |node: &Node| {
+                let mut places = [&node.record.place, &node.last_place].into_iter().flatten();
+                let (_, name) = places.find(|(directory, _)| *directory == parent)?;
+                let age = now - node.told_at.get().unwrap_or(directory.told_at);
+                Some(LeasedName { parent, name: name.clone(), node: node.record.id, age })
+            };
+            directory.entries.into_keys().filter_map(move |id| self.nodes.lock().table().peek(id, name_of)?)
         };
         recalled.into_iter().flat_map(names).collect()
     }
@@ -72,11 +77,17 @@ impl Vfs {
     /// The names, and the directories with listings, that the kernel may have cached under the leases of the previous process.
     pub fn inherited_leases(&self) -> (Vec<LeasedName>, Vec<NodeId>) {
         let nodes = self.nodes.lock();
-        let mut names: Vec<_> = nodes.all().filter_map(leased_name).collect();
+        let mut names = Vec::new();
+        let mut directories = Vec::new();
+        for id in nodes.table().ids() {
+            nodes.table().peek(id, |node| {
+                names.extend(leased_name(node));
+                let is_directory = node.record.metadata.kind() == FileType::Directory;
+                directories.extend((node.record.was_leased && is_directory).then_some(id));
+            });
+        }
         names.sort_unstable_by_key(|name| name.parent.0);
-        let directories =
-            nodes.all().filter(|node| node.record.was_leased && node.record.metadata.kind() == FileType::Directory);
-        (names, directories.map(|node| node.record.id).collect())
+        (names, directories)
     }
 
     /// The new name of a renamed node, if it must be dropped. It has taken over the lifetime of the old one, but not its lease.
@@ -88,7 +99,13 @@ impl Vfs {
     /// showing them after a `rewinddir`. Call it regularly.
     pub fn expire_leases(&self) -> Vec<NodeId> {
         let now = self.lease_time();
-        self.leases.by_directory.lock().retain(|_, directory| now < directory.lease.until());
+        let mut nodes = self.nodes.lock();
+        nodes.sweep();
+        self.leases
+            .by_directory
+            .lock()
+            .retain(|id, directory| now < directory.lease.until() && nodes.table().contains(*id));
+        drop(nodes);
         self.expire_listings()
     }
 
@@ -102,12 +119,19 @@ impl Vfs {
         let Ok(Node { record, changed_at, .. }) = nodes.get(entry.node) else { return entry };
         let is_same_version = record.handles == 0 || record.version.is_some_and(|version| version.key == info.version);
         let is_covered = self.uses_leases() && is_same_version && !record.is_private && *changed_at <= asked_at;
-        let Some((parent, name)) = record.place.clone().filter(|_| is_covered) else { return entry };
+        let Some(&(parent, _)) = record.place.as_ref().filter(|_| is_covered) else { return entry };
         let mut directories = self.leases.by_directory.lock();
         if lease.is_recalled() {
             return entry;
         }
-        let new = || LeasedDirectory { lease: lease.clone(), entries: HashMap::new(), prune_at: 0 };
+        let terms = Terms { asked_at, until: lease.until() };
+        let new = || LeasedDirectory {
+            lease: lease.clone(),
+            entries: HashMap::new(),
+            last_terms: terms.into(),
+            told_at: now,
+            prune_at: 0,
+        };
         let directory = directories.entry(parent).or_insert_with(new);
         if directory.lease.is_recalled() {
             return entry;
@@ -119,21 +143,28 @@ impl Vfs {
             directory.entries.retain(|_, entry| now < entry.until);
             directory.prune_at = 2 * directory.entries.len();
         }
-        directory.entries.insert(entry.node, LeasedEntry { name, asked_at, told_at: now, until: lease.until() });
-        drop(nodes.update(entry.node, |node| node.record.was_leased = true));
+        directory.told_at = now;
+        if *directory.last_terms != terms {
+            directory.last_terms = terms.into();
+        }
+        directory.entries.insert(entry.node, Arc::clone(&directory.last_terms));
+        drop(nodes.update(entry.node, |node| {
+            node.record.was_leased = true;
+            node.told_at.set(Some(now));
+        }));
         Entry { leased_for: lease.until() - now, ..entry }
     }
 
     /// The entry of a node, if its lease still holds. The kernel asks again after each first read, for the time of access.
     pub(super) fn leased_entry(&self, node: &Node) -> Option<Entry> {
-        let (now, mut directories) = (self.lease_time(), self.leases.by_directory.lock());
-        let directory =
-            directories.get_mut(&node.record.place.as_ref()?.0).filter(|leased| !leased.lease.is_recalled())?;
+        let now = self.lease_time();
+        let directories = self.leases.by_directory.lock();
+        let directory = directories.get(&node.record.place.as_ref()?.0).filter(|leased| !leased.lease.is_recalled())?;
         let leased = directory
             .entries
-            .get_mut(&node.record.id)
+            .get(&node.record.id)
             .filter(|entry| now < entry.until && node.changed_at <= entry.asked_at)?;
-        leased.told_at = now;
+        node.told_at.set(Some(now));
         Some(Entry { leased_for: leased.until - now, ..node.entry() })
     }
 

@@ -2,7 +2,8 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `nodes`, `saved` | the files and directories that the kernel knows; their copy for the next process |
+//! | `nodes`, `table`, `dormant` | the files and directories that the kernel knows; how they are kept; unused ones |
+//! | `saved`, `slots` | their copy for the next process; the room in that file |
 //! | `path_locks` | orders renames and deletes with the calls that use their paths |
 //! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
 //! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
@@ -13,7 +14,7 @@
 //! | `versions` | what an open file does when another host has changed it |
 //! | `moved_appends` | readers of appends that another host has overtaken |
 //! | `takeover` | how the next process goes on with drafts, and with the calls that were interrupted |
-//! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
+//! | `reads`, `passthrough` | reads; the files that the kernel reads from a worker's memory by itself |
 //! | `names`, `directories` | mkdir, links, delete, rename; listings |
 //! | `leases` | the names and attributes that the kernel caches until they are recalled |
 //! | `links` | shows linked copies as one inode |
@@ -28,6 +29,7 @@ mod backlog;
 mod callers;
 mod closes;
 mod directories;
+mod dormant;
 mod editor;
 mod files;
 mod handle;
@@ -46,6 +48,8 @@ mod queue;
 mod reads;
 mod saved;
 mod sending;
+mod slots;
+mod table;
 mod takeover;
 mod versions;
 mod write_back;
@@ -201,13 +205,14 @@ impl Vfs {
     /// If it cannot be read, or is of a release with another format.
     pub fn new(client: AsyncClient, config: Config, saved: File) -> io::Result<Self> {
         let (saved, left) = SavedNodes::open(saved, client.id())?;
-        let backed: Vec<_> = left.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
+        let backed: Vec<_> =
+            left.nodes.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
         let own = left.header.map(|header| UserClient { uid: ROOT_UID, client: header.client });
         let queue = if config.writes_back && own.is_some() { Queue::inherited(left.queued) } else { Queue::default() };
         let shared = Shared {
             holder: left.header.map_or(client.id(), |header| header.holder),
             predecessors: own.into_iter().chain(left.users).collect(),
-            nodes: Mutex::new(Nodes::new(saved, left.records, &config.spool)),
+            nodes: Mutex::new(Nodes::new(saved, left.nodes, &config.spool)),
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
@@ -238,7 +243,7 @@ impl Vfs {
         self.inherit_lease().await;
         let aborted = futures::future::join_all(self.predecessors.iter().copied().map(abort)).await;
         // A process that dies before this leaves the task to the next one.
-        self.nodes.lock().saved.save_header(self.holder, self.root.client.id());
+        self.nodes.lock().saved().save_header(self.holder, self.root.client.id());
         aborted.into_iter().collect()
     }
 

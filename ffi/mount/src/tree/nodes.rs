@@ -13,7 +13,8 @@ use super::logs::Log;
 use super::metadata::{DIRECTORY_MODE, now_ns};
 use super::moved_appends::MovedAppends;
 use super::reads::KernelPages;
-use super::saved::{Record, SavedNodes, Usage};
+use super::saved::{InheritedNodes, Record, SavedNodes, Usage};
+use super::table::Table;
 use super::{Entry, Handle, Metadata};
 use crate::error::{Error, Result};
 use citius_client::{SavedDraft, SpoolSpace, Time};
@@ -21,10 +22,14 @@ use citius_wire::{FileInfo, FileKey, Permissions, stable_hash};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
+/// Nodes that may become dormant with each update, and with each [`Nodes::sweep`].
+const SWEEP_STEPS_PER_UPDATE: usize = 4;
+const SWEEP_STEPS_MAX: usize = 4096;
 /// Lost drafts that are remembered.
 const LOST_MAX: usize = 4096;
 
@@ -72,12 +77,14 @@ pub(super) type Stamp = u64;
 #[derive(Default)]
 pub(super) struct Node {
     pub(super) record: Record,
-    slot: usize,
-    pub(super) children: BTreeMap<String, NodeId>,
+    /// The place that it has had before this one. The kernel may still have that name under a lease.
+    pub(super) last_place: Option<(NodeId, String)>,
+    /// When the kernel was last told of it under a lease.
+    pub(super) told_at: Cell<Option<Instant>>,
     /// Its last change, or that of an entry of it.
     pub(super) changed_at: Stamp,
     /// The version and the set time that its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
-    pub(super) source_of_times: Option<(FileKey, Option<Time>)>,
+    pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     /// The handles through which it runs as a program.
     pub(super) executions: Vec<Handle>,
     /// For a directory: whether the mount of its under-store has permissions, and when that was asked.
@@ -117,6 +124,15 @@ pub(super) struct Node {
 }
 
 impl Node {
+    pub(super) fn of(record: Record) -> Self {
+        Self {
+            written_by: record.written_by,
+            moved_appends: MovedAppends::inherited(&record),
+            record,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn entry(&self) -> Entry {
         let Record { id, metadata, is_private, .. } = self.record;
         let has_name = self.record.place.is_some() || self.record.former_place.is_some() || id == NodeId::ROOT;
@@ -152,7 +168,8 @@ impl Node {
         let (old, set) = (self.record.metadata, info.attributes.as_deref());
         self.link.take_if(|link| link.version != info.version);
         let has_version = info.version != FileKey([0; 16]);
-        let source = (info.version, if has_version { set.and_then(|set| set.modified) } else { Some(info.modified()) });
+        let time = if has_version { set.and_then(|set| set.modified) } else { Some(info.modified()) };
+        let source = (info.version, time.map(Time::ns));
         if self.source_of_times.replace(source) == Some(source) {
             new.modified_ns = old.modified_ns;
         }
@@ -189,12 +206,21 @@ impl Node {
     }
 }
 
+/// The nodes that have a name in one directory.
+#[derive(Default)]
+struct Children {
+    count: usize,
+    /// Only those whose id does not follow from their name: see [`NodeId::of_child`].
+    irregular: BTreeMap<String, NodeId>,
+}
+
 pub(super) struct Nodes {
-    by_id: HashMap<NodeId, Node>,
+    table: Table,
+    /// By directory, if it has any.
+    children: BTreeMap<NodeId, Children>,
     open: BTreeSet<NodeId>,
     /// The nodes whose id is not their inode number, by that number.
     later_versions: BTreeSet<(u64, NodeId)>,
-    pub(super) saved: SavedNodes,
     /// The places of the last drafts that were lost, until they are written again.
     lost: VecDeque<(NodeId, String)>,
     pub(super) stamp: Stamp,
@@ -204,34 +230,30 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// The nodes of an earlier process, with the drafts that it has saved in `spool`; or only the root.
-    pub(super) fn new(mut saved: SavedNodes, mut records: Vec<(usize, Record)>, spool: &SpoolSpace) -> Self {
+    pub(super) fn new(mut saved: SavedNodes, inherited: InheritedNodes, spool: &SpoolSpace) -> Self {
+        let InheritedNodes { mut records, dormant } = inherited;
         if records.is_empty() {
             let metadata = Metadata { mode: DIRECTORY_MODE, ..Metadata::default() };
             records.push((saved.allocate(), Record { id: NodeId::ROOT, lookups: 1, metadata, ..Record::default() }));
             saved.save(records[0].0, &records[0].1);
         }
-        let node = |(slot, record): &(_, Record)| {
-            let moved_appends = MovedAppends::inherited(record);
-            (
-                record.id,
-                Node {
-                    record: record.clone(),
-                    slot: *slot,
-                    written_by: record.written_by,
-                    moved_appends,
-                    ..Node::default()
-                },
-            )
-        };
         let mut nodes = Self {
-            by_id: records.iter().map(node).collect(),
+            table: Table::new(saved),
+            children: BTreeMap::new(),
             open: records.iter().filter(|(_, record)| record.handles > 0).map(|(_, record)| record.id).collect(),
-            later_versions: records.iter().filter_map(|(_, record)| record.id.as_later_version()).collect(),
-            saved,
+            later_versions: BTreeSet::new(),
             lost: VecDeque::new(),
             stamp: 0,
             moves: 0,
         };
+        for (slot, record) in &records {
+            nodes.inherit(*slot, record, Some(Node::of(record.clone())));
+        }
+        for slot in dormant {
+            let node = nodes.saved().load_dormant(slot);
+            nodes.stamp = nodes.stamp.max(node.changed_at);
+            nodes.inherit(slot, &node.record, None);
+        }
         for (_, Record { id, place, is_private, version, .. }) in records {
             let inherit = |node: &mut Node| match node.inherit_draft(spool) {
                 None if is_private => {
@@ -244,8 +266,9 @@ impl Nodes {
                 Some(()) => {}
             };
             drop(nodes.update(id, inherit));
-            let is_lost = is_private && nodes.by_id[&id].inherited.is_none();
-            nodes.attach(id, place.filter(|_| !is_lost || version.is_some()));
+            if is_private && version.is_none() && nodes.get(id).is_ok_and(|node| node.inherited.is_none()) {
+                nodes.set_place(id, None);
+            }
         }
         let valid: HashSet<_> = nodes.saved_drafts().into_values().collect();
         spool
@@ -256,37 +279,68 @@ impl Nodes {
         nodes
     }
 
+    /// The previous process may have ended while a node had two slots, or while two nodes had one name.
+    fn inherit(&mut self, slot: usize, record: &Record, node: Option<Node>) {
+        if self.table.contains(record.id) {
+            return self.saved().free(slot);
+        }
+        self.vacate(record.place.as_ref());
+        self.table.insert(record.id, slot, node);
+        self.later_versions.extend(record.id.as_later_version());
+        self.enter_child(record.id, record.place.as_ref());
+    }
+
+    /// Makes up for the calls that wake nodes without updating any.
+    pub(super) fn sweep(&mut self) {
+        self.table.sweep(SWEEP_STEPS_MAX);
+    }
+
+    pub(super) fn saved(&mut self) -> &mut SavedNodes {
+        &mut self.table.saved
+    }
+
     pub(super) fn get(&self, id: NodeId) -> Result<&Node> {
-        self.by_id.get(&id).ok_or(Errno::STALE.into())
+        self.table.get(id).ok_or(Errno::STALE.into())
     }
 
     /// Unlike [`Nodes::update`], this copies and compares no record, so every read can afford it.
     pub(super) fn kernel_pages(&mut self, id: NodeId) -> Option<&mut KernelPages> {
-        self.by_id.get_mut(&id).map(|node| &mut node.kernel_pages)
+        self.table.get_mut(id).map(|node| &mut node.kernel_pages)
     }
 
     /// As cheap as [`Nodes::kernel_pages`].
     pub(super) fn moved_appends(&mut self, id: NodeId) -> Option<&mut MovedAppends> {
-        self.by_id.get_mut(&id).map(|node| &mut node.moved_appends)
+        self.table.get_mut(id).map(|node| &mut node.moved_appends)
     }
 
     pub(super) fn child(&self, parent: NodeId, name: &str) -> Option<&Node> {
-        self.by_id.get(self.by_id.get(&parent)?.children.get(name)?)
+        let id = self.children.get(&parent)?.irregular.get(name).copied().unwrap_or_else(|| parent.of_child(name));
+        let is_there = |(directory, own): &(NodeId, String)| *directory == parent && own == name;
+        self.table.get(id).filter(|node| node.record.place.as_ref().is_some_and(is_there))
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Node> {
-        self.by_id.values()
+    /// The files of a directory that have unpublished content, with their names.
+    pub(super) fn drafts_in(&self, directory: NodeId) -> impl Iterator<Item = (&str, &Record)> {
+        self.open().map(|node| &node.record).filter(|record| record.is_private).filter_map(move |record| {
+            let (_, name) = record.place.as_ref().filter(|(parent, _)| *parent == directory)?;
+            Some((name.as_str(), record))
+        })
+    }
+
+    /// For looking at many nodes without waking them.
+    pub(super) fn table(&self) -> &Table {
+        &self.table
     }
 
     pub(super) fn open(&self) -> impl Iterator<Item = &Node> {
-        self.open.iter().map(|id| &self.by_id[id])
+        self.open.iter().filter_map(|id| self.table.get(*id))
     }
 
     /// The path below the root, which has the empty one. `None` if it has no name.
     pub(super) fn path(&self, mut id: NodeId) -> Option<String> {
         let mut parts = Vec::new();
         while id != NodeId::ROOT {
-            let (parent, name) = self.by_id.get(&id)?.record.place.as_ref()?;
+            let (parent, name) = self.table.get(id)?.record.place.as_ref()?;
             parts.extend([name, "/"]);
             id = *parent;
         }
@@ -295,7 +349,8 @@ impl Nodes {
 
     /// Changes a node, but not its place.
     pub(super) fn update<T>(&mut self, id: NodeId, update: impl FnOnce(&mut Node) -> T) -> Result<T> {
-        let node = self.by_id.get_mut(&id).ok_or(Errno::STALE)?;
+        self.table.sweep(SWEEP_STEPS_PER_UPDATE);
+        let node = self.table.get_mut(id).ok_or(Errno::STALE)?;
         let (mut before, result) = (node.record.without_places(), update(node));
         if node.record.is_private {
             // They are saved or lost with the draft, so a write needs no system call here.
@@ -310,14 +365,14 @@ impl Nodes {
         if node.record.writers > before.writers || node.record.is_private {
             node.link = None;
         }
-        if before != node.record.without_places() {
-            self.saved.save(node.slot, &node.record);
-        }
         match (before.handles, node.record.handles) {
             (1.., 0) => self.open.remove(&id),
             (0, 1..) => self.open.insert(id),
             _ => false,
         };
+        if before != node.record.without_places() {
+            self.table.save(id);
+        }
         Ok(result)
     }
 
@@ -326,7 +381,9 @@ impl Nodes {
         self.stamp += 1;
         let parent = self.get(id)?.record.place.as_ref().map(|(parent, _)| *parent);
         for id in parent.into_iter().chain([id]) {
-            self.by_id.entry(id).and_modify(|node| node.changed_at = self.stamp);
+            if let Some(node) = self.table.get_mut(id) {
+                node.changed_at = self.stamp;
+            }
         }
         self.update(id, change)
     }
@@ -343,7 +400,7 @@ impl Nodes {
 
     /// Whether a draft was lost below a directory since the last call.
     pub(super) fn take_losses_below(&mut self, directory: NodeId) -> bool {
-        let (count, parent) = (self.lost.len(), |id: &NodeId| Some(self.by_id.get(id)?.record.place.as_ref()?.0));
+        let (count, parent) = (self.lost.len(), |id: &NodeId| Some(self.table.get(*id)?.record.place.as_ref()?.0));
         self.lost.retain(|(at, _)| !core::iter::successors(Some(*at), parent).any(|id| id == directory));
         self.lost.len() < count
     }
@@ -364,7 +421,7 @@ impl Nodes {
     pub(super) fn displace(&mut self, id: NodeId, metadata: Metadata) {
         let Ok(Node { record: Record { place: Some(place), usage, .. }, .. }) = self.get(id) else { return };
         let place = place.clone();
-        let next = id.versions().find(|next| !self.by_id.contains_key(next)).unwrap_or_else(|| self.unused_number(id));
+        let next = id.versions().find(|next| !self.table.contains(*next)).unwrap_or_else(|| self.unused_number(id));
         self.add(Record { id: next, metadata, usage: Usage::Mutable.min(*usage), ..Record::default() }, place.clone());
         self.set_former_place(id, Some(place));
     }
@@ -394,54 +451,52 @@ impl Nodes {
     }
 
     pub(super) fn set_former_place(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
-        if let Some(node) = self.by_id.get_mut(&id).filter(|node| node.record.former_place != place) {
+        if let Some(node) = self.table.get_mut(id).filter(|node| node.record.former_place != place) {
             node.record.former_place = place;
-            self.saved.save(node.slot, &node.record);
+            self.table.save(id);
         }
     }
 
     /// Gives a node another name, or none.
     pub(super) fn relocate(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
-        let Some((parent, name)) = self.by_id.get(&id).and_then(|node| node.record.place.clone()) else { return };
-        self.by_id.get_mut(&parent).and_then(|parent| parent.children.remove(&name));
-        if place.is_none() {
-            self.by_id.entry(id).and_modify(|node| node.link = None);
+        let Some(node) = self.table.get_mut(id) else { return };
+        let Some((parent, _)) = node.record.place else { return };
+        node.link.take_if(|_| place.is_none());
+        if node.record.place != place {
+            self.vacate(place.as_ref());
+            self.set_place(id, place);
         }
-        self.attach(id, place);
         self.forget(id, 0);
         self.forget(parent, 0);
     }
 
     /// Gives each of two nodes the name of the other.
     pub(super) fn swap_places(&mut self, one: NodeId, other: NodeId) {
-        let [place_of_one, place_of_other] = [one, other].map(|id| self.by_id.get(&id)?.record.place.clone());
-        for (id, place) in [(one, place_of_other), (other, place_of_one)] {
-            place.clone().and_then(|(parent, name)| self.by_id.get_mut(&parent)?.children.insert(name, id));
-            self.set_place(id, place);
-        }
+        let [place_of_one, place_of_other] = [one, other].map(|id| self.table.get(id)?.record.place.clone());
+        self.set_place(one, place_of_other);
+        self.set_place(other, place_of_one);
     }
 
     /// Takes lookups back, and removes the nodes that nothing keeps any more.
     pub(super) fn forget(&mut self, mut id: NodeId, count: u64) {
         drop(self.update(id, |node| node.record.lookups = node.record.lookups.saturating_sub(count)));
         while self.is_unused(id)
-            && let Some(node) = self.by_id.remove(&id)
+            && let Some(node) = self.table.remove(id)
         {
-            self.saved.free(node.slot);
+            self.remove_child(id, node.record.place.as_ref());
             id.as_later_version().map(|entry| self.later_versions.remove(&entry));
             // The kernel may never have been told of the node that has taken its name.
             if let Some(successor) = self.successor_of(&node.record) {
                 id = successor;
                 continue;
             }
-            let Some((parent, name)) = node.record.place else { return };
-            self.by_id.get_mut(&parent).and_then(|parent| parent.children.remove(&name));
+            let Some((parent, _)) = node.record.place else { return };
             id = parent;
         }
     }
 
     fn is_unused(&self, id: NodeId) -> bool {
-        let Some(Node { record, children, .. }) = self.by_id.get(&id).filter(|_| id != NodeId::ROOT) else {
+        let Some(Node { record, .. }) = self.table.get(id).filter(|_| id != NodeId::ROOT) else {
             return false;
         };
         // The kernel forgets a successor once as it learns of it, and the name must not lose its inode number then.
@@ -449,18 +504,18 @@ impl Nodes {
         record.lookups == 0
             && record.handles == 0
             && record.saved_as.is_none()
-            && children.is_empty()
+            && !self.children.contains_key(&id)
             && !is_successor()
     }
 
     pub(super) fn with_number(&self, inode_number: u64) -> impl Iterator<Item = NodeId> {
-        let first = Some(NodeId(inode_number)).filter(|id| self.by_id.contains_key(id));
+        let first = Some(NodeId(inode_number)).filter(|id| self.table.contains(*id));
         let later = self.later_versions.range((inode_number, NodeId(0))..(inode_number + 1, NodeId(0)));
         first.into_iter().chain(later.map(|(_, id)| *id))
     }
 
     fn successor(&self, id: NodeId) -> Option<NodeId> {
-        self.successor_of(&self.by_id.get(&id)?.record)
+        self.successor_of(&self.table.get(id)?.record)
     }
 
     fn successor_of(&self, record: &Record) -> Option<NodeId> {
@@ -480,22 +535,49 @@ impl Nodes {
     fn add(&mut self, record: Record, place: (NodeId, String)) {
         let id = record.id;
         self.later_versions.extend(id.as_later_version());
-        self.by_id.insert(id, Node { record, slot: self.saved.allocate(), ..Node::default() });
-        self.attach(id, Some(place));
+        let slot = self.saved().allocate();
+        self.table.insert(id, slot, Some(Node::of(record)));
+        self.vacate(Some(&place));
+        self.set_place(id, Some(place));
     }
 
-    fn attach(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
-        let replaced = place.clone().and_then(|(parent, name)| self.by_id.get_mut(&parent)?.children.insert(name, id));
-        if let Some(replaced) = replaced {
-            self.set_place(replaced, None);
+    /// Takes a name from the node that has it.
+    fn vacate(&mut self, place: Option<&(NodeId, String)>) {
+        if let Some(node) = place.and_then(|(parent, name)| self.child(*parent, name)) {
+            self.set_place(node.record.id, None);
         }
-        self.set_place(id, place);
     }
 
     fn set_place(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
-        if let Some(node) = self.by_id.get_mut(&id).filter(|node| node.record.place != place) {
-            (node.record.place, self.moves) = (place, self.moves + 1);
-            self.saved.save(node.slot, &node.record);
+        let Some(node) = self.table.get_mut(id).filter(|node| node.record.place != place) else { return };
+        let new = place.clone();
+        let old = core::mem::replace(&mut node.record.place, place);
+        node.last_place = old.clone().filter(|_| node.record.was_leased);
+        self.remove_child(id, old.as_ref());
+        self.enter_child(id, new.as_ref());
+        self.moves += 1;
+        self.table.save(id);
+    }
+
+    fn enter_child(&mut self, id: NodeId, place: Option<&(NodeId, String)>) {
+        let Some((parent, name)) = place else { return };
+        let children = self.children.entry(*parent).or_default();
+        children.count += 1;
+        if id != parent.of_child(name) {
+            children.irregular.insert(name.clone(), id);
+        }
+    }
+
+    fn remove_child(&mut self, id: NodeId, place: Option<&(NodeId, String)>) {
+        let Some((parent, name)) = place else { return };
+        let children = self.children.get_mut(parent).expect("a node with a place is counted there");
+        children.count -= 1;
+        // In a swap, the other node has the name already.
+        if children.irregular.get(name) == Some(&id) {
+            children.irregular.remove(name);
+        }
+        if children.count == 0 {
+            self.children.remove(parent);
         }
     }
 }
@@ -508,7 +590,7 @@ mod tests {
 
     fn take_over(file: &File) -> Nodes {
         let (saved, left) = SavedNodes::open(file.try_clone().unwrap(), citius_wire::ClientId([1; 16])).unwrap();
-        Nodes::new(saved, left.records, &SpoolSpace::none())
+        Nodes::new(saved, left.nodes, &SpoolSpace::none())
     }
 
     #[test]
@@ -525,7 +607,29 @@ mod tests {
         assert_eq!([0, 1, 2].map(|i| nodes.path(files[i])), [None, Some(format!("/e/{long}")), None]);
         assert_ne!(nodes.insert(NodeId::ROOT, "d", Metadata::default()), directory);
         [directory].iter().chain(&files).for_each(|id| nodes.forget(*id, 1));
-        assert_eq!(take_over(&file).by_id.len(), 2);
+        assert_eq!(take_over(&file).table.ids().count(), 2);
+    }
+
+    #[test]
+    fn unused_nodes_take_little_room_outlive_their_process_and_give_the_room_back() {
+        let file = File::from(rustix::fs::memfd_create("nodes", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
+        let saved_bytes = || rustix::fs::fstat(&file).unwrap().st_blocks * 512;
+        let mut nodes = take_over(&file);
+        let name_of = |number: u64| format!("{number:0width$}", width = number as usize % 40);
+        for length in 0..2000 {
+            let id = nodes.insert(NodeId::ROOT, &name_of(length), Metadata { length, ..Metadata::default() });
+            nodes.change(id, |node| node.record.handles = (length == 0).into()).unwrap();
+        }
+        assert!(nodes.table.awake().count() < 10 && saved_bytes() < 2000 * 160, "{}", saved_bytes());
+
+        let mut nodes = take_over(&file);
+        assert!(nodes.table.awake().count() < 10 && nodes.open().count() == 1);
+        for length in 1..2000 {
+            let node = nodes.child(NodeId::ROOT, &name_of(length)).unwrap();
+            assert!(node.record.metadata.length == length && node.changed_at <= nodes.stamp);
+            nodes.forget(node.record.id, 1);
+        }
+        assert!(take_over(&file).table.ids().count() == 2 && saved_bytes() <= 3 * 4096);
     }
 
     #[test]
@@ -546,7 +650,7 @@ mod tests {
         assert_ne!(other.inode_number(), new.inode_number());
         nodes.displace(other, Metadata::default());
         [other, new].iter().for_each(|id| nodes.forget(*id, 1));
-        assert_eq!((nodes.by_id.len(), nodes.later_versions.len()), (1, 0));
+        assert_eq!((nodes.table.ids().count(), nodes.later_versions.len()), (1, 0));
     }
 
     #[test]

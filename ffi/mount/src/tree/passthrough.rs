@@ -11,12 +11,11 @@ use super::open_file::OpenFile;
 use super::{Attempt, NodeId, OpenFlags, Vfs};
 use crate::error::{Error, Result};
 use citius_client::FileVersion;
+use citius_wire::units::JOINED_BYTES_MIN;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// Shorter files share pages in the worker, and would waste too much of their last one.
-const FILE_BYTES_MIN: u64 = 8 << 20;
 /// The databases whose readers keep them open while they change, by an offset and the bytes there: SQLite, and LMDB
 /// with its two sizes of a page header.
 const DATABASE_MARKS: [(usize, &[u8]); 3] = [(0, b"SQLite format 3\0"), (16, &LMDB_MAGIC), (24, &LMDB_MAGIC)];
@@ -94,7 +93,7 @@ impl Editor<'_> {
     async fn pass_through(&mut self) -> Result<()> {
         let vfs = self.vfs;
         let open = self.opened()?;
-        if open.length() < FILE_BYTES_MIN || !vfs.config.backing_files.is_available() {
+        if open.length() < JOINED_BYTES_MIN || !vfs.config.backing_files.is_available() {
             return Ok(());
         }
         let Some(file) = open.published().await? else { return Ok(()) };

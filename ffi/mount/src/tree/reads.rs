@@ -1,7 +1,4 @@
-//! Reads, and the read-ahead for them.
-//!
-//! The kernel has 256 KiB in flight for a mount without root, which is 12 MB/s from a store that is 20 ms away. So each read is
-//! announced to the client, which has the workers fetch ahead.
+//! Reads. The client fetches ahead of them, as it does for every interface.
 //!
 //! Within its sync interval the master may open a version that another program has replaced. Other clients switch to the new one at
 //! their first read. A program on a mount has seen the length by then, and would cut the new content at it. So the open makes that read.
@@ -33,7 +30,7 @@ pub(super) struct Preread {
 /// mount.
 #[derive(Default)]
 pub(super) struct KernelPages {
-    given_bytes: u64,
+    pub(super) given_bytes: u64,
     /// Whether it has asked for bytes since the file was opened.
     pub(super) has_missed: bool,
 }
@@ -131,11 +128,8 @@ impl Editor<'_> {
 impl OpenFile {
     async fn read(&self, offset: u64, length: usize) -> Result<ReadBytes> {
         let published = if offset < self.length() { self.published().await? } else { None };
-        if let Some(file) = published {
-            file.announce_read(offset..offset + length as u64);
-            if let Some(view) = file.view_mapped(offset, length) {
-                return Ok(ReadBytes::Mapped(view));
-            }
+        if let Some(view) = published.and_then(|file| file.view_mapped(offset, length)) {
+            return Ok(ReadBytes::Mapped(view));
         }
         let mut bytes = vec![0; length];
         let count = match (published, self.draft()) {

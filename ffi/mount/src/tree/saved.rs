@@ -1,18 +1,26 @@
 //! A copy of the table of nodes in a file in memory, from which the next process of a mount goes on.
 //!
 //! ```text
-//!  page:  | slot | slot | … 8 of 512 bytes |        slot 0 of the file has the Header, and the next USERS_MAX a UserClient each
-//!  slot:  | length u16, 0 if free | rkyv archive of a Record, or of a Queued change if the length has that flag |
+//!  page:  | slot | slot | … of one size |       the first slot has the Header, the next USERS_MAX a UserClient each
+//!  slot:  | head u16 | content |
+//!  head:  | 3 flags | 4 bits: 32-byte units that the slot is shorter than 512 | 9 bits: length, 0 if free |
 //! ```
 //!
-//! No slot crosses a page, so a process that is killed has written all of it or nothing.
+//! A slot of 512 bytes has the archive of a Record, or of what its flags say. A shorter one has a dormant node.
+//!
+//! No slot crosses a page, so a process that is killed has written all of it or nothing. A node that moves gets its
+//! new slot before it frees the old one. Empty pages are given back to the system.
 
 use super::callers::USERS_MAX;
+use super::dormant::Dormant;
 use super::queue::{Queued, Stage};
+use super::slots::{PAGE_BYTES, SLOT_BYTES_MIN, Slots};
 use super::{BackingId, Metadata, NodeId};
 use citius_client::FileVersion;
 use citius_wire::{ClientId, FileKey, Layout, Serial, StableId, append_archive, read_archive};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
+use rustix::fs::{FallocateFlags, fallocate};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -20,9 +28,12 @@ use std::os::unix::fs::FileExt;
 /// It also covers the format of saved drafts.
 const VERSION: u32 = 7;
 const SLOT_BYTES: usize = 512;
-/// Flags in the length of a slot.
+const SLOT_UNIT_BYTES: usize = 32;
+const LENGTH_BITS: u32 = 9;
+/// Flags in the head of a slot.
 const IS_QUEUED: u16 = 1 << 15;
 const HAS_TABLE: u16 = 1 << 14;
+const IS_SPLIT: u16 = 1 << 13;
 
 const _: () = assert!(2 + size_of::<ArchivedRecord>() + super::NAME_BYTES_MAX <= SLOT_BYTES);
 
@@ -167,8 +178,9 @@ impl Record {
 
 pub(super) struct SavedNodes {
     file: File,
-    slot_count: usize,
-    free_slots: Vec<usize>,
+    slots: Slots,
+    /// By directory: the name after which its listings are split (`directories`), with its slot.
+    splits: HashMap<NodeId, (String, usize)>,
 }
 
 /// The state that an earlier process has left.
@@ -176,8 +188,15 @@ pub(super) struct SavedNodes {
 pub(super) struct Inheritance {
     pub(super) header: Option<Header>,
     pub(super) users: Vec<UserClient>,
-    pub(super) records: Vec<(usize, Record)>,
+    pub(super) nodes: InheritedNodes,
     pub(super) queued: Vec<(usize, Queued)>,
+}
+
+/// The slots of nodes.
+#[derive(Default)]
+pub(super) struct InheritedNodes {
+    pub(super) records: Vec<(usize, Record)>,
+    pub(super) dormant: Vec<usize>,
 }
 
 impl SavedNodes {
@@ -190,36 +209,46 @@ impl SavedNodes {
                 "this release cannot read what an earlier one has saved of the mount: to upgrade, mount again",
             )
         };
-        let (mut saved, mut left) =
-            (Self { file, slot_count: 1 + USERS_MAX, free_slots: Vec::new() }, Inheritance::default());
-        for (slot, bytes) in bytes.chunks(SLOT_BYTES).enumerate() {
-            let (length, rest) = bytes.split_first_chunk().ok_or_else(foreign)?;
-            let length = u16::from_le_bytes(*length);
-            match rest.get(..(length & !(IS_QUEUED | HAS_TABLE)).into()).ok_or_else(foreign)? {
-                archive if slot == 0 => {
-                    let header = rkyv::from_bytes::<Header, rancor::Failure>(archive).ok();
-                    left.header = Some(header.filter(|header| header.version == VERSION).ok_or_else(foreign)?);
-                }
-                [] if slot <= USERS_MAX => {}
-                archive if slot <= USERS_MAX => {
-                    left.users.push(rkyv::from_bytes::<UserClient, rancor::Failure>(archive).map_err(|_| foreign())?);
-                }
-                [] => saved.free_slots.push(slot),
-                archive if length & IS_QUEUED != 0 => {
-                    let layout = if length & HAS_TABLE == 0 { Layout::Plain } else { Layout::WithTable };
-                    left.queued.push((slot, read_archive(archive, layout).ok_or_else(foreign)?));
-                }
-                archive => {
-                    let record = rkyv::from_bytes::<Record, rancor::Failure>(archive).map_err(|_| foreign())?;
-                    left.records.push((slot, record));
+        let mut saved = Self { file, slots: Slots::default(), splits: HashMap::new() };
+        let mut left = Inheritance::default();
+        (0..=USERS_MAX).for_each(|index| saved.slots.claim(index * SLOT_BYTES, SLOT_BYTES));
+        for (page, start) in bytes.chunks(PAGE_BYTES).zip((0..).step_by(PAGE_BYTES)) {
+            let (first_head, _) = split_slot(page).ok_or_else(foreign)?;
+            let slot_bytes = SLOT_BYTES - usize::from(first_head >> LENGTH_BITS & 0xF) * SLOT_UNIT_BYTES;
+            for (bytes, slot) in page.chunks(slot_bytes).zip((start..).step_by(slot_bytes)) {
+                let (head, content) = split_slot(bytes).ok_or_else(foreign)?;
+                if !content.is_empty() {
+                    saved.slots.claim(slot, slot_bytes);
+                    saved.inherit(slot, head, content, &mut left).ok_or_else(foreign)?;
                 }
             }
-            saved.slot_count = saved.slot_count.max(slot + 1);
+            saved.clear_if_unused(start);
         }
         if left.header.is_none() {
             saved.save_header(client, client);
         }
         Ok((saved, left))
+    }
+
+    /// `None` if this release cannot read the slot.
+    fn inherit(&mut self, slot: usize, head: u16, content: &[u8], left: &mut Inheritance) -> Option<()> {
+        if slot == 0 {
+            let header = rkyv::from_bytes::<Header, rancor::Failure>(content).ok();
+            left.header = Some(header.filter(|header| header.version == VERSION)?);
+        } else if slot <= USERS_MAX * SLOT_BYTES {
+            left.users.push(rkyv::from_bytes::<_, rancor::Failure>(content).ok()?);
+        } else if self.slots.size_of(slot) < SLOT_BYTES {
+            left.nodes.dormant.push(slot);
+        } else if head & IS_QUEUED != 0 {
+            let layout = if head & HAS_TABLE == 0 { Layout::Plain } else { Layout::WithTable };
+            left.queued.push((slot, read_archive(content, layout)?));
+        } else if head & IS_SPLIT != 0 {
+            let (directory, name) = content.split_first_chunk()?;
+            self.splits.insert(NodeId(u64::from_le_bytes(*directory)), (str::from_utf8(name).ok()?.to_owned(), slot));
+        } else {
+            left.nodes.records.push((slot, rkyv::from_bytes::<_, rancor::Failure>(content).ok()?));
+        }
+        Some(())
     }
 
     pub(super) fn save_header(&self, holder: ClientId, client: ClientId) {
@@ -228,16 +257,58 @@ impl SavedNodes {
     }
 
     pub(super) fn allocate(&mut self) -> usize {
-        self.free_slots.pop().unwrap_or_else(|| {
-            self.slot_count += 1;
-            self.slot_count - 1
-        })
+        self.slots.allocate(SLOT_BYTES)
     }
 
-    /// Budget: one system call.
-    pub(super) fn save(&self, slot: usize, record: &Record) {
-        let buffer = Vec::with_capacity(SLOT_BYTES);
-        self.write(slot, &rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, buffer).expect(OUT_OF_MEMORY));
+    /// Returns the slot that the node has now. Budget: one system call, and two if it was dormant.
+    pub(super) fn save(&mut self, slot: usize, record: &Record) -> usize {
+        let archive = rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, Vec::with_capacity(SLOT_BYTES));
+        self.replace(slot, SLOT_BYTES, &archive.expect(OUT_OF_MEMORY))
+    }
+
+    /// Returns the slot that the node has now; `None` if that would be no shorter.
+    pub(super) fn save_dormant(&mut self, slot: usize, node: &Dormant) -> Option<usize> {
+        let packed = node.pack()?;
+        let slot_bytes = (2 + packed.len()).next_multiple_of(SLOT_UNIT_BYTES).max(SLOT_BYTES_MIN);
+        (slot_bytes < SLOT_BYTES).then(|| self.replace(slot, slot_bytes, &packed))
+    }
+
+    pub(super) fn load_dormant(&self, slot: usize) -> Dormant {
+        let mut bytes = [0; SLOT_BYTES];
+        let count = self.file.read_at(&mut bytes[..self.slots.size_of(slot)], slot as u64).unwrap_or(0);
+        split_slot(&bytes[..count])
+            .and_then(|(_, packed)| Dormant::unpack(packed))
+            .expect("only the mount writes its file")
+    }
+
+    fn replace(&mut self, old: usize, slot_bytes: usize, content: &[u8]) -> usize {
+        let slot = if self.slots.size_of(old) == slot_bytes { old } else { self.slots.allocate(slot_bytes) };
+        self.write(slot, content);
+        if slot != old {
+            self.free(old);
+        }
+        slot
+    }
+
+    /// The name after which the listings of a directory are split.
+    pub(super) fn split_of(&self, directory: NodeId) -> Option<&str> {
+        self.splits.get(&directory).map(|(name, _)| name.as_str())
+    }
+
+    /// Sets that name, unless the directory has one. Returns the one that holds.
+    pub(super) fn split_after(&mut self, directory: NodeId, name: &str) -> &str {
+        if !self.splits.contains_key(&directory) {
+            let slot = self.allocate();
+            self.write_with(IS_SPLIT, slot, &[&directory.0.to_le_bytes(), name.as_bytes()].concat());
+            self.splits.insert(directory, (name.to_owned(), slot));
+        }
+        &self.splits[&directory].0
+    }
+
+    pub(super) fn forget_split(&mut self, directory: NodeId) {
+        if let Some((_, slot)) = self.splits.remove(&directory) {
+            self.free(slot);
+        }
     }
 
     /// Saves a change in the slot that it has, or in a new one. Returns that slot; `None` if it is too long for one.
@@ -251,12 +322,21 @@ impl SavedNodes {
 
     pub(super) fn save_user(&self, index: usize, user: UserClient) {
         assert!(index < USERS_MAX);
-        self.write(1 + index, &rkyv::to_bytes::<rancor::Failure>(&user).expect(OUT_OF_MEMORY));
+        self.write((1 + index) * SLOT_BYTES, &rkyv::to_bytes::<rancor::Failure>(&user).expect(OUT_OF_MEMORY));
     }
 
     pub(super) fn free(&mut self, slot: usize) {
         self.write(slot, &[]);
-        self.free_slots.push(slot);
+        self.slots.free(slot);
+        self.clear_if_unused(slot - slot % PAGE_BYTES);
+    }
+
+    /// Afterwards the page takes no memory, and can have slots of any size.
+    fn clear_if_unused(&self, page_start: usize) {
+        if self.slots.size_of(page_start) == 0 {
+            let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            fallocate(&self.file, mode, page_start as u64, PAGE_BYTES as u64).expect(OUT_OF_MEMORY);
+        }
     }
 
     fn write(&self, slot: usize, archive: &[u8]) {
@@ -264,10 +344,19 @@ impl SavedNodes {
     }
 
     fn write_with(&self, flags: u16, slot: usize, archive: &[u8]) {
-        let bytes = [&(archive.len() as u16 | flags).to_le_bytes(), archive].concat();
-        assert!(bytes.len() <= SLOT_BYTES);
-        self.file.write_all_at(&bytes, (slot * SLOT_BYTES) as u64).expect(OUT_OF_MEMORY);
+        let slot_bytes = self.slots.size_of(slot);
+        let missing_units = ((SLOT_BYTES - slot_bytes) / SLOT_UNIT_BYTES) as u16;
+        let bytes = [&(flags | missing_units << LENGTH_BITS | archive.len() as u16).to_le_bytes(), archive].concat();
+        assert!(bytes.len() <= slot_bytes);
+        self.file.write_all_at(&bytes, slot as u64).expect(OUT_OF_MEMORY);
     }
+}
+
+/// The head and the content of a slot. The end of the file may cut a free slot anywhere.
+fn split_slot(bytes: &[u8]) -> Option<(u16, &[u8])> {
+    let (head, rest) = bytes.split_first_chunk().unwrap_or((&[0; 2], &[]));
+    let head = u16::from_le_bytes(*head);
+    Some((head, rest.get(..usize::from(head % (1 << LENGTH_BITS)))?))
 }
 
 const OUT_OF_MEMORY: &str = "saving a node fails only when memory runs out";

@@ -145,7 +145,7 @@ impl Vfs {
         for (index, queued) in run.iter().enumerate() {
             Box::pin(self.send_until_done(queued, &run[index + 1..])).await;
             let slot = self.queue().finish_first();
-            self.nodes.lock().saved.free(slot);
+            self.nodes.lock().saved().free(slot);
             self.write_back.changed.notify_waiters();
         }
     }

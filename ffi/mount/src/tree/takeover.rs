@@ -70,7 +70,7 @@ impl Node {
 impl Nodes {
     /// The nodes with a saved draft, and the numbers of these.
     pub(super) fn saved_drafts(&self) -> BTreeMap<NodeId, u64> {
-        self.all().filter_map(|node| Some((node.record.id, node.record.saved_as?))).collect()
+        self.table().awake().filter_map(|node| Some((node.record.id, node.record.saved_as?))).collect()
     }
 }
 

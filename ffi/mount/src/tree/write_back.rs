@@ -245,7 +245,7 @@ impl Vfs {
                 return Ok(None);
             }
             let (queued, slot) = queue.rename_newest(path);
-            self.nodes.lock().saved.save_queued(&queued, Some(slot)).expect("a plain path fits");
+            self.nodes.lock().saved().save_queued(&queued, Some(slot)).expect("a plain path fits");
         }
         self.note_change(path);
         file.tracked()?.follow_rename(path.to_owned(), false).await;
@@ -275,7 +275,7 @@ impl Vfs {
             _ => 0,
         };
         let can_join = queue.covers(path, now) && queue.has_room_for(bytes);
-        let Some(slot) = can_join.then(|| nodes.saved.save_queued(&queued, None)).flatten() else {
+        let Some(slot) = can_join.then(|| nodes.saved().save_queued(&queued, None)).flatten() else {
             return false;
         };
         if let Change::Publish(id) = queued.change {
@@ -344,11 +344,7 @@ impl Vfs {
         let Some(lease) = self.queue().lease_number() else { return Ok(()) };
         self.wait_for_path(path).await?;
         // Drafts first: one that is published meanwhile would be in neither list.
-        let mut names: HashSet<_> = {
-            let nodes = self.nodes.lock();
-            let is_draft = |child: &NodeId| nodes.get(*child).is_ok_and(|node| node.record.is_private);
-            nodes.get(id)?.children.iter().filter(|(_, child)| is_draft(child)).map(|(name, _)| name.clone()).collect()
-        };
+        let mut names: HashSet<_> = self.nodes.lock().drafts_in(id).map(|(name, _)| name.to_owned()).collect();
         let mut published = self.client().list_from(path, "", Some(KNOWN_NAMES_MAX as u64 + 1))?;
         while let Some(info) = published.next().await.transpose()? {
             names.insert(info.path);

@@ -2,6 +2,8 @@
 
 pyarrow asks S3 for many column chunks at once, but a Python file for one after the other, so each would wait for the under-store. Once
 a read has waited, the footer tells which columns it was for, and the workers fetch these in the row groups that follow.
+
+The client's own read-ahead cannot do that: it sees only offsets, and these ranges follow from the footer.
 """
 
 import bisect

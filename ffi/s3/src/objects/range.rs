@@ -3,8 +3,6 @@
 use citius_client::{AsyncFile, Error, ReadBytes};
 use core::ops::Range;
 
-/// Bytes that workers fetch ahead of the reader. They go on with these if it gives up.
-const WINDOW_BYTES: u64 = 32 << 20;
 /// Bytes of one view. They are verified at their first use, without a pause for other tasks.
 const VIEW_BYTES_MAX: u64 = 2 << 20;
 /// The first piece of a long range is short, so that it arrives early.
@@ -15,8 +13,7 @@ pub(crate) struct RangeReader {
     file: AsyncFile,
     block_bytes: u64,
     rest: Range<u64>,
-    /// `None` until a piece was copied.
-    fetched_until: Option<u64>,
+    has_copied: bool,
     /// The last block that could not be mapped.
     uncached_block: Option<u64>,
 }
@@ -29,7 +26,7 @@ impl RangeReader {
             file,
             block_bytes: info.block_bytes.into(),
             rest: range.start..range.end.min(info.length),
-            fetched_until: None,
+            has_copied: false,
             uncached_block: None,
         }
     }
@@ -52,22 +49,11 @@ impl RangeReader {
             }
             self.uncached_block = block;
         }
-        let length = match self.fetched_until {
-            _ if self.remaining() <= copied_bytes_max as u64 => self.remaining() as usize,
-            None => copied_bytes_max.min(FIRST_PIECE_BYTES_MAX),
-            Some(_) => copied_bytes_max,
-        };
-        self.fetch_ahead(offset + length as u64);
-        let piece = self.file.read_piece(offset, length).await?;
+        let is_first = !core::mem::replace(&mut self.has_copied, true);
+        let is_long = self.remaining() > copied_bytes_max as u64;
+        let length = if is_first && is_long { copied_bytes_max.min(FIRST_PIECE_BYTES_MAX) } else { copied_bytes_max };
+        let piece = self.file.read_piece(self.rest.clone(), length).await?;
         self.rest.start += piece.len() as u64;
         Ok(ReadBytes::Copied(piece))
-    }
-
-    /// Under-stores bill each request, so the window moves in large steps.
-    fn fetch_ahead(&mut self, position: u64) {
-        let start = self.fetched_until.unwrap_or_default().max(position);
-        if start - position <= WINDOW_BYTES * 3 / 4 {
-            self.file.read_ahead(start..*self.fetched_until.insert(self.rest.end.min(position + WINDOW_BYTES)));
-        }
     }
 }

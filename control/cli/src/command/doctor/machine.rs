@@ -182,7 +182,7 @@ fn locked_memory(machine: &Machine) -> Finding {
     let fact = Finding::new("locked-memory", format!("at most {}", human_bytes(bytes)));
     if bytes < LOCKED_BYTES_MIN {
         let fix = "`sudo prlimit --pid $$ --memlock=unlimited`, or LimitMEMLOCK in a systemd unit";
-        return fact.problem(Note, "some shards may have to use epoll", fix);
+        return fact.problem(Note, "shards may have to use epoll, or to run without glommio", fix);
     }
     fact
 }

@@ -32,7 +32,7 @@ pub(super) fn machine(home: Option<&Path>) -> Machine {
         cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         clock_source: read("/sys/devices/system/clocksource/clocksource0/current_clocksource"),
         memory_bytes: bytes(system.totalram),
-        cgroup_bytes_max: cgroup_bytes_max(),
+        cgroup_bytes_max: crate::memory::cgroup_limit(),
         swap_bytes: bytes(system.totalswap),
         backing: Grant::take(BackingChoice::Best, PAGE_BYTES as u64).map_or(Backing::Small, |grant| grant.backing),
         hugepages_total: read("/proc/sys/vm/nr_hugepages").unwrap_or(0),
@@ -45,13 +45,6 @@ pub(super) fn machine(home: Option<&Path>) -> Machine {
 
 fn read<T: std::str::FromStr>(path: impl AsRef<Path>) -> Option<T> {
     std::fs::read_to_string(path).ok()?.trim().parse().ok()
-}
-
-/// The lowest memory limit of this process's control group (version 2) and those above it.
-fn cgroup_bytes_max() -> Option<u64> {
-    let groups: String = read("/proc/self/cgroup")?;
-    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
-    own.ancestors().filter_map(|group| read(Path::new("/sys/fs/cgroup").join(group).join("memory.max"))).min()
 }
 
 /// Measures the file system in which the home is or would be, and leaves nothing in it.

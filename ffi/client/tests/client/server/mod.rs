@@ -423,6 +423,7 @@ impl Session<'_> {
             // This worker never needs its memory back.
             Kind::Recall => reply!(citius_wire::Recall, Err(Failure::new(Status::Unsupported, "no recalls"))),
             Kind::Counters => reply!(citius_wire::CountersRequest, Ok(citius_wire::Counters::default())),
+            Kind::ReadAhead => reply!(citius_wire::ReadAhead, Ok(Done {})),
             Kind::Free => reply!(Free, Ok(Freed { bytes: 10 })),
             Kind::Resident => reply!(Resident, self.resident(&head.read::<Resident>().unwrap())),
             kind => panic!("unexpected {kind:?}"),

@@ -15,7 +15,7 @@ const TASKS_MAX: usize = 3;
 
 /// The queue of blocks to map.
 #[derive(Default)]
-pub(crate) struct Readahead(Mutex<State>);
+pub(crate) struct MapQueue(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -28,7 +28,7 @@ struct Job {
     index: u32,
 }
 
-impl Readahead {
+impl MapQueue {
     /// Queues a block for mapping, unless the queue is full.
     pub(crate) fn push(self: &Arc<Self>, file: &Arc<FileState>, index: u32) {
         let mut state = self.0.lock();

@@ -1,0 +1,130 @@
+//! Chooses how to read a block that is not mapped, from the access pattern so far.
+//!
+//! A block can be mapped only once its worker holds all of it, and most of it may still be in the under-store.
+//! Therefore the amount fetched beyond the request is proportional to the amount read: the rest of a block is fetched
+//! once a quarter of it was read. For sequential reads an eighth is enough.
+//! Random reads, and reads of only the start of a file, thus fetch little that they do not use.
+
+use citius_wire::units::wastes_pages;
+
+/// Bytes read at once, or sequentially, from which on mapping is worthwhile.
+pub(crate) const MAP_BYTES_MIN: u64 = 256 << 10;
+/// Reads of one block from which on mapping is worthwhile.
+const MAP_READS_MIN: u32 = 4;
+/// The rest of a block is fetched when one part in this many was read.
+const COMPLETE_DIVISOR: u64 = 4;
+/// The same for sequential reads, from the second one on. Until then the store is nearly idle.
+const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
+
+/// Reads from which on a small file is worth a page of its own.
+const SMALL_FILE_READS_MIN: u32 = 256;
+
+/// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to whole pages of its own.
+pub(crate) fn wastes_memory(first_block_bytes: u32, reads: u32) -> bool {
+    wastes_pages(first_block_bytes as usize) && reads < SMALL_FILE_READS_MIN
+}
+
+/// The facts that decide how one block is read.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BlockRead {
+    /// Length of the block.
+    pub(crate) block_bytes: u64,
+    /// Bytes to read from the block now.
+    pub(crate) length: u64,
+    /// The length of the sequence that the read continues, or 0.
+    pub(crate) sequence_bytes: u64,
+    /// Requests to the worker for this block so far, including this one.
+    pub(crate) reads: u32,
+    /// Bytes that they requested.
+    pub(crate) read_bytes: u64,
+}
+
+/// How to read a block that is not mapped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadMethod {
+    /// Read through the socket.
+    Inline,
+    /// Map the block if its worker holds all of it; otherwise read through the socket.
+    MapIfComplete {
+        /// Whether to have the rest of the block fetched in the background.
+        completes: bool,
+    },
+    /// Have the worker complete the block, wait for that, and map it.
+    CompleteAndMap,
+}
+
+impl BlockRead {
+    /// Chooses the method.
+    pub(crate) fn read_method(&self) -> ReadMethod {
+        let fetch_bytes_min = self.block_bytes.div_ceil(COMPLETE_DIVISOR);
+        let run_bytes = self.sequence_bytes.max(self.length);
+        // Mapping a small file, or a short last block, does not pay if it is read only once.
+        let is_large = run_bytes >= MAP_BYTES_MIN && self.block_bytes >= MAP_BYTES_MIN;
+        if !is_large && self.reads < MAP_READS_MIN {
+            return ReadMethod::Inline;
+        }
+        let is_long_sequence = self.sequence_bytes >= self.block_bytes.div_ceil(SEQUENTIAL_COMPLETE_DIVISOR);
+        if is_long_sequence || self.length >= fetch_bytes_min {
+            return ReadMethod::CompleteAndMap;
+        }
+        // Repeated for every further quarter, in case the earlier fetch was lost.
+        let completes = self.read_bytes / fetch_bytes_min > (self.read_bytes - self.length) / fetch_bytes_min;
+        // Other readers may have completed the block since. Asking before every read would cost a message each time.
+        if completes || self.reads.is_power_of_two() {
+            ReadMethod::MapIfComplete { completes }
+        } else {
+            ReadMethod::Inline
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BLOCK: u64 = 64 << 20;
+    const MIB: u64 = 1 << 20;
+
+    /// Reads `length` bytes at a time from one block, and returns the methods other than inline, by number of the read.
+    fn methods(length: u64, reads: u32, is_sequential: bool) -> Vec<(u32, ReadMethod)> {
+        let pattern = |read: u32| BlockRead {
+            block_bytes: BLOCK,
+            length,
+            sequence_bytes: if is_sequential && read > 1 { u64::from(read) * length } else { 0 },
+            reads: read,
+            read_bytes: u64::from(read) * length,
+        };
+        (1..=reads)
+            .map(|read| (read, pattern(read).read_method()))
+            .filter(|(_, method)| *method != ReadMethod::Inline)
+            .collect()
+    }
+
+    #[test]
+    fn random_reads_complete_a_block_in_proportion_to_bytes_read() {
+        let probe = |read| (read, ReadMethod::MapIfComplete { completes: false });
+        assert_eq!(methods(4096, 20, false), [probe(4), probe(8), probe(16)]);
+        let completes = |read| (read, ReadMethod::MapIfComplete { completes: true });
+        assert_eq!(methods(MIB, 17, false), [probe(1), probe(2), probe(4), probe(8), completes(16)]);
+        assert_eq!(methods(16 * MIB, 1, false), [(1, ReadMethod::CompleteAndMap)]);
+    }
+
+    #[test]
+    fn sequential_reads_complete_their_block_after_an_eighth() {
+        let probe = |read| (read, ReadMethod::MapIfComplete { completes: false });
+        let last = (8, ReadMethod::CompleteAndMap);
+        assert_eq!(methods(MIB, 8, true), [probe(1), probe(2), probe(4), last]);
+        assert_eq!(
+            methods(8 * MIB, 1, true),
+            [(1, ReadMethod::MapIfComplete { completes: false })],
+            "one read is no sequence"
+        );
+    }
+
+    #[test]
+    fn small_files_are_mapped_only_when_read_repeatedly() {
+        let pattern = |reads| BlockRead { block_bytes: 5000, length: 5000, reads, ..BlockRead::default() };
+        assert_eq!(pattern(1).read_method(), ReadMethod::Inline);
+        assert_eq!(pattern(4).read_method(), ReadMethod::CompleteAndMap);
+    }
+}

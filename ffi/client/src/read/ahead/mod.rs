@@ -1,0 +1,125 @@
+//! Read-ahead within a file, for every interface. Workers guess nothing, because a shard sees only its own blocks.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `pattern` | decides which bytes are fetched ahead (pure) |
+//! | `method` | decides whether a reader on the worker's host waits for its whole block, and maps it (pure) |
+//! | `map_queue` | maps the blocks that lie ahead, in the background |
+//!
+//! Failures are left to the reads that follow.
+//!
+//! Budget: a read of mapped, verified bytes costs nothing here. Any other takes one lock, and a long sequence sends one
+//! request for each 16 MiB.
+
+pub(crate) mod map_queue;
+pub(crate) mod method;
+mod pattern;
+
+pub(crate) use pattern::{Outlook, Pattern};
+
+use crate::mapped::mapping::Touch;
+use crate::read::dispatch::{ShardRequest, Tracked, dispatch};
+use crate::read::file::{AsyncFile, FileState};
+use crate::read::shard_requests::{LoadRequest, ReadAheadRequest};
+use crate::read::version::Version;
+use citius_wire::units::GRAIN_BYTES;
+use citius_wire::{LoadReason, Persistence, ReadType};
+use core::ops::Range;
+use std::sync::Arc;
+
+/// A window takes at most one of this many parts of the workers' memory.
+const MEMORY_PARTS: u64 = 4;
+
+impl AsyncFile {
+    /// Has the workers fetch a range of bytes in the background, if the read type caches. It is for callers that know
+    /// the format of the file. Errors are left to the read that follows.
+    pub fn read_ahead(&self, range: Range<u64>) {
+        self.0.fetch_range(self.0.current(), range);
+    }
+}
+
+impl FileState {
+    /// Records a read within one block, and fetches ahead of it. Returns the length of the sequence that it continues,
+    /// or 0.
+    pub(crate) fn note_read(self: &Arc<Self>, version: &Version, read: &Range<u64>, outlook: Outlook) -> u64 {
+        if version.read_type == ReadType::NoCache || read.end - read.start == version.info.length {
+            return 0;
+        }
+        let index = version.block_index(read.start);
+        let blocks_ahead = u64::from(self.client.config.readahead_blocks);
+        let horizon = (u64::from(index) + 1 + blocks_ahead) * u64::from(version.info.block_bytes);
+        // The first read of a client comes before its first ring.
+        let horizon = match self.client.memory_bytes() {
+            0 => horizon,
+            memory_bytes => horizon.min(read.end + memory_bytes / MEMORY_PARTS),
+        };
+        let mut pattern = self.pattern.lock();
+        let forecast = pattern.record(read, outlook, horizon);
+        let is_remote_miss = forecast.sequence_bytes == 0 && version.may_prefetch && !version.is_mapped(index);
+        let wants_block = is_remote_miss && pattern.record_miss(read.start, index, version.info.length);
+        drop(pattern);
+        if wants_block {
+            self.send_in_background(vec![Tracked::new(LoadRequest::at_owner(index, LoadReason::Speculative))]);
+        }
+        if !forecast.ahead.is_empty() {
+            // The receiver of a stream may be slow, and a mapping keeps its block in memory.
+            if !matches!(outlook, Outlook::StreamedUntil(_)) {
+                self.map_blocks(version, index + 1, forecast.ahead.end);
+            }
+            self.fetch_range(version, forecast.ahead);
+        }
+        forecast.sequence_bytes
+    }
+
+    /// The same after a read from mapped memory. Only the first read of each grain is seen, so it stands for the grain.
+    #[inline]
+    pub(crate) fn note_mapped_read(self: &Arc<Self>, version: &Version, read: Range<u64>, touch: Touch) {
+        if touch == Touch::First {
+            let grain = GRAIN_BYTES as u64;
+            self.note_read(version, &(read.start / grain * grain..read.end.next_multiple_of(grain)), Outlook::Unknown);
+        }
+    }
+
+    /// Maps the blocks from `first` on that end by the offset `end`. For the blocks of other hosts that makes extra
+    /// copies.
+    fn map_blocks(self: &Arc<Self>, version: &Version, first: u32, end: u64) {
+        let routes = self.client.rings.newest();
+        if !self.client.config.map || routes.as_ref().is_some_and(|routes| routes.local_member().is_none()) {
+            return;
+        }
+        let beyond = if end >= version.info.length { version.block_count() } else { version.block_index(end) };
+        for index in (first..beyond).filter(|index| !version.is_mapped(*index)) {
+            // A short last block is not worth mapping, but without it this host would not have the whole file.
+            let is_copy = || routes.as_ref().is_some_and(|routes| version.local_copier(routes, index).is_some());
+            if u64::from(version.block_length(index)) >= method::MAP_BYTES_MIN || is_copy() {
+                self.client.map_queue.push(self, index);
+            }
+        }
+    }
+
+    fn fetch_range(self: &Arc<Self>, version: &Version, range: Range<u64>) {
+        if version.read_type == ReadType::NoCache || version.info.persistence == Persistence::MemoryOnly {
+            return;
+        }
+        let mut requests = Vec::new();
+        let mut offset = range.start;
+        while offset < range.end.min(version.info.length) {
+            let index = version.block_index(offset);
+            let length = (version.block_end(offset).min(range.end) - offset) as u32;
+            if !version.is_mapped(index) {
+                requests.push(Tracked::new(ReadAheadRequest { index, offset, length }));
+            }
+            offset += u64::from(length);
+        }
+        self.send_in_background(requests);
+    }
+
+    fn send_in_background<R: ShardRequest + 'static>(self: &Arc<Self>, requests: Vec<Tracked<R>>) {
+        if requests.is_empty() {
+            return;
+        }
+        let file = Arc::clone(self);
+        let send = async move { drop(dispatch(&file.client, file.current(), requests, file.client.deadline()).await) };
+        drop(self.client.config.runtime.spawn(Box::pin(send)));
+    }
+}

@@ -1,0 +1,187 @@
+//! Tells from the reads of an open file what will be read next. Pure.
+//!
+//! | the reads | what is fetched |
+//! |---|---|
+//! | follow each other | a window that grows with the sequence |
+//! | belong to a range whose end is known | a window within that range |
+//! | jump back and forth | each block that they touch |
+
+use core::ops::Range;
+use std::collections::{BTreeSet, VecDeque};
+
+/// The window moves in steps, because under-stores bill each request. The longest is a worker's largest request.
+const STEP_BYTES_MIN: u64 = 256 << 10;
+const STEP_BYTES_MAX: u64 = 16 << 20;
+/// A sequence of fewer reads may be a single page fault, so its window is only as long as itself.
+const STEADY_READS_MIN: u64 = 5;
+/// The window of a steady sequence is twice its length, and at least this.
+const STEADY_WINDOW_BYTES_MIN: u64 = 1 << 20;
+/// A steady sequence of this length is probably a scan. Its window is 16 times its length.
+const SCAN_BYTES_MIN: u64 = 8 << 20;
+/// The window in a range that is streamed. Workers go on fetching it if the receiver gives up.
+const STREAM_WINDOW_BYTES: u64 = 32 << 20;
+/// Sequences of one file that are followed.
+const SEQUENCES_MAX: usize = 8;
+/// The requests of a POSIX mount overtake each other: by this many requests, and by at most this many bytes.
+const REORDERED_READS_MAX: u64 = 4;
+const REORDERED_BYTES_MAX: u64 = 4 << 20;
+/// Reads are random after this many jumps back over a quarter of the file. Shuffled records get there after about 30
+/// reads, and a scan of some columns never does.
+const JUMPS_BACK_MIN: u32 = 8;
+
+/// The caller's knowledge of the bytes that follow a read.
+#[derive(Clone, Copy)]
+pub(crate) enum Outlook {
+    Unknown,
+    /// The same call needs them up to this offset.
+    NeededUntil(u64),
+    /// They are streamed up to this offset, and no further.
+    StreamedUntil(u64),
+}
+
+/// The conclusion from one read.
+pub(super) struct Forecast {
+    /// The bytes to fetch now; mostly none.
+    pub(super) ahead: Range<u64>,
+    /// The length of the sequence that the read continues, with that read; 0 if it continues none.
+    pub(super) sequence_bytes: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Pattern {
+    /// The latest first.
+    sequences: VecDeque<Sequence>,
+    last_miss: u64,
+    misses: u64,
+    jumps_back: u32,
+    /// The blocks that were fetched for random reads. Each is fetched once, or a file that is larger than the cache
+    /// would cost a block for each read.
+    fetched_blocks: BTreeSet<u32>,
+}
+
+struct Sequence {
+    span: Range<u64>,
+    reads: u64,
+    read_bytes: u64,
+    fetched_until: u64,
+    /// The end of the last call. Its reads of further blocks do not show that the program reads on.
+    needed_until: u64,
+}
+
+impl Pattern {
+    /// Records a read. Nothing is fetched beyond the offset `horizon`.
+    pub(super) fn record(&mut self, read: &Range<u64>, outlook: Outlook, horizon: u64) -> Forecast {
+        let slack = (REORDERED_READS_MAX * (read.end - read.start)).min(REORDERED_BYTES_MAX);
+        let is_near = |known: &Sequence| read.start <= known.span.end + slack && known.span.end <= read.end + slack;
+        let found = self.sequences.iter().position(is_near).and_then(|at| self.sequences.remove(at));
+        let mut sequence = found.unwrap_or(Sequence {
+            span: read.start..read.start,
+            reads: 0,
+            read_bytes: 0,
+            fetched_until: 0,
+            needed_until: 0,
+        });
+        let forecast = sequence.advance(read, outlook, horizon);
+        self.sequences.truncate(SEQUENCES_MAX - 1);
+        self.sequences.push_front(sequence);
+        forecast
+    }
+
+    /// Records a read outside any sequence that has to ask a worker. Returns whether to fetch all of its block.
+    pub(super) fn record_miss(&mut self, offset: u64, block: u32, file_bytes: u64) -> bool {
+        self.misses += 1;
+        let is_jump_back = offset + file_bytes / 4 < core::mem::replace(&mut self.last_miss, offset);
+        self.jumps_back = self.jumps_back.saturating_add(is_jump_back.into());
+        // By then the misses have cost as many requests as the whole file would.
+        let are_many = self.misses >= file_bytes / STEP_BYTES_MAX;
+        self.jumps_back >= JUMPS_BACK_MIN && are_many && self.fetched_blocks.insert(block)
+    }
+}
+
+impl Sequence {
+    fn advance(&mut self, read: &Range<u64>, outlook: Outlook, horizon: u64) -> Forecast {
+        // A read that is repeated counts once.
+        if read.end != self.span.end {
+            self.reads += u64::from(read.start != self.span.end || read.end > self.needed_until);
+            self.read_bytes += read.end - read.start;
+        }
+        self.span = self.span.start.min(read.start)..self.span.end.max(read.end);
+        if let Outlook::NeededUntil(end) = outlook {
+            self.needed_until = end;
+        }
+        let length = self.span.end - self.span.start;
+        let is_dense = self.read_bytes >= length - length / 4;
+        let sequence_bytes = if self.reads > 1 && is_dense { length } else { 0 };
+        let guessed = match sequence_bytes {
+            0 => 0,
+            _ if self.reads < STEADY_READS_MIN => {
+                self.window_end(length.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX), horizon)
+            }
+            1..SCAN_BYTES_MIN => self.window_end((2 * length).max(STEADY_WINDOW_BYTES_MIN), horizon),
+            _ => self.window_end(length.saturating_mul(16), horizon),
+        };
+        let end = match outlook {
+            Outlook::Unknown => guessed,
+            Outlook::NeededUntil(end) => guessed.max(end.min(horizon)),
+            Outlook::StreamedUntil(end) => self.window_end(STREAM_WINDOW_BYTES, horizon).min(end),
+        };
+        let ahead = self.fetched_until.max(self.span.end)..end;
+        self.fetched_until = self.fetched_until.max(end);
+        Forecast { ahead, sequence_bytes }
+    }
+
+    fn window_end(&self, wanted_bytes: u64, horizon: u64) -> u64 {
+        let window = wanted_bytes.min(horizon.saturating_sub(self.span.end));
+        let step = (window / 4).next_power_of_two().clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        (self.span.end + window) / step * step
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// The fetches for reads of 1 MiB, in MiB.
+    fn fetches(offsets_mib: impl Iterator<Item = u64>, outlook: Outlook) -> Vec<Range<u64>> {
+        let mut pattern = Pattern::default();
+        let all = offsets_mib.map(|at| pattern.record(&(at * MIB..(at + 1) * MIB), outlook, (at + 256) * MIB).ahead);
+        all.filter(|ahead| !ahead.is_empty()).map(|ahead| ahead.start / MIB..ahead.end / MIB).collect()
+    }
+
+    #[test]
+    fn a_reordered_sequence_among_other_reads_is_fetched_once_in_few_steps() {
+        let fetched = fetches((0..1000).flat_map(|at| [at ^ 1, 5000 + 100 * at]), Outlook::Unknown);
+        assert!(fetched.len() < 100 && fetched.windows(2).all(|pair| pair[0].end == pair[1].start));
+        assert!((1064..=1256).contains(&fetched[fetched.len() - 1].end));
+    }
+
+    #[test]
+    fn short_sequences_fetch_no_more_than_they_have_read_and_strides_nothing() {
+        assert_eq!(fetches([0, 1, 50, 51, 100].into_iter(), Outlook::Unknown), [2..4, 52..54]);
+        assert_eq!(fetches((0..100).step_by(2), Outlook::Unknown), []);
+    }
+
+    #[test]
+    fn one_call_over_many_blocks_is_no_sequence() {
+        assert_eq!(fetches(0..300, Outlook::NeededUntil(300 * MIB)).pop(), Some(299..300));
+    }
+
+    #[test]
+    fn a_stream_is_fetched_from_its_first_read_and_only_to_its_end() {
+        assert_eq!(fetches(0..45, Outlook::StreamedUntil(45 * MIB)), [1..32, 32..40, 40..45]);
+    }
+
+    #[test]
+    fn only_many_random_misses_fetch_their_blocks() {
+        let fetching = |file_mib: u64, offset_mib: fn(u64) -> u64| {
+            let mut pattern = Pattern::default();
+            let mut record = |at: u64| pattern.record_miss(at * MIB, (at / 64) as u32, file_mib * MIB);
+            (0..200).filter(|read| record(offset_mib(*read) % file_mib)).collect::<Vec<_>>()
+        };
+        assert!(matches!(fetching(256, |read| read * 97)[..], [16..40, _, _, 16..40]));
+        assert_eq!(fetching(256, |read| read ^ 7), [0; 0], "eight threads scan a column");
+        assert_eq!(fetching(25_600, |read| read * 9700), [0; 0], "a few lookups in a large file");
+    }
+}

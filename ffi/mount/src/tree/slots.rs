@@ -1,0 +1,61 @@
+//! Divides the pages of the saved file into slots. All slots of a page have the same size. Pure.
+
+use std::collections::BTreeSet;
+
+pub(super) const PAGE_BYTES: usize = 4096;
+/// A page has at most as many slots as `Page::used` has bits.
+pub(super) const SLOT_BYTES_MIN: usize = PAGE_BYTES / u64::BITS as usize;
+
+/// A slot is named by its offset in the file.
+#[derive(Default)]
+pub(super) struct Slots {
+    pages: Vec<Page>,
+    /// The pages that have a free slot, by the size of their slots. Empty pages have the size 0.
+    with_room: BTreeSet<(usize, usize)>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Page {
+    slot_bytes: usize,
+    used: u64,
+}
+
+impl Slots {
+    pub(super) fn allocate(&mut self, slot_bytes: usize) -> usize {
+        let first_with = |size| self.with_room.range((size, 0)..(size + 1, 0)).next().map(|(_, number)| *number);
+        let number = first_with(slot_bytes).or_else(|| first_with(0)).unwrap_or(self.pages.len());
+        let index = self.pages.get(number).map_or(0, |page| page.used.trailing_ones() as usize);
+        let slot = number * PAGE_BYTES + index * slot_bytes;
+        self.claim(slot, slot_bytes);
+        slot
+    }
+
+    /// Marks a given slot as used.
+    pub(super) fn claim(&mut self, slot: usize, slot_bytes: usize) {
+        let number = slot / PAGE_BYTES;
+        while self.pages.len() <= number {
+            self.with_room.insert((0, self.pages.len()));
+            self.pages.push(Page::default());
+        }
+        self.set(number, Page { slot_bytes, used: self.pages[number].used | 1 << (slot % PAGE_BYTES / slot_bytes) });
+    }
+
+    pub(super) fn free(&mut self, slot: usize) {
+        let mut page = self.pages[slot / PAGE_BYTES];
+        page.used &= !(1 << (slot % PAGE_BYTES / page.slot_bytes));
+        self.set(slot / PAGE_BYTES, if page.used == 0 { Page::default() } else { page });
+    }
+
+    /// 0 if its page is empty.
+    pub(super) fn size_of(&self, slot: usize) -> usize {
+        self.pages.get(slot / PAGE_BYTES).map_or(0, |page| page.slot_bytes)
+    }
+
+    fn set(&mut self, number: usize, page: Page) {
+        self.with_room.remove(&(self.pages[number].slot_bytes, number));
+        if (page.used.count_ones() as usize + 1) * page.slot_bytes <= PAGE_BYTES {
+            self.with_room.insert((page.slot_bytes, number));
+        }
+        self.pages[number] = page;
+    }
+}

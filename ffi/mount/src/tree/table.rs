@@ -1,0 +1,106 @@
+//! The nodes by their ids. Only the newest and those in use are *awake*, at about 1.5 KB each. The others are
+//! [dormant](super::dormant): they exist only in the saved file, and any access wakes them.
+//!
+//! Budget: about 200 bytes for a dormant node with a short name. Waking it takes one system call, and two more if it
+//! changes.
+
+use super::dormant::Dormant;
+use super::nodes::{Node, NodeId};
+use super::saved::SavedNodes;
+use std::cell::{OnceCell, RefCell};
+use std::collections::{HashMap, VecDeque};
+
+/// Nodes that are awake without being in use.
+const AWAKE_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
+
+pub(super) struct Table {
+    by_id: HashMap<NodeId, Kept>,
+    /// The awake nodes, the oldest first, and some that have been removed.
+    awake: RefCell<VecDeque<NodeId>>,
+    pub(super) saved: SavedNodes,
+}
+
+struct Kept {
+    slot: usize,
+    /// Empty while it is dormant.
+    node: OnceCell<Box<Node>>,
+}
+
+impl Table {
+    pub(super) fn new(saved: SavedNodes) -> Self {
+        Self { by_id: HashMap::new(), awake: RefCell::default(), saved }
+    }
+
+    /// Adds the node that has this slot. Without `node` it is dormant.
+    pub(super) fn insert(&mut self, id: NodeId, slot: usize, node: Option<Node>) {
+        self.awake.get_mut().extend(node.is_some().then_some(id));
+        self.by_id.insert(id, Kept { slot, node: node.map(Box::new).map(OnceCell::from).unwrap_or_default() });
+    }
+
+    pub(super) fn contains(&self, id: NodeId) -> bool {
+        self.by_id.contains_key(&id)
+    }
+
+    pub(super) fn get(&self, id: NodeId) -> Option<&Node> {
+        let kept = self.by_id.get(&id)?;
+        Some(kept.node.get_or_init(|| {
+            self.awake.borrow_mut().push_back(id);
+            Box::new(self.saved.load_dormant(kept.slot).wake())
+        }))
+    }
+
+    /// Call [`Table::save`] after a change of its record.
+    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut Node> {
+        self.get(id)?;
+        Some(self.by_id.get_mut(&id)?.node.get_mut()?)
+    }
+
+    /// Looks at a node without waking it.
+    pub(super) fn peek<T>(&self, id: NodeId, look: impl FnOnce(&Node) -> T) -> Option<T> {
+        let kept = self.by_id.get(&id)?;
+        Some(match kept.node.get() {
+            Some(node) => look(node),
+            None => look(&self.saved.load_dormant(kept.slot).wake()),
+        })
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> {
+        self.by_id.keys().copied()
+    }
+
+    pub(super) fn awake(&self) -> impl Iterator<Item = &Node> {
+        self.by_id.values().filter_map(|kept| kept.node.get().map(Box::as_ref))
+    }
+
+    pub(super) fn save(&mut self, id: NodeId) {
+        if let Some(Kept { slot, node }) = self.by_id.get_mut(&id)
+            && let Some(node) = node.get()
+        {
+            *slot = self.saved.save(*slot, &node.record);
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: NodeId) -> Option<Box<Node>> {
+        self.get(id)?;
+        let kept = self.by_id.remove(&id)?;
+        self.saved.forget_split(id);
+        self.saved.free(kept.slot);
+        if self.by_id.capacity() > AWAKE_MAX.max(4 * self.by_id.len()) {
+            self.by_id.shrink_to_fit();
+        }
+        kept.node.into_inner()
+    }
+
+    /// Makes up to `steps_max` of the oldest nodes dormant, if too many are awake.
+    pub(super) fn sweep(&mut self, steps_max: usize) {
+        let awake = self.awake.get_mut();
+        for _ in 0..awake.len().saturating_sub(AWAKE_MAX).min(steps_max) {
+            let Some(kept) = awake.pop_front().and_then(|id| self.by_id.get_mut(&id)) else { continue };
+            let Some(node) = kept.node.get() else { continue };
+            match Dormant::of(node).and_then(|dormant| self.saved.save_dormant(kept.slot, &dormant)) {
+                Some(slot) => *kept = Kept { slot, node: OnceCell::new() },
+                None => awake.push_back(node.record.id),
+            }
+        }
+    }
+}
