@@ -260,7 +260,7 @@ impl Node {
         }
         let result = self.send_heartbeat(false).await;
         *last_refresh = Some(Instant::now());
-        // What the master did not find is this worker. A client would take that status for a missing file.
+        // The master no longer knows this worker. A client would take that status for a missing file.
         result.map_err(|failure| match failure.status {
             Status::NotFound => Failure::new(Status::Unavailable, "the worker must register with the master again"),
             _ => failure,

@@ -175,8 +175,8 @@ impl Executor {
         Self { tasks: Rc::default(), pace: Rc::default(), remote: remote.into() }
     }
 
-    /// Spawns a task, and runs it until it first waits: a request so takes effect before the next one of its connection. A panic
-    /// is logged and ends only the task, not the shard.
+    /// Spawns a task, and runs it until it first waits: a request so takes effect before the next one of its
+    /// connection. A panic is logged and ends only the task, not the shard.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.spawn_in(Queue::Reads, task);
     }

@@ -1,5 +1,5 @@
-//! Reads of an open file through mapped memory. A block is mapped once, when [`crate::read::ahead::method`] chooses to or a
-//! view needs it.
+//! Reads of an open file through mapped memory. A block is mapped once, when [`crate::read::ahead::method`] chooses to
+//! or a view needs it.
 
 use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
@@ -250,7 +250,8 @@ impl FileState {
 
     /// See [`crate::AsyncFile::view_if_cached`].
     pub(crate) async fn map_if_cached(&self, version: &Version, offset: u64, length: u64) -> Option<Arc<MappedBlock>> {
-        let (index, deadline) = (version.block_index(offset), self.client.deadline_after(PROBE_TIMEOUT));
+        let index = version.block_index(offset);
+        let deadline = self.client.deadline_after(PROBE_TIMEOUT);
         let may_map = self.client.config.map && version.read_type != ReadType::NoCache && length > 0;
         if !may_map
             || wastes_memory(version.block_length(0), 1)

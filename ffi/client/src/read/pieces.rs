@@ -25,8 +25,8 @@ impl AsyncFile {
         self.view_without_read_ahead(offset, length).map(|(view, _)| view)
     }
 
-    /// Reads the start of a range with one request: up to `length` bytes, 1 MiB, and the end of the block. Workers fetch
-    /// ahead within the range. Fixes the version, as [`AsyncFile::len`] does.
+    /// Reads the start of a range with one request: up to `length` bytes, 1 MiB, and the end of the block. Workers
+    /// fetch ahead within the range. Fixes the version, as [`AsyncFile::len`] does.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].

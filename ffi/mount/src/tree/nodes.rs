@@ -400,7 +400,8 @@ impl Nodes {
 
     /// Whether a draft was lost below a directory since the last call.
     pub(super) fn take_losses_below(&mut self, directory: NodeId) -> bool {
-        let (count, parent) = (self.lost.len(), |id: &NodeId| Some(self.table.get(*id)?.record.place.as_ref()?.0));
+        let count = self.lost.len();
+        let parent = |id: &NodeId| Some(self.table.get(*id)?.record.place.as_ref()?.0);
         self.lost.retain(|(at, _)| !core::iter::successors(Some(*at), parent).any(|id| id == directory));
         self.lost.len() < count
     }

@@ -19,7 +19,8 @@ const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
 /// Reads from which on a small file is worth a page of its own.
 const SMALL_FILE_READS_MIN: u32 = 256;
 
-/// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to whole pages of its own.
+/// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to whole pages of
+/// its own.
 pub(crate) fn wastes_memory(first_block_bytes: u32, reads: u32) -> bool {
     wastes_pages(first_block_bytes as usize) && reads < SMALL_FILE_READS_MIN
 }
