@@ -48,7 +48,7 @@ impl Team {
         self.admin.issue_token(user, "test", None).unwrap()
     }
 
-    fn connect(&self, token: &Token, config: Config) -> Result<Client, Error> {
+    pub(crate) fn connect(&self, token: &Token, config: Config) -> Result<Client, Error> {
         Client::connect(Endpoint::new(self.local.endpoint(), token.clone()), config)
     }
 

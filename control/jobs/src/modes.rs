@@ -1,7 +1,8 @@
 //! The modes of copies. As with cp(1), a new copy of a path that not everybody may read is closed too, and an existing target keeps
 //! its mode.
 
-use citius_client::{Attributes, Client, Error, NamespacePath, Status, none_if_missing};
+use crate::share::Entry;
+use citius_client::{Attributes, Client, Error, NamespacePath, Permissions, Status, none_if_missing};
 use citius_wire::SETGID;
 
 const READ_BY_ALL: u32 = 0o044;
@@ -38,4 +39,21 @@ pub fn copy_directory(client: &Client, source: Option<u32>, to: &str) -> Result<
     let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
     let inherited = none_if_missing(client.permissions(parent.as_str()))?.map_or(0, |parent| parent.flags & SETGID);
     client.mkdir_with(to, true, &Attributes::of_mode(Some(mode | 0o100 | inherited)))
+}
+
+/// The mode of a directory, without the rights that would go to other users in its copy at `to`: those of a mask, and
+/// those of a group that the copy will not have.
+pub(crate) fn mode_to_pass_on(client: &Client, source: &Entry, to: &str) -> Result<Option<u32>, Error> {
+    let Attributes { mode, group, .. } = source.info.attributes.as_deref().cloned().unwrap_or_default();
+    if closed_mode(mode).is_none() || group.is_none() && !source.info.has_acl {
+        return Ok(mode);
+    }
+    let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
+    let parent = none_if_missing(client.permissions(parent.as_str()))?.unwrap_or_else(Permissions::closed);
+    let user = client.whoami()?;
+    let mut copy = parent.of_new_entry(&user, true);
+    if user.is_superuser() {
+        copy.group = parent.group;
+    }
+    Ok(copy.mode_as_copy_of(&client.permissions(&source.path)?).filter(|mode| mode & 0o070 == 0).or(mode))
 }

@@ -5,7 +5,7 @@
 
 use crate::attempt::Attempt;
 use crate::error;
-use crate::modes::{closed_mode, copy_directory, mode_of_copy};
+use crate::modes::{closed_mode, copy_directory, mode_to_pass_on};
 use crate::share::{self, Entry};
 use citius_client::{
     Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, Time,
@@ -113,7 +113,7 @@ fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
 
 fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
     let to = target_of(attempt, dir.root, &dir.path);
-    copy_directory(&attempt.client, dir.info.attributes.as_ref().and_then(|it| it.mode), &to).map_err(|cause| {
+    copy_directory(&attempt.client, mode_to_pass_on(&attempt.client, dir, &to)?, &to).map_err(|cause| {
         match cause.status() {
             Status::AlreadyExists => {
                 error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
@@ -230,7 +230,7 @@ impl Transfer<'_> {
             write_type: write_type.unwrap_or_default(),
             ..CreateOptions::default()
         };
-        let attributes = self.attributes_of_copy(source)?;
+        let attributes = self.attributes_of_copy(source);
         let counted = Cell::from_mut(&mut self.bytes_counted);
         let on_progress = |bytes| {
             attempt.recount(counted.replace(bytes), bytes);
@@ -247,14 +247,14 @@ impl Transfer<'_> {
     }
 
     /// A moved file keeps its times, and stays closed to others until it has all of its rights.
-    fn attributes_of_copy(&self, source: &File) -> Result<Attributes, Error> {
+    fn attributes_of_copy(&self, source: &File) -> Attributes {
         let info = source.info();
         let Attributes { mode, modified, accessed, .. } = info.attributes.as_deref().cloned().unwrap_or_default();
         if self.attempt.job.kind != JobKind::Move {
-            return Ok(Attributes::of_mode(mode_of_copy(&self.attempt.client, mode, &self.to)?));
+            return Attributes::default();
         }
         let modified = modified.or(Some(Time::from_ms(info.modified_ms)));
-        Ok(Attributes { modified, accessed, ..Attributes::of_mode(closed_mode(mode).map(|_| 0o600)) })
+        Attributes { modified, accessed, ..Attributes::of_mode(closed_mode(mode).map(|_| 0o600)) }
     }
 
     /// Fails with `different` unless the files have the same bytes.

@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use citius_shares::{Pacer, SharedPool};
 use citius_understore::{FOLDERS, Registry};
-use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, Secret, Status, Token};
+use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, Secret, SharedLimit, Status, Token};
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -362,7 +363,7 @@ pub(crate) fn rpc_shared(
         providers: config.providers.clone(),
         refusals: rpc::Refusals::default(),
         counters: Arc::clone(&member.rpc),
-        connections_max: config.rpc_connections_max,
+        pacer: Pacer::new(rpc_threads(config.rpc_threads)),
         unauthenticated_max,
         idle_timeout: Duration::from_millis(config.rpc_idle_ms),
         background: Handle::current(),
@@ -380,6 +381,7 @@ pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> Servic
         capability_ms: config.capability_ms,
         backlog_bytes_max: config.backlog_bytes_max,
         cache_bytes_max: config.cache_bytes_max,
+        connections: SharedPool::new(SharedLimit::Connections, config.rpc_connections_max as u64),
         under_stores: config.under_stores,
         fault: config.fault.clone(),
     }

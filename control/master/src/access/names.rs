@@ -174,6 +174,22 @@ impl Access {
         Ok(())
     }
 
+    /// Lets a path keep the permissions that it inherits, through a rename that has passed its checks.
+    pub(crate) async fn keep_permissions(
+        &self,
+        user: &User,
+        from: &NamespacePath,
+        to: &NamespacePath,
+    ) -> Result<(), Failure> {
+        if !self.leader.state(|state| state.would_inherit_otherwise(from, to)) {
+            return Ok(());
+        }
+        let entry = self.resolver.resolve(from, self.leader.now_ms()).await?.entry;
+        let kind = if matches!(entry, PathEntry::Directory { .. }) { EntryKind::Directory } else { EntryKind::File };
+        let change = AccessChange::KeepPermissions { path: from.to_string(), kind, payer: user.account() };
+        self.leader.propose(None, change.into()).await.map(drop)
+    }
+
     /// The rules of rename(2).
     pub(super) async fn check_rename(
         &self,

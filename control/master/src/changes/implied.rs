@@ -98,7 +98,7 @@ impl Intents {
         self.set_implied(&directories, false).await
     }
 
-    pub(super) async fn set_implied(&self, directories: &[NamespacePath], is_implied: bool) -> Result<(), Failure> {
+    pub(crate) async fn set_implied(&self, directories: &[NamespacePath], is_implied: bool) -> Result<(), Failure> {
         let command = |directory: &NamespacePath| {
             let changes = vec![(IMPLIED_PROPERTY.to_owned(), is_implied.then(String::new))];
             let change = ObjectChange::SetProperties { path: directory.to_string(), version: None, changes };

@@ -16,6 +16,7 @@
 //! | `waits`, `pending_intents` | why an operation takes long; intents that wait for their under-store |
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
+//! | `last_directory` | spares the next file of a directory the check of the way to it |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | adds owner, mode and times to these replies |
 //! | `directory_times` | times for the directories that have none |
@@ -28,6 +29,7 @@ mod attributes;
 pub(crate) mod batch_cache;
 mod closes;
 mod directory_times;
+pub(crate) mod last_directory;
 pub(crate) mod listing;
 mod outputs;
 pub(crate) mod overlap;
@@ -96,7 +98,7 @@ pub(crate) struct Reader {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,
     renamed: RenamedFiles,
-    closing: ClosingFiles,
+    pub(crate) closing: ClosingFiles,
     pub(crate) output_readers: OutputReaders,
 }
 
