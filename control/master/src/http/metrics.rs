@@ -91,7 +91,7 @@ pub(super) fn text(member: &Member) -> String {
     );
     metrics.counter("citius_master_log_syncs_total", "Syncs of the log since the master started", log.syncs);
     let stopped = u64::from(member.raft.stopped_by().is_some());
-    metrics.gauge("citius_master_log_stopped", "1 if an error stopped the log until the master is restarted", stopped);
+    metrics.gauge("citius_master_log_stopped", "1 while a full disk or another error has stopped the log", stopped);
     metrics.gauge("citius_master_log_bytes", "Size of the log files", log.log_bytes);
     metrics.gauge("citius_master_snapshot_bytes", "Size of the last snapshot", log.snapshot_bytes);
 
