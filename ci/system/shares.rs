@@ -346,7 +346,11 @@ fn every_bound_of_a_server_has_a_rule() {
     let mut found = Vec::new();
     for folder in ["control/state", "control/master", "control/api", "ffi/s3"] {
         let folder = std::path::PathBuf::from(format!("{}/../../{folder}/src", env!("CARGO_MANIFEST_DIR")));
-        for file in files_below(&folder).iter().map(|file| folder.join(file)) {
+        for file in files_below(&folder)
+            .iter()
+            .filter(|file| file.extension().is_some_and(|ending| ending == "rs"))
+            .map(|file| folder.join(file))
+        {
             let text = std::fs::read_to_string(&file).unwrap();
             let names = text.split("const ").skip(1).filter_map(|rest| rest.split_once(':')?.0.strip_suffix("_MAX"));
             let module =

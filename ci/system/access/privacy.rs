@@ -64,7 +64,7 @@ fn no_interface_makes_a_copy_that_is_more_open_than_its_source() {
     }
     write(&team.admin, "/data/team/inherited").unwrap();
     run(&team, "user set eve --groups=staff");
-    run(&team, "mkdir /data/for-eve");
+    ada.mkdir("/data/for-eve", false).unwrap();
     run(&team, "setfacl -m default:user:eve:r /data/for-eve");
     eve.mkdir("/data/of-eve", false).unwrap();
     for interface in ["client", "command", "s3", "parts"] {

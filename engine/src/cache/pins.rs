@@ -27,11 +27,10 @@ impl Cache {
     pub(crate) fn check_pin_share(&self, id: EntryId) -> Result<(), Failure> {
         let Some(entry) = self.entries.get(id) else { return Ok(()) };
         let Some((user, used)) = self.entries.rules().pinner(entry) else { return Ok(()) };
-        let memory = self.entries.memory();
         let mut share = FairShare {
             limit: SharedLimit::PinnedBytes,
             size: self.budget.capacity_bytes,
-            used_by_all: memory.of(Class::Kept) + memory.of(Class::Pinned),
+            used_by_all: self.entries.memory().of(Class::Pinned),
             used,
         };
         for (device, capacity_bytes) in self.tiers.capacities().enumerate() {

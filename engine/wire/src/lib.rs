@@ -169,7 +169,7 @@ pub use report::{ClusterInfo, WorkerInfo};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use rules::{Callers, Rule};
 pub use secret::Secret;
-pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage};
+pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::{SingleStat, StatAttributes};
 pub use status::{ExitCode, Failure, Status};

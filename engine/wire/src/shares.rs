@@ -134,6 +134,11 @@ impl core::str::FromStr for SharedLimit {
     }
 }
 
+/// The part of a limit that users may hold together.
+pub const fn unreserved(size: u64) -> u64 {
+    size - size / RESERVED_PART
+}
+
 /// A limit, as one user meets it.
 #[derive(Clone, Copy, Debug)]
 pub struct FairShare {
@@ -189,7 +194,7 @@ impl FairShare {
     }
 
     fn left_by_others(&self) -> u64 {
-        (self.size - self.size / RESERVED_PART).saturating_sub(self.used_by_others())
+        unreserved(self.size).saturating_sub(self.used_by_others())
     }
 }
 

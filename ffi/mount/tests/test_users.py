@@ -230,7 +230,7 @@ def test_acls_and_the_umask_work_as_on_tmpfs_and_agree_with_the_cluster(cluster,
     for uid, refused in (bo, ": >>named"), (bo, "cat narrowed"), (eve, "cat named"):
         run(uid, refused, mount.path, is_refused=True)
 
-    cluster.run("setfacl", "-m", f"user:{eve}:r,user:elsewhere:r", f"{directory}/named")
+    cluster.run("setfacl", "--force", "-m", f"user:{eve}:r,user:elsewhere:r", f"{directory}/named")
     wait_until(lambda: start(eve, "cat named", mount.path).communicate()[0] == "a\n")
     run(ada, f"setfacl -x u:{eve} named", mount.path)
     run(eve, "cat named", mount.path, is_refused=True)

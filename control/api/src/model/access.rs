@@ -20,7 +20,7 @@ pub struct User {
     #[serde(default)]
     pub can_impersonate: bool,
     /// Amounts that replace the fair share, by the names of their limits.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, u64>,
 }
 

@@ -70,7 +70,12 @@ pub(super) fn change_all(
     };
     super::for_each(&expand(client, global, &targets.paths, Matches::for_command(targets.recursive))?, |path| {
         if !names.is_empty() {
-            client.check_names(path, names.to_vec())?;
+            client.check_names(path, names.to_vec()).map_err(|error| match error.status() {
+                Status::NotFound => {
+                    CliError::not_found(format!("{error}, or use --force for a name that will come later"))
+                }
+                _ => error.into(),
+            })?;
         }
         if !targets.recursive {
             return send(&mut vec![change(path, &client.stat(path)?)?]);

@@ -203,19 +203,19 @@ fn is_built_in(user: &str) -> bool {
     [ADMIN_USER, CLIENT_USER].contains(&user)
 }
 
-/// Without users, and with `permissions=folder`, the names are those of other systems.
+/// Without users, and with `permissions=folder`, the names are those of other systems. So are numbers.
 fn check_names(state: &State, path: &NamespacePath, names: &[AclTag]) -> Result<(), Failure> {
     if state.added_users().next().is_none() || state.mount_of(path).is_some_and(Mount::has_folder_permissions) {
         return Ok(());
     }
     let users = || state.added_users().chain([ADMIN_USER, CLIENT_USER].into_iter().filter_map(|name| state.user(name)));
     let unknown = names.iter().find_map(|name| match name {
+        AclTag::User(id) | AclTag::Group(id) if id.parse::<u32>().is_ok() => None,
         AclTag::User(name) if state.user(name).is_none() => Some(format!("there is no user {name:?}")),
         AclTag::Group(name) if !users().any(|user| user.is_in(name)) => {
             Some(format!("no user is in the group {name:?}"))
         }
         _ => None,
     });
-    let advice = "see `citius user ls`, or use --force for a name that will come later";
-    unknown.map_or(Ok(()), |unknown| Err(Failure::new(Status::NotFound, format!("{unknown}: {advice}"))))
+    unknown.map_or(Ok(()), |unknown| Err(Failure::new(Status::NotFound, format!("{unknown}: see `citius user ls`"))))
 }

@@ -174,7 +174,8 @@ impl Access {
         Ok(())
     }
 
-    /// Lets a path keep the permissions that it inherits, through a rename that has passed its checks.
+    /// Lets a path keep the permissions that it inherits, through a rename that has passed its checks. That takes a
+    /// stat and a log entry, unless both directories pass on the same.
     pub(crate) async fn keep_permissions(
         &self,
         user: &User,
@@ -184,7 +185,7 @@ impl Access {
         if !self.leader.state(|state| state.would_inherit_otherwise(from, to)) {
             return Ok(());
         }
-        let entry = self.resolver.resolve(from, self.leader.now_ms()).await?.entry;
+        let entry = self.resolver.resolve_uncached(from).await?.entry;
         let kind = if matches!(entry, PathEntry::Directory { .. }) { EntryKind::Directory } else { EntryKind::File };
         let change = AccessChange::KeepPermissions { path: from.to_string(), kind, payer: user.account() };
         self.leader.propose(None, change.into()).await.map(drop)

@@ -285,7 +285,7 @@ mod tests {
         let login = Login { interface: "\"}\n".to_owned(), ..Login::default() };
         let peer = Peer { client: ClientId([0; 16]), role: Role::Client, login, address: [127, 0, 0, 1].into() };
         let log = AuditLog::open(path.to_owned(), false).unwrap();
-        let mut draft = log.draft(&peer, None);
+        let mut draft = AuditDraft { source: Source::Trusted, ..log.draft(&peer, None) };
         for (number, name) in names.iter().enumerate() {
             draft.add(number, &Operation::Delete { path: (*name).to_owned(), recursive: false }.rule(), None);
         }

@@ -275,7 +275,7 @@ fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, F
 
 fn take_connection_slot(peer: &Arc<Peer>, shared: &Shared) -> Result<Permit, Failure> {
     let slots = &shared.member.config.connections;
-    let unreserved = slots.size() - slots.size() / super::RESERVED_CONNECTIONS_PART;
+    let unreserved = citius_wire::unreserved(slots.size());
     // A follower may not know the newest users.
     let principal = shared.member.service().and_then(|service| service.leader.principal_of(peer).ok());
     let is_administrator =

@@ -61,7 +61,11 @@ const TOKEN_COLUMNS = [
 const amount = (value, use) => (use.limit.endsWith("-bytes") ? bytes(value) : count(value));
 
 const USAGE_COLUMNS = [
-  { title: "Limit", value: (use) => use.limit, show: (name, use) => html`<code>${name}</code><small>${use.description}</small>` },
+  {
+    title: "Limit",
+    value: (use) => use.limit,
+    show: (name, use) => html`<code>${name}</code><small>${use.description}</small>`,
+  },
   { title: "Held by", value: (use) => use.user },
   { title: "Used", class: "number", value: (use) => use.used, show: amount },
   { title: "Allowed", class: "number", value: (use) => use.allowance, show: amount },
@@ -72,7 +76,10 @@ const USAGE_COLUMNS = [
 function Usage() {
   const { name } = useUser();
   const user = useRole("administrator") ? undefined : name;
-  const { data } = useLiveQuery(async (signal) => (name ? get("/usage", user ? { user } : {}, signal) : []), [name, user]);
+  const { data } = useLiveQuery(
+    async (signal) => (name ? get("/usage", user ? { user } : {}, signal) : []),
+    [name, user],
+  );
   const rows = data?.filter((use) => use.used > 0) ?? [];
   return rows.length > 0 && html`<${Table} title="Shared limits" columns=${USAGE_COLUMNS} rows=${rows} />`;
 }

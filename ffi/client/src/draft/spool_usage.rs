@@ -1,7 +1,6 @@
 //! How the users of a mount, or the volumes of a node, share a limit of their spool.
 //!
-//! An eighth is reserved for the administrator. Any other holder may have half of what the others leave of the rest, so
-//! a newcomer finds room although nothing is ever taken back.
+//! The rule is that of [`citius_wire::FairShare`], for holders who need not be users of the cluster.
 
 use core::cmp::Reverse;
 use core::fmt;
@@ -86,7 +85,7 @@ impl Usage {
         let others = self.total - self.held_by(holder);
         match holder {
             Holder::Administrator => limit.saturating_sub(others),
-            Holder::User(_) | Holder::Volume(_) => (limit - limit / 8).saturating_sub(others) / 2,
+            Holder::User(_) | Holder::Volume(_) => citius_wire::unreserved(limit).saturating_sub(others) / 2,
         }
     }
 }
