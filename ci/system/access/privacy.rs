@@ -89,6 +89,48 @@ fn no_interface_makes_a_copy_that_is_more_open_than_its_source() {
 }
 
 #[test]
+fn copies_of_directories_moves_and_uploads_open_nothing() {
+    let team = start();
+    let ada = team.client("ada");
+    run(&team, "user set eve --groups=staff");
+    run(&team, "chown admin:staff /data");
+    for (number, change) in ["setfacl -m user:eve:-", "chmod 744", "chmod 750"].iter().enumerate() {
+        write(&ada, &format!("/data/{number}/file")).unwrap();
+        run(&team, &format!("{change} /data/{number}"));
+        for user in ["ada", "su"] {
+            run(&team, &format!("--act-for={user} cp -r /data/{number} /data/{number}-{user}"));
+            assert!(!readers(&team, &format!("/data/{number}-{user}/file")).contains(&"eve"), "{change} by {user}");
+        }
+    }
+    write(&ada, "/data/moved").unwrap();
+    for line in [
+        "chown :admin /data/moved",
+        "chmod 640 /data/moved",
+        "--act-for=ada mv /data/moved /moved",
+        "chmod 700 /data/team",
+    ] {
+        run(&team, line);
+    }
+    assert_eq!(readers(&team, "/moved"), ["ada"]);
+    let private = tempfile::NamedTempFile::new().unwrap();
+    run(&team, &format!("cp file:{} /data/team/uploaded", private.path().display()));
+    assert_eq!(readers(&team, "/data/team/uploaded"), [""; 0]);
+}
+
+#[test]
+fn a_vanished_directory_passes_nothing_on_and_an_owner_cannot_lock_out_its_own_close() {
+    let team = start();
+    std::fs::remove_dir(team.folder.path().join("team")).unwrap();
+    team.admin.mkdir("/data/team/new", true).unwrap();
+    assert_eq!(team.admin.permissions("/data/team/new").unwrap().owner, None);
+
+    let ada = team.client("ada");
+    let writer = ada.create("/data/own/file", CreateOptions { parents: true, ..CreateOptions::default() }).unwrap();
+    ada.set_attributes("/data/own", mode(0)).unwrap();
+    writer.close().unwrap();
+}
+
+#[test]
 fn nobody_gains_by_inherited_permissions() {
     let bucket = Prefix::new("inherit");
     for team in [start(), Team::on(bucket.local(), tempfile::tempdir().unwrap())] {

@@ -5,13 +5,13 @@
 
 use crate::attempt::Attempt;
 use crate::error;
-use crate::modes::{closed_mode, copy_directory, mode_to_pass_on};
+use crate::modes::{closed_mode, copy_listed_directory};
 use crate::share::{self, Entry};
 use citius_client::{
     Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, Time,
     WriteType,
 };
-use citius_wire::{JobKind, JobOperation, Moved, Tally, is_at_or_below};
+use citius_wire::{AclTag, JobKind, JobOperation, Moved, SYMLINK_MODE, Tally, is_at_or_below};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
@@ -113,13 +113,11 @@ fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
 
 fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
     let to = target_of(attempt, dir.root, &dir.path);
-    copy_directory(&attempt.client, mode_to_pass_on(&attempt.client, dir, &to)?, &to).map_err(|cause| {
-        match cause.status() {
-            Status::AlreadyExists => {
-                error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
-            }
-            _ => cause,
+    copy_listed_directory(&attempt.client, dir, &to).map_err(|cause| match cause.status() {
+        Status::AlreadyExists => {
+            error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
         }
+        _ => cause,
     })?;
     if attempt.job.kind == JobKind::Move { copy_attributes(attempt, dir, &to) } else { Ok(()) }
 }
@@ -137,11 +135,22 @@ fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Erro
     if attributes.is_empty() {
         return Ok(());
     }
-    let source = client.permissions(&from.path)?;
+    let mut source = client.permissions(&from.path)?;
     let user = client.whoami()?;
     if !user.is_superuser() {
         attributes.owner = None;
-        attributes.group.take_if(|group| !user.is_in(group));
+        if attributes.group.take_if(|group| !user.is_in(group)).is_some() {
+            // The members of its new group have been others so far.
+            let of_others = source.access.get(&AclTag::Other).unwrap_or(0);
+            source
+                .access
+                .0
+                .iter_mut()
+                .filter(|entry| entry.tag == AclTag::OwningGroup)
+                .for_each(|entry| entry.rights &= of_others);
+            attributes.mode =
+                attributes.mode.map(|mode| if mode == SYMLINK_MODE { mode } else { mode & (source.mode() | !0o070) });
+        }
     }
     // First: without its ACL, a mode would give the rights of the mask to the group.
     if attributes.mode.is_some() && (source.access.is_extended() || !source.default.0.is_empty()) {

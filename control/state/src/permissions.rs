@@ -1,8 +1,8 @@
 //! Decides what a user may do with a path, from owners, modes and ACLs.
 //!
-//! A path without a mode of its own inherits owner, group, mode and ACL from the nearest directory of its mount that has
-//! them. If none has, it belongs to nobody and is open to all. So the files that other programs have stored take no room
-//! in the log. Three rules keep anybody from gaining by that:
+//! A path without a mode of its own inherits owner, group, mode and ACL from the nearest directory of its mount that
+//! has them. If none has, it belongs to nobody and is open to all. So the files that other programs have stored take
+//! no room in the log. Three rules keep anybody from gaining by that:
 //! - A rename first makes the permissions in force the path's own, and so does a chmod with the owner and the group.
 //! - Only the owner's right to write is inherited from a sticky directory.
 //! - A path with a mode, but without an owner or a group, is a superuser's. It has those of the root of its mount.
@@ -307,6 +307,24 @@ impl Rights<'_> {
         }
         let last = if wanted == 0 { split(store_path).0 } else { store_path };
         self.state.walk(mount.id, last).try_for_each(|(end, found)| check(end, found))
+    }
+
+    /// As [`Self::check_rights`], but the user needs no right on the paths that it owns.
+    ///
+    /// # Errors
+    /// `PermissionDenied`.
+    pub fn check_rights_or_owner(&self, user: &User, path: &NamespacePath, wanted: u8) -> Result<(), Failure> {
+        if self.check_rights(user, path, wanted).is_ok() {
+            return Ok(());
+        }
+        core::iter::successors(Some(path.clone()), NamespacePath::parent).try_for_each(|at| {
+            let found = self.in_force_at(&at)?;
+            if found.is_owner(user) {
+                Ok(())
+            } else {
+                found.check(user, if at == *path { wanted } else { SEARCH }, at.as_str())
+            }
+        })
     }
 
     /// Whether a user may hear of a path without having named it: its owner may, and whoever can list the way to it.

@@ -47,12 +47,18 @@ impl State {
             SharedLimit::Attributes => (ATTRIBUTED_PATHS_MAX, Cow::Borrowed(&charged.attributes)),
             SharedLimit::XattrBytes => (ALL_EXTENDED_BYTES_MAX, Cow::Borrowed(&charged.extended_bytes)),
             SharedLimit::MetadataBytes => {
-                let mut usage: Usage =
-                    charged.property_bytes.users().chain(self.objects.charges.values().copied()).collect();
+                let mut usage: Usage = charged
+                    .property_bytes
+                    .users()
+                    .chain(self.objects.charges.values().map(|charge| (charge.account, charge.bytes)))
+                    .collect();
                 usage.add(Account::CLUSTER, (self.object_bytes() as u64).saturating_sub(usage.total()));
                 (objects::BYTES_MAX, Cow::Owned(usage))
             }
-            SharedLimit::Uploads => (UPLOADS_MAX, count(self.objects.charges.values().map(|(account, _)| *account))),
+            SharedLimit::Uploads => (
+                UPLOADS_MAX,
+                count(self.objects.charges.values().filter(|charge| charge.is_open).map(|charge| charge.account)),
+            ),
             SharedLimit::Pins => {
                 (CACHE_RULES_MAX, count(self.entries.indexes().rules.values().map(|rule| rule.account)))
             }
@@ -78,7 +84,7 @@ impl State {
     pub fn payer_of_file(&self, path: &str, client: ClientId) -> Account {
         let of_upload = || {
             let (id, _) = path.rsplit_once('/')?.1.strip_prefix(UPLOAD_FILE_PREFIX)?.split_once('-')?;
-            Some(self.objects.charges.get(&UploadId::from_hex(id)?.0)?.0)
+            Some(self.objects.charges.get(&UploadId::from_hex(id)?.0)?.account)
         };
         match client.account() {
             Account::CLUSTER => of_upload().unwrap_or_default(),

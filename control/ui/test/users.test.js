@@ -13,7 +13,6 @@ await server.run("user", "add", "mo", "--role=monitor");
 await server.run("chown", "admin:staff", "/data");
 await server.run("chmod", "755", "/data");
 await server.run("chown", "ada", "/data/team");
-await server.run("chown", "admin", "/data/team/notes.txt", "/data/team/secret.txt");
 await server.run("chmod", "700", "/data/team/secret.txt", "/data/closed");
 const test = await browserTests(server);
 

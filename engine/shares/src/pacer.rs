@@ -23,6 +23,8 @@ const HEAVY_FACTOR: u32 = 8;
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(20);
 /// Timers cannot sleep for less.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// The renewals of a user's writes and locks wait too, and must not lapse.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The cost of a request is a moving average over about this many.
 const AVERAGED_REQUESTS: u32 = 8;
 
@@ -106,7 +108,7 @@ impl Schedule {
         if load.depth / HEAVY_FACTOR < self.lightest {
             return Duration::ZERO;
         }
-        let start = load.next.max(now);
+        let start = load.next.clamp(now, now + PAUSE_MAX);
         load.next = start + load.cost * count * THREADS_PART / self.threads;
         start - now
     }

@@ -49,9 +49,9 @@ impl Cache {
         self.budget.capacity_bytes - self.room_max()
     }
 
-    /// A quota over a file that `must-cache` files have used up.
-    pub(crate) fn quota_full_of_kept(&self, file: &FilePath) -> Option<u64> {
-        self.entries.rules().quota_full_of_kept(file)
+    /// A quota over a file that `must-cache` files would exceed with `more_bytes`.
+    pub(crate) fn quota_full_of_kept(&self, file: &FilePath, more_bytes: u64) -> Option<u64> {
+        self.entries.rules().quota_full_of_kept(file, more_bytes)
     }
 
     /// In a memory of less than four blocks, the room for writers grows with the block that waits for it.

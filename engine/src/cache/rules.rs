@@ -59,9 +59,10 @@ impl Rules {
         })
     }
 
-    /// A quota over a file that `must-cache` files have used up.
-    pub(super) fn quota_full_of_kept(&self, file: &FilePath) -> Option<u64> {
-        let full = |rule: &Rule| rule.given.quota_bytes.filter(|quota| rule.totals.of(Class::Kept) >= *quota);
+    /// A quota over a file that `must-cache` files would exceed with `more_bytes`.
+    pub(super) fn quota_full_of_kept(&self, file: &FilePath, more_bytes: u64) -> Option<u64> {
+        let full =
+            |rule: &Rule| rule.given.quota_bytes.filter(|quota| rule.totals.of(Class::Kept) + more_bytes > *quota);
         self.covering(file).iter().find_map(|number| full(&self.rules[*number]))
     }
 

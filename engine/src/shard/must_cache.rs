@@ -36,11 +36,12 @@ impl Shard {
         let shared = &self.cache.shared;
         let view = self.view();
         if !view.rules.is_empty()
-            && let Some(quota) = shared.ask(|cache| cache.quota_full_of_kept(&FilePath::new(right.mount, &right.path)))
+            && let Some(quota) =
+                shared.ask(|cache| cache.quota_full_of_kept(&FilePath::new(right.mount, &right.path), length as u64))
         {
             let message = format!(
-                "must-cache files fill the quota above {}, of which this worker has {}: persist or delete some, or raise \
-                 it with `citius quota set`",
+                "must-cache files fill the quota above {}, of which this worker has {}: persist or delete some, or \
+                 raise it with `citius quota set`",
                 right.path,
                 human_bytes(quota)
             );

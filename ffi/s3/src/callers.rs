@@ -19,7 +19,9 @@ use tokio::sync::oneshot;
 
 /// Clients that stay connected: one for each key, and for a user's key one for each address that uses it.
 const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
-/// A change asks the master for its user again after this time.
+/// One connection in this many may be that of a stranger.
+const STRANGERS_PART: usize = 3;
+/// A change or a new connection asks the master for its user again after this time.
 const USER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The id of a key, and the address if it is that of a user.
@@ -62,11 +64,14 @@ impl Connection {
 
 impl Callers {
     pub(crate) fn new(client: AsyncClient, connections_max: usize) -> Self {
+        // One slot is always left for the connection that replaces the oldest stranger.
+        let strangers_max = connections_max.div_ceil(STRANGERS_PART);
+        let known_max = connections_max.saturating_sub(strangers_max + 1);
         Self {
             client,
             known: Mutex::new(LruCache::sparse(CLIENTS_MAX)),
-            strangers: HandshakeLimiter::new(connections_max.div_ceil(2)),
-            connections: SharedPool::new(SharedLimit::Connections, connections_max as u64),
+            strangers: HandshakeLimiter::new(strangers_max),
+            connections: SharedPool::new(SharedLimit::Connections, known_max as u64),
             turns: SharedPool::new(SharedLimit::S3Changes, CHANGES_MAX as u64),
         }
     }
@@ -96,7 +101,11 @@ impl Callers {
         let key = (key_id.to_owned(), key_name.is_none().then_some(connection.address));
         let known = self.known.lock().get(&key).cloned();
         let caller = match known {
-            Some(caller) if !is_change || caller.asked.is_none_or(|at| at.elapsed() < USER_TIMEOUT) => caller,
+            Some(caller)
+                if !is_change && connection.is_known() || caller.asked.is_none_or(|at| at.elapsed() < USER_TIMEOUT) =>
+            {
+                caller
+            }
             known => Box::pin(self.ask_master(key, key_name, known.map(|caller| caller.client.clone()))).await?,
         };
         if !connection.is_known() {

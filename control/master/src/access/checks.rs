@@ -68,7 +68,7 @@ impl Access {
     }
 
     /// Checks that the user of a write could still begin it, now that it is to take effect. An owner may have taken
-    /// away its own right to write meanwhile, as tar does.
+    /// away its own rights meanwhile, as tar does.
     pub(crate) fn check_publication(&self, file: FileKey) -> Result<(), Failure> {
         self.leader.rights(|rights| {
             let state = rights.state;
@@ -85,9 +85,10 @@ impl Access {
             if self.leader.needs_folders(state, path.as_str()) {
                 return Ok(());
             }
-            rights.check_rights(user, &path, 0)?;
-            let changed = path.parent().filter(|_| state.replaced_by(file).is_none()).unwrap_or(path);
-            check_owner_or_writer(rights, user, &changed)
+            match path.parent().filter(|_| state.replaced_by(file).is_none()) {
+                Some(directory) => rights.check_rights_or_owner(user, &directory, WRITE | SEARCH),
+                None => rights.check_rights_or_owner(user, &path, WRITE),
+            }
         })
     }
 
@@ -103,20 +104,34 @@ impl Access {
         let sources = std::mem::take(&mut terms.sources);
         let Some(source) = sources.first() else { return Ok(terms) };
         self.leader.rights(|rights| {
-if !is_new && !rights.state.has_added_users() { return Ok(terms); }
-let target = rights.permissions(path, false)?;
-let modes = sources.iter().filter_map(|source| target.mode_as_copy_of(source));
-let mode = modes.reduce(|one, other| one & other);
-let could_read = |owner: &Arc<User>| owner.name == user.name || sources.iter().all(|source| source.is_readable_by(owner));
-let owner_gains = target.owner.as_ref().and_then(|name| rights.state.user(name)).is_some_and(|owner| !could_read(owner));
-if mode.is_none() && !owner_gains { return Ok(terms); }
-if rights.check_owner(user, path).is_err() {
-return Err(denied(format!("{path} is open to more users than the source of this copy, and {} cannot close it: delete it first", user.name))); }
-terms.attributes.mode = mode.or(Some(target.mode()));
-if user.is_superuser() {
-terms.attributes.owner = if owner_gains { source.owner.clone().or_else(|| Some(user.name.clone())) } else { target.owner };
-terms.attributes.group = target.group; }
-Ok(terms) })
+            if !is_new && !rights.state.has_added_users() {
+                return Ok(terms);
+            }
+            let target = rights.permissions(path, false)?;
+            let modes = sources.iter().filter_map(|source| target.mode_as_copy_of(source));
+            let mode = modes.reduce(|one, other| one & other);
+            let could_read = |owner: &Arc<User>| {
+                owner.name == user.name || sources.iter().all(|source| source.is_readable_by(owner))
+            };
+            let owner_gains =
+                target.owner.as_ref().and_then(|name| rights.state.user(name)).is_some_and(|owner| !could_read(owner));
+            if mode.is_none() && !owner_gains {
+                return Ok(terms);
+            }
+            if rights.check_owner(user, path).is_err() {
+                let name = &user.name;
+                return Err(denied(format!(
+                    "{path} is more open than the source, and {name} cannot close it: delete it"
+                )));
+            }
+            terms.attributes.mode = mode.or(Some(target.mode()));
+            if user.is_superuser() {
+                terms.attributes.owner =
+                    if owner_gains { source.owner.clone().or_else(|| Some(user.name.clone())) } else { target.owner };
+                terms.attributes.group = target.group;
+            }
+            Ok(terms)
+        })
     }
 
     async fn read_permissions_for(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {

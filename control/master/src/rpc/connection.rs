@@ -94,7 +94,7 @@ async fn serve_as_leader(
     let mut idle_timer = IdleTimer::new(shared.idle_timeout);
     let mut longest_frame = 0;
     loop {
-        let count = buffer.buffered().div_ceil(REQUEST_BYTES_USUAL) as u32;
+        let count = buffer.buffered().min(READ_BYTES).div_ceil(REQUEST_BYTES_USUAL) as u32;
         let account = dispatcher.account();
         let next_step =
             shared.pacer.run(account, count, async { dispatcher.answer(&mut buffer, &mut longest_frame) }).await;

@@ -38,8 +38,17 @@ pub(super) struct Objects {
     parts: Table<Part>,
     /// By name.
     keys: BTreeMap<String, AccessKey>,
-    /// By the ids of the open uploads of users: the account, and the memory with that of the parts.
-    pub(super) charges: BTreeMap<[u8; 16], (Account, u64)>,
+    /// By the ids of the uploads of users, until they are forgotten.
+    pub(super) charges: BTreeMap<[u8; 16], Charge>,
+}
+
+/// The cost of an upload to its user.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Charge {
+    pub(super) account: Account,
+    /// Its memory, with that of its parts.
+    pub(super) bytes: u64,
+    pub(super) is_open: bool,
 }
 
 /// An entry of a table, in a snapshot.

@@ -1,7 +1,7 @@
 //! Multipart uploads. An upload is completed in the step that publishes its file, and is remembered for a while, so that a client
 //! which has missed the answer can repeat the completion.
 
-use super::{Objects, Weighed, weight};
+use super::{Charge, Objects, Weighed, weight};
 use crate::State;
 use crate::command::Effect;
 use crate::files::{AbortReason, WrittenFile};
@@ -20,7 +20,7 @@ const SOURCE_BYTES_MAX: usize = 5 << 10;
 
 impl Weighed for Upload {
     fn bytes(&self) -> usize {
-        self.name.path.len() + self.directory.len() + self.properties.bytes()
+        self.name.path.len() + self.directory.len() + self.properties.bytes() + self.sources.len() * SOURCE_BYTES_MAX
     }
 }
 
@@ -55,15 +55,17 @@ impl Objects {
         if phase != UploadPhase::Open {
             upload.properties = Vec::new();
             upload.sources = Vec::new();
-            self.charges.remove(&name.id.0);
+            if let Some(charge) = self.charges.get_mut(&name.id.0) {
+                *charge = Charge { bytes: weight(&key_of(name), &upload) as u64, is_open: false, ..*charge };
+            }
             self.parts.remove_tree(&name.id.to_string());
         }
         self.uploads.insert(key_of(name), Upload { phase, changed_ms: now_ms, ..upload });
     }
 
     pub(super) fn forget_upload(&mut self, name: &UploadName) {
-        if self.check_open(name).is_err() {
-            self.uploads.remove(&key_of(name));
+        if self.check_open(name).is_err() && self.uploads.remove(&key_of(name)).is_some() {
+            self.charges.remove(&name.id.0);
         }
     }
 }
@@ -126,7 +128,7 @@ impl State {
         self.objects.check_open(name)?;
         self.check_room_for_properties(&Vec::new())?;
         let key = format!("{}/{:05}", name.id, part.number);
-        if let Some((_, bytes)) = self.objects.charges.get_mut(&name.id.0) {
+        if let Some(Charge { bytes, .. }) = self.objects.charges.get_mut(&name.id.0) {
             *bytes += weight("", part) as u64;
             *bytes -= self.objects.parts.entries.get(&key).map_or(0, |replaced| weight("", replaced)) as u64;
         }
@@ -147,19 +149,21 @@ impl State {
             upload.sources = vec![Permissions::closed()];
         }
         self.objects.uploads.insert(key_of(name), upload);
+        self.objects.charges.extend(self.charge_of(name));
         Ok(())
     }
 
     /// The value of [`Objects::charges`], which a snapshot does not store.
-    pub(crate) fn charges_of_uploads(&self) -> BTreeMap<[u8; 16], (Account, u64)> {
+    pub(crate) fn charges_of_uploads(&self) -> BTreeMap<[u8; 16], Charge> {
         self.objects.uploads.entries.iter().filter_map(|(_, upload)| self.charge_of(&upload.name)).collect()
     }
 
-    pub(crate) fn charge_of(&self, name: &UploadName) -> Option<([u8; 16], (Account, u64))> {
+    pub(crate) fn charge_of(&self, name: &UploadName) -> Option<([u8; 16], Charge)> {
         let account = Account::of(self.upload_owner(name)?);
-        let upload = self.upload(name).filter(|upload| upload.phase == UploadPhase::Open)?;
-        let bytes = weight("", upload) + self.parts_of(name).iter().map(|part| weight("", part)).sum::<usize>();
-        Some((name.id.0, (account, bytes as u64)))
+        let upload = self.upload(name)?;
+        let bytes =
+            weight(&key_of(name), upload) + self.parts_of(name).iter().map(|part| weight("", part)).sum::<usize>();
+        Some((name.id.0, Charge { account, bytes: bytes as u64, is_open: upload.phase == UploadPhase::Open }))
     }
 
     pub(crate) fn begin_upload(

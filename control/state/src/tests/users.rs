@@ -113,4 +113,6 @@ fn charges_survive_a_rename_and_a_snapshot_and_end_with_their_files() {
     fixture.finish(intent, Ok(()));
     fixture.done(Change::Object(ObjectChange::AbortUpload(upload).into()));
     assert_eq!(used(&fixture.state), [0, 1, 1, 0, 0, 0, 0]);
+    let (_, metadata) = fixture.state.usage(SharedLimit::MetadataBytes).unwrap();
+    assert_eq!(metadata.of(ada.account()), metadata.total(), "an ended upload is remembered at its user's expense");
 }

@@ -437,14 +437,8 @@ fn view() -> ClusterView {
         quota_bytes: Some(1 << 40),
         pinned_by: None,
     }];
-    ClusterView {
-        version: 5,
-        ring: ring(),
-        mounts: vec![mount],
-        keys: vec![key(), MacKey([1; 32])],
-        rules,
-        exceptional_users: Vec::new(),
-    }
+    let keys = vec![key(), MacKey([1; 32])];
+    ClusterView { version: 5, ring: ring(), mounts: vec![mount], keys, rules, exceptional_users: Vec::new() }
 }
 
 fn cache_usage() -> CacheUsage {

@@ -90,7 +90,8 @@ macro_rules! calls {
         impl s3s::S3 for Calls {
             $(async fn $plain(&self, request: S3Request<dto::$plain_input>) -> S3Result<S3Response<dto::$plain_output>> {
                 let calls = self.of(&request);
-                Ok(S3Response::new(self.pacer.run(calls.account, 1, Box::pin(Calls::$plain(&calls, request.input))).await?))
+                let call = Box::pin(Calls::$plain(&calls, request.input));
+                Ok(S3Response::new(self.pacer.run(calls.account, 1, call).await?))
             })*
             $(async fn $full(&self, request: S3Request<dto::$full_input>) -> S3Result<S3Response<dto::$full_output>> {
                 let calls = self.of(&request);
