@@ -5,7 +5,6 @@ use super::{Answer, Case, Interface, SUCCESS, check, read_source, start};
 use crate::http_api::Api;
 use crate::support::citius;
 use crate::tls::curl;
-use crate::users::Team;
 use citius_client::Token;
 use serde_json::Value;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -13,8 +12,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 /// The token of nobody, where a request cannot go without one.
 const FOREIGN: Token = Token([7; 32]);
 
-pub(crate) struct S3 {
-    pub(crate) url: String,
+struct S3 {
+    url: String,
 }
 
 struct CommandLine {
@@ -35,7 +34,8 @@ fn every_http_route_obeys_the_model() {
 fn every_s3_call_obeys_the_model() {
     let (team, table) = (start(), read_source("ffi/s3/src/calls/mod.rs"));
     let calls = table.lines().filter_map(|line| Some(line.split_once("Input ->")?.0.rsplit(' ').next()?.to_owned()));
-    check(&team, &S3::of(&team), &Vec::from_iter(calls), &cases("s3.txt"));
+    let url = team.local.json(&["s3", "env"])["AWS_ENDPOINT_URL"].as_str().unwrap().to_owned();
+    check(&team, &S3 { url }, &Vec::from_iter(calls), &cases("s3.txt"));
 }
 
 #[test]
@@ -93,17 +93,7 @@ impl Interface for S3 {
     const UNAUTHENTICATED: &str = "AccessDenied";
 
     fn send(&self, token: Option<&Token>, request: &String, scene: &Scene<'_>) -> Answer {
-        self.call(token, &scene.fill(request))
-    }
-}
-
-impl S3 {
-    pub(crate) fn of(team: &Team) -> Self {
-        Self { url: team.local.json(&["s3", "env"])["AWS_ENDPOINT_URL"].as_str().unwrap().to_owned() }
-    }
-
-    /// The words of a request are its name, method and target, and then headers or a body.
-    pub(crate) fn call(&self, token: Option<&Token>, request: &str) -> Answer {
+        let request = scene.fill(request);
         let [_, method, target, rest @ ..] = &Vec::from_iter(request.split(' '))[..] else { panic!("{request}") };
         let url = format!("{}{target}", self.url);
         let key = token.and_then(citius_s3::key_of_user).map(|key| format!("{}:{}", key.id, key.secret.expose()));

@@ -86,8 +86,7 @@ fn operation() -> impl Strategy<Value = Operation> {
                 uri,
                 options: options.into_iter().map(|(name, value)| (name, value.into())).collect(),
                 read_only,
-                sync_interval_ms,
-                permissions: None
+                sync_interval_ms
             }
         ),
         (name(), vec((name(), name()), 0..4), vec(name(), 0..4)).prop_map(|(path, options, unset)| {

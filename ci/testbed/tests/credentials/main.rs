@@ -9,7 +9,6 @@
 
 mod alibaba;
 mod amazon;
-mod amazon_profiles;
 mod azure;
 mod google;
 mod issuer;

@@ -25,9 +25,6 @@ pub(crate) struct ChownArgs {
     /// New owner, new group after a colon, or both.
     #[arg(value_name = "OWNER:GROUP", value_parser = parse_owner)]
     pub(crate) owner: Attributes,
-    /// Accept a user or a group that the cluster does not know.
-    #[arg(long)]
-    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) targets: Targets,
 }
@@ -66,7 +63,7 @@ pub(crate) struct TouchArgs {
     pub(crate) date: Option<Time>,
 }
 
-pub(super) fn parse_owner(text: &str) -> Result<Attributes, String> {
+fn parse_owner(text: &str) -> Result<Attributes, String> {
     let (owner, group) = text.split_once(':').unwrap_or((text, ""));
     let name = |name: &str| (!name.is_empty()).then(|| name.to_owned());
     let attributes = Attributes { owner: name(owner), group: name(group), ..Attributes::default() };

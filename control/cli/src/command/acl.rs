@@ -45,8 +45,7 @@ pub(crate) fn setfacl(client: &Client, global: &GlobalArgs, args: &SetfaclArgs) 
     if args.targets.recursive {
         of_file.default = AclEdit::default();
     }
-    let names = if args.force { Vec::new() } else { of_directory.names() };
-    change_all(client, global, &args.targets, &names, |path, info| {
+    change_all(client, global, &args.targets, |path, info| {
         let change = if info.kind == EntryKind::Directory { &of_directory } else { &of_file };
         Ok(AccessOperation::ChangeAcl(path.to_owned(), change.clone()).into())
     })

@@ -6,7 +6,6 @@
 //! | `batch` | batches, executed in groups that share one log entry |
 //! | `create_many` | a shortcut for batches that create many files in one directory |
 //! | `reads` | read-only operations |
-//! | `usage` | the use that users make of the shared limits |
 //! | `outcomes` | the replies of the log, as clients get them |
 
 mod batch;
@@ -14,4 +13,3 @@ mod create_many;
 mod description;
 mod outcomes;
 mod reads;
-mod usage;

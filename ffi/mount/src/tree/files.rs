@@ -125,7 +125,10 @@ impl Vfs {
         }
         file.adopt()?;
         if !file.write_unannounced(write.bytes, write.offset).await? {
-            file.wait_for_room(write.bytes.len() as u64).await?;
+            if !self.config.spool.has_spare_room(write.bytes.len() as u64) {
+                // Closed files must not take the room of open ones.
+                Box::pin(self.wait_for_queue()).await.map_err(|error| file.fail_draft(error))?;
+            }
             file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
         }
         let cached_from = file.opened()?.appended_from().filter(|_| !handle.is_direct());
@@ -163,7 +166,7 @@ impl Vfs {
 
     /// The draft of a file that does not exist yet.
     pub(super) fn new_file(&self, path: &str) -> Box<Draft> {
-        Box::new(self.new_draft(TrackedFile::new(self.client(), path), self.caller.uid))
+        Box::new(self.new_draft(TrackedFile::new(self.client(), path)))
     }
 
     pub(super) fn insert_new(&self, new: &NewNode<'_>, metadata: Metadata) -> Result<NodeId> {
