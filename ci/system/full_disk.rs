@@ -1,9 +1,16 @@
-//! A full disk under the master's log: how the master reports it, and its state after a restart.
+//! A full disk under the master's log: users cannot cause it, and the master reports it and recovers.
 
-use crate::support::Process;
+use crate::support::{MEMORY, Process, poll};
+use citius_client::{Client, CreateOptions, Error, Status, WriteType};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+
+/// Names the small disk in the process that runs a test on it.
+const DISK_VARIABLE: &str = "SMALL_DISK_OF_TEST";
+const LOCAL: [&str; 5] = ["local", "--listen=127.0.0.1:0", "--shards=1", "--memory", MEMORY];
+const MASTER: [&str; 2] = ["master", "--listen=127.0.0.1:0"];
 
 /// Sets the file size limit of a running process, which from then on acts like a full disk.
 pub(crate) fn limit_files(process: &Process, bytes: &str) {
@@ -46,7 +53,7 @@ fn full_disk_is_reported_immediately_and_everywhere() {
     let metrics = get(&local, "/metrics");
     assert!(metrics.contains("\ncitius_master_log_stopped 1\n") && metrics.contains("\ncitius_master_up 0\n"));
 
-    // Free space alone does not help: only reading the log again shows which writes the kernel dropped.
+    // The master goes on by itself only after ENOSPC or EDQUOT. Any other error needs a restart.
     limit_files(&local, "unlimited");
     local.fails(5, &["mkdir", "/after"]);
     assert_eq!(local.terminate(), Some(0));
@@ -54,4 +61,142 @@ fn full_disk_is_reported_immediately_and_everywhere() {
     assert!(local.text(&["ls", "/"]).contains("before"));
     local.run(&["mkdir", "/more"]);
     assert!(get(&local, "/healthz").starts_with("HTTP/1.1 200 "));
+}
+
+/// Runs the current test again in a mount namespace of its own, where it gets a file system of 128 MiB.
+fn on_small_disk(test: impl FnOnce(&Path)) {
+    if let Some(disk) = std::env::var_os(DISK_VARIABLE) {
+        return test(Path::new(&disk));
+    }
+    let disk = tempfile::tempdir().unwrap();
+    let script = "mount -t tmpfs -o size=128m,nr_inodes=512,mode=700 none \"$0\" && exec \"$@\"";
+    let output = Command::new("unshare")
+        .args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"))
+        .args(["--mount", "sh", "-c", script])
+        .args([disk.path(), &std::env::current_exe().unwrap()])
+        .args(["--exact", std::thread::current().name().unwrap()])
+        .env(DISK_VARIABLE, disk.path())
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains(" 1 passed"), "{said}");
+}
+
+/// Fills a disk as another program would, and returns the file.
+fn fill(disk: &Path) -> PathBuf {
+    let filler = disk.join("filler");
+    std::io::copy(&mut std::io::repeat(0), &mut std::fs::File::create(&filler).unwrap()).unwrap_err();
+    filler
+}
+
+fn write(client: &Client, path: &str, bytes: &[u8], write_type: WriteType) -> Result<(), Error> {
+    client.write_file(path, bytes, CreateOptions { write_type, ..CreateOptions::default() }).map(drop)
+}
+
+/// Repeats a call with new paths until the reserve refuses it.
+fn exhaust(prefix: &str, call: impl Fn(&str) -> Result<(), Error>) {
+    let error = (0..1000).find_map(|number| call(&format!("{prefix}-{number}")).err()).unwrap();
+    assert!(error.status() == Status::NoSpace && error.to_string().contains("reserved for the log"), "{error}");
+}
+
+/// The log itself has taken a little of its 64 MiB and 64 inodes.
+fn assert_reserve_is_free(disk: &Path) {
+    let space = rustix::fs::statvfs(disk).unwrap();
+    let free_mib = (space.f_bavail * space.f_frsize) >> 20;
+    assert!(free_mib >= 62 && space.f_favail >= 60, "{free_mib} MiB and {} inodes are free", space.f_favail);
+}
+
+/// Regression: `/` is a folder in the home by default, so any user could stop the log with a large file.
+#[test]
+fn files_of_users_leave_room_for_the_log() {
+    on_small_disk(|disk| {
+        let local = Process::start_at(disk.join("home"), &LOCAL);
+        let client = local.client();
+        client.mkdir("/d", false).unwrap();
+        for length in [8 << 20, 200 << 10] {
+            exhaust(&format!("/d/{length}"), |path| write(&client, path, &vec![1; length], WriteType::CacheThrough));
+        }
+        assert!(!local.try_run(&["cp", "/d/8388608-0", "/d/copy"]).status.success());
+        assert_reserve_is_free(disk);
+        local.run(&["rm", "-r", "/d"]);
+
+        exhaust("/empty", |path| write(&client, path, &[], WriteType::CacheThrough));
+        exhaust("/directory", |path| client.mkdir(path, false));
+        assert_reserve_is_free(disk);
+    });
+}
+
+#[test]
+fn the_tier_and_the_journal_of_another_process_leave_room_for_the_log() {
+    on_small_disk(|disk| {
+        let lake = tempfile::tempdir().unwrap();
+        let master = Process::start_at(disk.join("master"), &MASTER);
+        let address = format!("--master={}", master.endpoint());
+        let token = format!("--token-file={}", master.home.join("token").display());
+        let tier = format!("--tier=ssd={}:1GiB", disk.display());
+        let flags = ["worker", "--data-listen=127.0.0.1:0", "--shards=1", "--memory=128MiB", &address, &token, &tier];
+        let worker = Process::start_at(disk.join("worker"), &flags);
+        master.run(&["mount", "add", "/lake", lake.path().to_str().unwrap()]);
+        let client = master.client();
+        let mut paths = (0..).map(|number| format!("/lake/{number}"));
+        poll("the tier is full", || {
+            write(&client, &paths.next().unwrap(), &vec![1; 8 << 20], WriteType::CacheThrough).unwrap();
+            worker.log().contains("the file system is full").then_some(()).ok_or(worker.log())
+        });
+        assert_reserve_is_free(disk);
+        let error = write(&client, "/lake/journaled", &vec![1; 64 << 20], WriteType::AsyncThrough).unwrap_err();
+        assert!(error.status() == Status::NoSpace && error.to_string().contains("reserved for the log"), "{error}");
+    });
+}
+
+/// A long path, so that few changes use up the zeros that the log has written ahead.
+fn long_path(number: usize) -> String {
+    format!("/{number:0250}")
+}
+
+#[test]
+fn a_master_goes_on_by_itself_when_its_disk_has_room_again() {
+    on_small_disk(|disk| {
+        let local = Process::start_at(disk.join("home"), &LOCAL);
+        let client = local.client();
+        // Only the log and the worker's memory know this file.
+        write(&client, &long_path(0), b"unpersisted", WriteType::MustCache).unwrap();
+        let mut number = 0;
+        for _ in 0..2 {
+            let filler = fill(disk);
+            while client.rename(&long_path(number), &long_path(number + 1), false).is_ok() {
+                number += 1;
+            }
+            assert!(local.fails(5, &["ls", "/"]).contains("No space left"));
+
+            std::fs::remove_file(filler).unwrap();
+            poll("the master goes on", || client.mkdir("/d", true).map_err(|error| error.to_string()));
+            // The rename that failed may have taken effect.
+            number += usize::from(client.stat(&long_path(number + 1)).is_ok());
+            assert_eq!(client.read_file(&long_path(number)).unwrap(), b"unpersisted");
+            write(&client, &format!("/d/{number}"), b"new", WriteType::CacheThrough).unwrap();
+            assert!(get(&local, "/healthz").starts_with("HTTP/1.1 200 "));
+        }
+    });
+}
+
+#[test]
+fn a_follower_votes_again_when_its_disk_has_room_again() {
+    on_small_disk(|disk| {
+        let first = Process::start(&MASTER);
+        let join = format!("--join={}", first.endpoint());
+        let token = format!("--token-file={}", first.home.join("token").display());
+        let flags = [&MASTER[..], &[&join, &token]].concat();
+        let mut second = Process::start(&flags);
+        let full = Process::start_at(disk.join("home"), &flags);
+        let filler = fill(disk);
+        let client = first.client();
+        client.mkdir(&long_path(0), false).unwrap();
+        for number in (0..).take_while(|_| !full.log().contains("the replicated log stops")) {
+            client.rename(&long_path(number), &long_path(number + 1), false).unwrap();
+        }
+        std::fs::remove_file(filler).unwrap();
+        second.kill();
+        first.run(&["--timeout=60s", "user", "add", "ada"]);
+    });
 }

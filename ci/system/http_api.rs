@@ -171,6 +171,7 @@ fn only_administrators_manage_users_and_a_token_is_shown_once() {
 fn an_owner_changes_the_mode_and_replaces_each_acl() {
     let (_data, local, api) = start();
     local.text(&["user", "add", "ada"]);
+    local.text(&["user", "add", "bo", "--groups=ml"]);
     let (ada, path) = (api.with_token(&local.text(&["token", "add", "ada"])), "/data");
     ada.expect(403, "PATCH /permissions", &json!({ "path": path, "mode": "700" }));
     ada.expect(403, "PUT /acl", &json!({ "path": path, "access": [] }));
@@ -179,6 +180,8 @@ fn an_owner_changes_the_mode_and_replaces_each_acl() {
         ada.expect(400, "PATCH /permissions", &json!({ "path": path, "mode": mode }));
     }
     ada.expect(204, "PATCH /permissions", &json!({ "path": path, "mode": "1750" }));
+    ada.expect(404, "PUT /acl", &json!({ "path": path, "access": ["user:cy:r"] }));
+    local.text(&["user", "add", "cy"]);
     ada.expect(204, "PUT /acl", &json!({ "path": path, "access": ["user:cy:r"], "default": ["other::r"] }));
     ada.expect(204, "PUT /acl", &json!({ "path": path, "access": ["user:bo:rwx"] }));
     ada.expect(400, "PUT /acl", &json!({ "path": path, "access": [], "default": ["world"] }));
@@ -189,7 +192,7 @@ fn an_owner_changes_the_mode_and_replaces_each_acl() {
     });
     assert_eq!(ada.get("/permissions?path=/data"), expected);
     assert_eq!(local.json(&["getfacl", path]), expected);
-    assert_eq!(ada.get("/permissions?path=/data/a")["mode"], 0o660);
+    assert_eq!(ada.get("/permissions?path=/data/a")["mode"], 0o640, "the directory is sticky");
 }
 
 #[test]

@@ -47,6 +47,7 @@ mod s3;
 mod secrecy;
 mod semantics;
 mod settings;
+mod shares;
 mod sign_in;
 mod slow_log;
 mod spread;

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 /// Publishes one key, and keeps the files of a client.
-struct Provider {
+pub(crate) struct Provider {
     issuer: String,
     key: Arc<Mutex<EcdsaKeyPair>>,
     files: tempfile::TempDir,
@@ -29,7 +29,7 @@ fn new_key() -> EcdsaKeyPair {
 }
 
 impl Provider {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (issuer, key) = (format!("http://{}", listener.local_addr().unwrap()), Arc::new(Mutex::new(new_key())));
         let provider = Self { issuer: issuer.clone(), key: Arc::clone(&key), files: tempfile::tempdir().unwrap() };
@@ -50,23 +50,27 @@ impl Provider {
         provider
     }
 
-    fn flag(&self) -> String {
+    pub(crate) fn flag(&self) -> String {
         format!("--oidc=issuer={},audience=citius", self.issuer)
     }
 
-    fn token(&self, user: &str, audience: &str, seconds: i64) -> String {
+    pub(crate) fn token(&self, user: &str, audience: &str, seconds: i64) -> String {
+        self.token_with_groups(user, audience, seconds, &[])
+    }
+
+    fn token_with_groups(&self, user: &str, audience: &str, seconds: i64, groups: &[&str]) -> String {
         let expires = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64 + seconds;
-        let claims = json!({ "iss": self.issuer, "aud": [audience], "sub": user, "exp": expires });
+        let claims = json!({ "iss": self.issuer, "aud": [audience], "sub": user, "exp": expires, "teams": groups });
         let signed = [json!({ "alg": "ES256" }), claims].map(|it| BASE64.encode(it.to_string())).join(".");
         let signature = self.key.lock().unwrap().sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
         format!("{signed}.{}", BASE64.encode(signature))
     }
 
-    fn trust(&self, cluster: &Process) {
+    pub(crate) fn trust(&self, cluster: &Process) {
         std::fs::write(self.files.path().join("ca"), cluster.run(&["tls", "ca"])).unwrap();
     }
 
-    fn sign_in(&self, master: &str, id_token: &str) -> Result<Endpoint, Error> {
+    pub(crate) fn sign_in(&self, master: &str, id_token: &str) -> Result<Endpoint, Error> {
         let [file, ca_file] = ["token", "ca"].map(|name| self.files.path().join(name));
         std::fs::write(&file, id_token).unwrap();
         Endpoint::sign_in(master, Identity::IdToken { file, ca_file })
@@ -110,6 +114,24 @@ fn an_id_token_gives_the_rights_of_its_user_and_a_bad_one_tells_nothing() {
     team.audit(|line| line["action"] == "sign-in" && line["subject"] == "bo" && line["forwarded_for"] == "127.0.0.1");
     let logs = team.local.log() + &std::fs::read_to_string(team.local.home.join("audit.jsonl")).unwrap();
     assert!(good.split('.').all(|part| !logs.contains(part)));
+}
+
+#[test]
+fn a_provider_adds_users_and_sets_their_groups_if_it_may() {
+    let provider = Provider::start();
+    let team = Team::start(&[&format!("{},create-users=reader,groups-claim=teams", provider.flag())]);
+    provider.trust(&team.local);
+    let sign_in = |name: &str, groups: &[&str]| {
+        let endpoint =
+            provider.sign_in(&team.local.endpoint(), &provider.token_with_groups(name, "citius", 3600, groups))?;
+        let user = Client::connect(endpoint, Config::default())?.whoami()?;
+        Ok::<_, Error>(format!("{} {}", user.role.name(), user.groups.join(",")))
+    };
+    assert_eq!(sign_in("new", &["/ml", "Domain Users"]).unwrap(), "reader ml");
+    assert_eq!(sign_in("new", &["art", "ml"]).unwrap(), "reader ml,art");
+    assert_eq!(sign_in("bo", &[]).unwrap(), "writer ");
+    assert!(["admin", "client", "no name"].iter().all(|name| sign_in(name, &["ml"]).is_err()));
+    team.audit(|line| line["subject"] == "new" && line["groups"] == "ml,art");
 }
 
 /// It begins at a follower, and the provider changes its key meanwhile.

@@ -103,6 +103,14 @@ impl Process {
         process
     }
 
+    /// Like [`Process::start`], with the home at a given path.
+    pub(crate) fn start_at(home: PathBuf, arguments: &[&str]) -> Self {
+        let mut process = Self::prepare(&[], arguments);
+        process.home = home;
+        process.restart();
+        process
+    }
+
     /// Like [`Process::start`], with additional environment variables.
     pub(crate) fn start_in(environment: &[(&'static str, &'static str)], arguments: &[&str]) -> Self {
         let mut process = Self::prepare(environment, arguments);

@@ -48,7 +48,7 @@ impl Team {
         self.admin.issue_token(user, "test", None).unwrap()
     }
 
-    fn connect(&self, token: &Token, config: Config) -> Result<Client, Error> {
+    pub(crate) fn connect(&self, token: &Token, config: Config) -> Result<Client, Error> {
         Client::connect(Endpoint::new(self.local.endpoint(), token.clone()), config)
     }
 
@@ -174,7 +174,7 @@ fn cached_opens_end_with_the_rights() {
 }
 
 #[test]
-fn files_of_other_programs_have_the_permissions_of_their_mount() {
+fn files_of_other_programs_have_the_permissions_of_their_directory() {
     let (prefix, local) = (Prefix::new("users-bucket"), Process::local(&[]));
     prefix.put("theirs/f", b"theirs".to_vec());
     prefix.mount_through(prefix.endpoint(), &local, "/data", &[]);
@@ -199,6 +199,9 @@ fn files_of_other_programs_have_the_permissions_of_their_mount() {
         }
     }
     prefix.put("team/_temporary/foreign/f", b"theirs".to_vec());
+    team.admin
+        .set_attributes("/data/team/_temporary/foreign", Attributes { owner: Some("admin".into()), ..mode(0o750) })
+        .unwrap();
     assert_eq!(status(ada.delete("/data/team/_temporary", true)), DENIED);
     assert!(ada.stat("/data/team/_temporary/0/0/part").is_ok(), "a refusal deletes nothing");
     ada.delete("/data/team/_temporary/0", true).unwrap();
@@ -245,7 +248,7 @@ fn only_a_trusted_service_acts_for_others_and_the_client_token_can_be_restricted
     assert_eq!(status(shared.read_file("/data/team/line\nbreak")), DENIED);
     team.audit(|line| line["action"] == "open" && line["result"] == "PermissionDenied");
     team.audit(|line| line["action"] == "connect" && line["result"] == "Unauthenticated");
-    team.audit(|line| line["subject"] == "client as writer" && line["interface"] == "cli");
+    team.audit(|line| line["subject"] == "client" && line["role"] == "writer" && line["interface"] == "cli");
 }
 
 /// The id of a client is in the error that a second writer gets.

@@ -16,16 +16,16 @@ use crate::shard::{self, Fallback, Inboxes, ShardConfig, ShardInbox, ShardMessag
 use crate::tier::disk::TierConfig;
 use crate::tier::mem::{BackingChoice, Grant, Limits};
 use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
+use citius_shares::SharedPool;
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{CacheUsage, ClusterId, Counters, Incarnation, Member, Ring, Token, WorkerId};
+use citius_wire::{CacheUsage, ClusterId, Counters, Incarnation, Member, Ring, SharedLimit, Token, WorkerId};
 use futures::future::BoxFuture;
 use std::fmt;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -236,9 +236,11 @@ impl Worker {
             worker: node.worker,
             epoch: Arc::clone(&node.epoch),
             shards: shards.clone(),
-            connections_max: share(DESCRIPTORS_PER_CONNECTION, &CONNECTIONS_RANGE),
+            connections: SharedPool::new(
+                SharedLimit::Connections,
+                share(DESCRIPTORS_PER_CONNECTION, &CONNECTIONS_RANGE) as u64,
+            ),
             handshakes_max: share(DESCRIPTORS_PER_HANDSHAKE, &HANDSHAKES_RANGE),
-            open_connections: Arc::new(AtomicUsize::new(0)),
         });
         let mut tasks = vec![tokio::spawn(cache.run_clock()), tokio::spawn(report_wall_clock(Arc::clone(&node)))];
         let heartbeat_node = Arc::clone(&node);

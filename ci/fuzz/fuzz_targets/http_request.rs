@@ -39,7 +39,7 @@ libfuzzer_sys::fuzz_target!(init: corpus::seed(samples()), |input: &[u8]| {
     let host = headers::host_of(&head.headers, &head.uri);
     std::hint::black_box(host.map(|host| headers::is_own_host(host, &["node1".to_owned()])));
     let (api, router) = &*SERVER;
-    assert!(headers::token_of(&head.headers, &TOKEN).is_none() && !api.is_authenticated(&head));
+    assert!(headers::token_of(&head.headers, &TOKEN).is_none() && api.token_of(&head).is_none());
     let is_public = matches!(head.uri.path(), "/" | "/api/v1/openapi.json") || head.uri.path().starts_with("/ui/");
     let Ok(response) = RUNTIME.block_on(async { router.clone().oneshot(Request::from_parts(head, body)).await });
     assert!(response.status().is_client_error() || is_public && response.status().is_success());

@@ -5,6 +5,7 @@ use super::{Answer, Case, Interface, SUCCESS, check, read_source, start};
 use crate::http_api::Api;
 use crate::support::citius;
 use crate::tls::curl;
+use crate::users::Team;
 use citius_client::Token;
 use serde_json::Value;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -12,8 +13,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 /// The token of nobody, where a request cannot go without one.
 const FOREIGN: Token = Token([7; 32]);
 
-struct S3 {
-    url: String,
+pub(crate) struct S3 {
+    pub(crate) url: String,
 }
 
 struct CommandLine {
@@ -34,8 +35,7 @@ fn every_http_route_obeys_the_model() {
 fn every_s3_call_obeys_the_model() {
     let (team, table) = (start(), read_source("ffi/s3/src/calls/mod.rs"));
     let calls = table.lines().filter_map(|line| Some(line.split_once("Input ->")?.0.rsplit(' ').next()?.to_owned()));
-    let url = team.local.json(&["s3", "env"])["AWS_ENDPOINT_URL"].as_str().unwrap().to_owned();
-    check(&team, &S3 { url }, &Vec::from_iter(calls), &cases("s3.txt"));
+    check(&team, &S3::of(&team), &Vec::from_iter(calls), &cases("s3.txt"));
 }
 
 #[test]
@@ -93,7 +93,17 @@ impl Interface for S3 {
     const UNAUTHENTICATED: &str = "AccessDenied";
 
     fn send(&self, token: Option<&Token>, request: &String, scene: &Scene<'_>) -> Answer {
-        let request = scene.fill(request);
+        self.call(token, &scene.fill(request))
+    }
+}
+
+impl S3 {
+    pub(crate) fn of(team: &Team) -> Self {
+        Self { url: team.local.json(&["s3", "env"])["AWS_ENDPOINT_URL"].as_str().unwrap().to_owned() }
+    }
+
+    /// The words of a request are its name, method and target, and then headers or a body.
+    pub(crate) fn call(&self, token: Option<&Token>, request: &str) -> Answer {
         let [_, method, target, rest @ ..] = &Vec::from_iter(request.split(' '))[..] else { panic!("{request}") };
         let url = format!("{}{target}", self.url);
         let key = token.and_then(citius_s3::key_of_user).map(|key| format!("{}:{}", key.id, key.secret.expose()));

@@ -6,13 +6,15 @@
 //! | `scene` | the files and other things that a case acts on |
 //! | `wire` | the requests of all client libraries, from their enums |
 //! | `interfaces` | HTTP, S3 and the command line, from the OpenAPI document, the table of calls and the manual |
+//! | `privacy` | the same callers after copies and renames, and rights that end during a call |
 //! | `*.txt` | their cases |
 //!
 //! A case is a line `NEEDS | REQUEST | ANSWER | REFUSAL`. `model` has the words of the needs, and `scene` the placeholders of the request.
 //! The last two fields are optional: what allowed callers get if that is no success, and what other users get if it is not the usual.
 
-mod interfaces;
+pub(crate) mod interfaces;
 mod model;
+mod privacy;
 mod scene;
 mod wire;
 
@@ -82,7 +84,7 @@ fn check_users<I: Interface>(
     callers: &[(Caller, Token)],
 ) -> Vec<String> {
     let mut faults = Vec::new();
-    for modes in MODES.into_iter().filter(|modes| *modes == MODES[0] || model::depends_on_modes(&case.needs)) {
+    for modes in MODES.into_iter().filter(|modes| *modes == MODES[0] || model::depends_on(*modes, &case.needs)) {
         let mut expect = |(caller, token): &(Caller, Token), scene: &Scene<'_>, wanted: &str| {
             let (code, text) = interface.send(Some(token), &case.request, scene);
             if !wanted.split(" or ").any(|it| it == code) {

@@ -28,8 +28,13 @@ pub(super) const CALLERS: [Caller; 7] = [
     Caller { name: "su", role: "superuser", class: OTHERS },
     Caller { name: "chief", role: "administrator", class: OTHERS },
 ];
-/// No two rights go to the same callers in both, and only the role keeps the reader from writing.
-pub(super) const MODES: [Modes; 2] = [Modes { dir: 0o770, file: 0o646 }, Modes { dir: 0o715, file: 0o660 }];
+/// No two rights go to the same callers in the first two, and only the role keeps the reader from writing.
+/// In the third, the file is a superuser's, and inherits its permissions.
+pub(super) const MODES: [Modes; 3] = [
+    Modes { dir: 0o770, file: Some(0o646) },
+    Modes { dir: 0o715, file: Some(0o660) },
+    Modes { dir: 0o751, file: None },
+];
 
 #[derive(Clone, Copy)]
 pub(super) struct Caller {
@@ -41,7 +46,7 @@ pub(super) struct Caller {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Modes {
     pub(super) dir: u32,
-    pub(super) file: u32,
+    pub(super) file: Option<u32>,
 }
 
 impl Caller {
@@ -53,7 +58,7 @@ impl Caller {
         };
         needs.split(' ').all(|word| match word.split_once(':').unwrap_or((word, "")) {
             ("dir", rights) => has(modes.dir, rights),
-            ("file", rights) => has(modes.dir, "x") && has(modes.file, rights),
+            ("file", rights) => has(modes.dir, "x") && has(modes.file.unwrap_or(modes.dir), rights),
             ("owner", _) => self.class == OWNER || is_at_least("superuser"),
             ("holder", _) => self.class == OWNER || is_at_least("administrator"),
             ("author", _) => self.class == OWNER,
@@ -68,12 +73,12 @@ impl Caller {
 
 impl std::fmt::Display for Modes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the modes {:o} and {:o}", self.dir, self.file)
+        write!(f, "the modes {:o} and {}", self.dir, self.file.map_or("none".into(), |mode| format!("{mode:o}")))
     }
 }
 
-pub(super) fn depends_on_modes(needs: &str) -> bool {
-    needs.contains(':') || needs.contains("owner")
+pub(super) fn depends_on(modes: Modes, needs: &str) -> bool {
+    needs.contains(if modes.file.is_some() { ":" } else { "file:" }) || needs.contains("owner")
 }
 
 /// Whether the next caller needs a new scene.

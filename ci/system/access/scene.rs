@@ -59,8 +59,12 @@ impl<'a> Scene<'a> {
             // It is a bucket too.
             "dir" => {
                 let (dir, file) = (self.fill("/{name}"), self.fill("/{name}/file"));
-                write(self.owner(), &file)?;
-                self.owner().set_attributes(&file, mode(self.modes.file))?;
+                match self.modes.file {
+                    Some(bits) => {
+                        write(self.owner(), &file).and_then(|()| self.owner().set_attributes(&file, mode(bits)))?
+                    }
+                    None => self.owner().mkdir(&dir, false).and_then(|()| write(admin, &file))?,
+                }
                 self.owner().set_attributes(&dir, mode(self.modes.dir))?;
                 self.original.set(self.listing()).unwrap();
                 dir

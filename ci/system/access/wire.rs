@@ -88,7 +88,7 @@ const CASES: &[(&str, Build)] = &[
     ("reader", |_| traffic(vec![])),
     ("server", |_| traffic(vec!["http://127.0.0.1:1".into()])),
     ("superuser", |_| op(O::MountCheck { path: "/data".into(), may_write: false })),
-    ("administrator", |s| op(O::MountAdd { path: s.fill("/{name}"), uri: s.get("folder"), options: vec![], read_only: false, sync_interval_ms: None })),
+    ("administrator", |s| op(O::MountAdd { path: s.fill("/{name}"), uri: s.get("folder"), options: vec![], read_only: false, sync_interval_ms: None, permissions: None })),
     ("administrator", |s| op(O::MountSet { path: s.get("mount"), options: vec![], unset: vec![] })),
     ("administrator", |s| op(O::MountRemove { path: s.get("mount") })),
     ("administrator", |s| op(O::SetQuota { path: s.get("dir"), quota_bytes: Some(1 << 30) })),
@@ -146,6 +146,7 @@ const CASES: &[(&str, Build)] = &[
 
     ("writer file:w", |s| change(C::SetProperties { path: s.get("file"), version: Some(version(s)), changes: vec![] })),
     ("writer dir:wx", |s| change(C::BeginUpload(UploadName { path: s.get("new"), id: UploadId(version(s).0) }, Default::default()))),
+    ("writer owner", |s| change(C::AddSource(s.upload(), citius_client::Permissions::closed().into()))),
     ("writer owner", |s| change(C::AddPart(s.upload(), Part { number: 1, attempt: UploadId(KEY.0), length: 0, digest: [0; 8], modified_ms: 0, checksum: vec![] }))),
     ("writer owner", |s| change(C::AbortUpload(s.upload()))),
     ("superuser", |s| change(C::ForgetUpload(s.upload()))),
@@ -169,6 +170,9 @@ const CASES: &[(&str, Build)] = &[
     ("monitor", |_| access(A::Tokens(None))),
     ("administrator", |_| access(A::IssueToken { user: "ada".into(), note: String::new(), lifetime_ms: None })),
     ("monitor holder | ok | NotFound", |s| access(A::RevokeToken(TokenId::from_hex(&s.get("token")).unwrap()))),
+    ("administrator", |_| access(A::Usage(None))),
+    ("monitor holder", |_| access(A::Usage(Some("ada".into())))),
+    ("writer dir:x", |s| access(A::CheckNames(s.get("file"), vec![]))),
     ("reader dir:x", |s| access(A::Permissions(s.get("file")))),
     ("writer owner", |s| access(A::ChangeAcl(s.get("file"), AclChange::default()))),
 ];

@@ -675,8 +675,8 @@ fn profiles_without_keys_are_explained() {
         error.to_string()
     };
     assert!(refused("nobody").contains("has a profile \"nobody\""));
-    assert!(refused("sso").contains("sso_session is not supported"));
-    assert!(refused("process").contains("credential_process is not supported"));
+    assert!(refused("sso").contains("aws configure sso --profile sso"));
+    assert!(refused("process").contains("credential_process is not run"));
     assert!(refused("region").contains("aws_access_key_id and aws_secret_access_key"));
     assert!(refused("half").contains("write both"));
 }

@@ -11,6 +11,8 @@ const WRAPPED_CRATES: &[(&str, &[&str])] = &[
     ("glommio", &["engine/src/executor"]),
     ("io_uring", &["engine/src/io_queue", "perf", "benches"]),
     ("openraft", &["control/raft", "perf", "benches"]),
+    ("reqsign_aws_v4", &["engine/stores/object/src/s3/aws_keys"]),
+    ("reqsign_core", &["engine/stores/object/src/s3/aws_keys"]),
 ];
 
 /// Finds uses of wrapped crates in other rooms. Tests are checked too: a test that needs such a crate belongs to the

@@ -7,9 +7,10 @@
 //! [`BYTES_MAX`] for each listing; every second, the least recently used ones are dropped until all together fit that too.
 
 use crate::{FileState, Kind, error};
-use citius_client::{Client, EntryKind, Error, FileInfo, Status, Walk, WalkError};
+use citius_client::{Client, EntryKind, Error, FileInfo, Status, TokenId, Walk, WalkError};
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,6 +31,8 @@ const WAKE_ENTRIES: u64 = 1000;
 /// The content of a listing.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Scope {
+    /// The user's token whose rights it shows.
+    pub(crate) token: Option<TokenId>,
     pub(crate) path: String,
     /// If not empty, the listing has all names below `path` that contain this lowercase text.
     pub(crate) search: String,
@@ -118,7 +121,11 @@ impl Listings {
         if all.len() > LISTINGS_MAX {
             // Open pages list small directories again and again, which must not push out a large one.
             let is_cheap = |listing: &Arc<Listing>| listing.state.lock().scanned <= WAKE_ENTRIES;
-            let victim = all.iter().rposition(is_cheap).filter(|at| *at >= LISTINGS_MAX / 2);
+            // The token with the most listings loses one.
+            let count_of = |token: &Option<TokenId>| all.iter().filter(|other| other.scope.token == *token).count();
+            let largest = all.iter().map(|listing| listing.scope.token).max_by_key(count_of).flatten();
+            let mut own = (0..all.len()).rev().filter(|at| all[*at].scope.token == largest);
+            let victim = own.clone().find(|at| *at >= LISTINGS_MAX / 2 && is_cheap(&all[*at])).or(own.next());
             all.remove(victim.unwrap_or(LISTINGS_MAX)).cancel();
         }
         Ok(listing)
@@ -167,6 +174,17 @@ impl Listing {
         let (total, entries) = state.table.page(order, range);
         let (scanned, skipped, is_truncated) = (state.scanned, state.skipped, state.table.is_full);
         Ok(EntryPage { listing: self.id.clone(), total, scanned, is_complete, is_truncated, skipped, entries })
+    }
+
+    /// Removes the entries that the caller could no longer list. Reading the extended attributes of a directory takes
+    /// the same right.
+    pub(crate) fn still_visible(&self, client: &Client, mut page: EntryPage) -> Result<EntryPage, Error> {
+        client.extended_attributes(&self.scope.path)?;
+        let directory_of = |entry: &Entry| Some(format!("{}/{}", self.scope.path, entry.name.rsplit_once('/')?.0));
+        let mut open: BTreeSet<_> = page.entries.iter().filter_map(directory_of).collect();
+        open.retain(|directory| client.extended_attributes(directory).is_ok());
+        page.entries.retain(|entry| directory_of(entry).is_none_or(|directory| open.contains(&directory)));
+        Ok(page)
     }
 
     fn list(&self, client: &Client) -> Result<(), Error> {

@@ -226,12 +226,12 @@ pub(crate) enum Command {
     Touch(TouchArgs),
     /// Change the mode of files and directories.
     ///
-    /// Modes hold for all users but superusers; the under-store is not changed. A path without a mode has that of the root of its
-    /// mount, or else 666 as a file and 777 as a directory.
+    /// Modes hold for all users but superusers; the under-store is not changed. A path without a mode has that of
+    /// its directory, or else 666 as a file and 777 as a directory.
     Chmod(ChmodArgs),
     /// Change the owner and group of files and directories.
     ///
-    /// A path without them has those of the root of its mount. The under-store is not changed.
+    /// A path without them has those of its directory. The under-store is not changed.
     Chown(ChownArgs),
     /// Show the owner, group and ACLs that are in force for files and directories.
     Getfacl(GetfaclArgs),
@@ -642,6 +642,12 @@ pub(crate) struct MountAddArgs {
     /// [default: 0 for folders, 30s for object stores].
     #[arg(long, value_name = "DURATION")]
     pub(crate) sync_interval: Option<String>,
+    /// Mode of the mount's root from its first moment, such as 750 [default: open to every user].
+    #[arg(long, value_name = "MODE")]
+    pub(crate) mode: Option<crate::mode::ModeChange>,
+    /// Owner of the mount's root, its group after a colon, or both.
+    #[arg(long, value_name = "OWNER:GROUP", value_parser = attributes::parse_owner)]
+    pub(crate) owner: Option<citius_client::Attributes>,
 }
 
 #[derive(Args, Debug)]

@@ -280,7 +280,8 @@ impl Mounts {
 
     fn config(&self, record: &Record) -> Result<ServerConfig, Status> {
         let Options { uid, gid, write_type, attribute_timeout, .. } = Options::parse(&record.options)?;
-        let (root, spool, callers) = (parse_path(&record.path)?, self.spool.clone(), Callers::Anybody { uid, gid });
+        let root = parse_path(&record.path)?;
+        let spool = self.spool.for_volume(root.as_str());
         Ok(ServerConfig {
             root,
             write_type,
@@ -290,7 +291,7 @@ impl Mounts {
             attribute_timeout,
             wants_passthrough: true,
             wants_leases: citius_mount::can_die_in_recall(),
-            callers,
+            callers: Callers::Anybody { uid, gid },
         })
     }
 

@@ -133,7 +133,7 @@ impl Node {
         let (client, permissions) = (self.cluster.client().await?, volume.permissions()?);
         match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
             Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => {
-                // An earlier call may have ended between its two steps.
+                // Somebody else may have mounted it.
                 let advice = "give it a mode with `citius chmod`, or leave out uri";
                 return match has_mode(client, path).await? {
                     true => Ok(()),
@@ -156,16 +156,11 @@ impl Node {
                 .filter_map(|(key, value)| Some((key.strip_prefix(OPTION_PREFIX)?.to_owned(), value.clone()))),
         );
         let options = options.into_iter().map(|(key, value)| (key, value.into())).collect();
-        client.mount_add(path, uri, MountOptions { options, ..MountOptions::default() }).await.map_err(to_status)?;
-        // A call that has failed may still have taken effect, and other nodes then use the bucket already.
-        if let Err(error) = client.set_attributes(path, permissions).await
-            && !has_mode(client, path).await.unwrap_or(false)
-        {
-            // It would be open to every user.
-            client.mount_remove(path).await.map_err(to_status)?;
-            return Err(to_status(error));
-        }
-        Ok(())
+        client
+            .mount_add(path, uri, MountOptions { options, permissions, ..MountOptions::default() })
+            .await
+            .map(drop)
+            .map_err(to_status)
     }
 }
 

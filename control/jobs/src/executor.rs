@@ -3,15 +3,13 @@
 use crate::attempt::Attempt;
 use crate::{cache, error, transfer};
 use citius_client::{Client, Config, Endpoint, Error, Status};
-use citius_wire::{JobId, JobKind, JobOperation, JobOutcome, TaskOffer, TtlAction, WorkerId};
+use citius_wire::{JobId, JobKind, JobOperation, JobOutcome, TaskOffer, TtlAction, WORKER_TASKS_MAX, WorkerId};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Tasks that a worker runs at the same time.
-const TASKS_MAX: usize = 16;
 /// The pause after a failed poll, and while no thread is free.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Directories are walked recursively, and a path has up to 2,048 names. Only the used part takes memory.
@@ -77,7 +75,7 @@ impl Poller {
     fn run(&mut self) {
         while !self.is_stopped.load(Ordering::Relaxed) {
             self.tasks.retain(|task| !task.thread.is_finished());
-            if self.tasks.len() >= TASKS_MAX {
+            if self.tasks.len() >= WORKER_TASKS_MAX {
                 thread::sleep(PAUSE);
             } else if let Err(error) = self.poll() {
                 tracing::debug!(%error, "cannot ask the master for tasks; retrying");

@@ -1,17 +1,19 @@
 //! The modes of copies. As with cp(1), a new copy of a path that not everybody may read is closed too, and an existing target keeps
 //! its mode.
 
-use citius_client::{Attributes, Client, Error, NamespacePath, Status, none_if_missing};
-use citius_wire::SETGID;
+use crate::share::Entry;
+use citius_client::{Attributes, Client, Error, NamespacePath, Permissions, Status, none_if_missing};
+use citius_wire::{SEARCH, SETGID};
 
 const READ_BY_ALL: u32 = 0o044;
+const LISTED_BY_ALL: u32 = 0o055;
 
 /// The mode for a copy of a source with this mode; `None` if the default serves. Its owner can always fill the copy.
 pub fn closed_mode(source: Option<u32>) -> Option<u32> {
     source.filter(|mode| mode & READ_BY_ALL != READ_BY_ALL).map(|mode| mode & 0o750 | 0o600)
 }
 
-/// The mode to set on a copy that is about to be created at `to`.
+/// The mode to set on the copy of a local file, which is about to be created at `to`.
 ///
 /// # Errors
 /// If the master does not answer, or the user cannot reach the path.
@@ -24,12 +26,14 @@ pub fn mode_of_copy(client: &Client, source: Option<u32>, to: &str) -> Result<Op
     // The files of superusers take no room in the log. That stays so where their directory keeps the same users out.
     let must_not_pass = (!mode & READ_BY_ALL) >> 2;
     let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
-    let is_guarded = client.whoami()?.is_superuser()
-        && client.permissions(parent.as_str()).is_ok_and(|it| it.mode() & must_not_pass == 0);
+    let user = client.whoami()?;
+    let keeps_out =
+        |parent: Permissions| parent.mode() & must_not_pass == 0 && parent.owner.is_none_or(|owner| owner == user.name);
+    let is_guarded = user.is_superuser() && client.permissions(parent.as_str()).is_ok_and(keeps_out);
     Ok((!is_guarded).then_some(mode))
 }
 
-/// Creates the copy of a directory with this mode, unless it exists.
+/// Creates the copy of a local directory with this mode, unless it exists.
 ///
 /// # Errors
 /// As [`Client::mkdir_with`].
@@ -38,4 +42,31 @@ pub fn copy_directory(client: &Client, source: Option<u32>, to: &str) -> Result<
     let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
     let inherited = none_if_missing(client.permissions(parent.as_str()))?.map_or(0, |parent| parent.flags & SETGID);
     client.mkdir_with(to, true, &Attributes::of_mode(Some(mode | 0o100 | inherited)))
+}
+
+/// Creates the copy of a directory of the namespace, unless it exists. Nobody else can list it or pass through it who
+/// cannot do both with the source. A superuser's copy of a private directory has the owner and the group of the source.
+pub(crate) fn copy_listed_directory(client: &Client, from: &Entry, to: &str) -> Result<(), Error> {
+    let mode = from.info.attributes.as_ref().and_then(|attributes| attributes.mode);
+    if !from.info.has_acl && mode.is_none_or(|mode| mode & LISTED_BY_ALL == LISTED_BY_ALL) {
+        return client.mkdir(to, true);
+    }
+    let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
+    let parent = none_if_missing(client.permissions(parent.as_str()))?.unwrap_or_else(Permissions::closed);
+    let user = client.whoami()?;
+    let mut source = client.permissions(&from.path)?;
+    let inherits_the_same = user.is_superuser() && source == parent && parent.default.0.is_empty();
+    source.access.0.iter_mut().filter(|entry| entry.rights & SEARCH == 0).for_each(|entry| entry.rights = 0);
+    if source.is_public() || inherits_the_same {
+        return client.mkdir(to, true);
+    }
+    let mut copy = parent.of_new_entry(&user, true);
+    let mut attributes = Attributes::default();
+    if user.is_superuser() {
+        attributes.owner.clone_from(&source.owner);
+        attributes.group.clone_from(&source.group);
+        copy.group.clone_from(&source.group);
+    }
+    attributes.mode = Some(copy.mode_as_copy_of(&source).unwrap_or(copy.mode() & source.mode()) | 0o700 | copy.flags);
+    client.mkdir_with(to, true, &attributes)
 }

@@ -5,13 +5,13 @@
 
 use crate::attempt::Attempt;
 use crate::error;
-use crate::modes::{closed_mode, copy_directory, mode_of_copy};
+use crate::modes::{closed_mode, copy_listed_directory};
 use crate::share::{self, Entry};
 use citius_client::{
     Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, Time,
     WriteType,
 };
-use citius_wire::{JobKind, JobOperation, Moved, Tally, is_at_or_below};
+use citius_wire::{AclTag, JobKind, JobOperation, Moved, SYMLINK_MODE, Tally, is_at_or_below};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
@@ -113,13 +113,11 @@ fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
 
 fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
     let to = target_of(attempt, dir.root, &dir.path);
-    copy_directory(&attempt.client, dir.info.attributes.as_ref().and_then(|it| it.mode), &to).map_err(|cause| {
-        match cause.status() {
-            Status::AlreadyExists => {
-                error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
-            }
-            _ => cause,
+    copy_listed_directory(&attempt.client, dir, &to).map_err(|cause| match cause.status() {
+        Status::AlreadyExists => {
+            error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
         }
+        _ => cause,
     })?;
     if attempt.job.kind == JobKind::Move { copy_attributes(attempt, dir, &to) } else { Ok(()) }
 }
@@ -137,11 +135,22 @@ fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Erro
     if attributes.is_empty() {
         return Ok(());
     }
-    let source = client.permissions(&from.path)?;
+    let mut source = client.permissions(&from.path)?;
     let user = client.whoami()?;
     if !user.is_superuser() {
         attributes.owner = None;
-        attributes.group.take_if(|group| !user.is_in(group));
+        if attributes.group.take_if(|group| !user.is_in(group)).is_some() {
+            // The members of its new group have been others so far.
+            let of_others = source.access.get(&AclTag::Other).unwrap_or(0);
+            source
+                .access
+                .0
+                .iter_mut()
+                .filter(|entry| entry.tag == AclTag::OwningGroup)
+                .for_each(|entry| entry.rights &= of_others);
+            attributes.mode =
+                attributes.mode.map(|mode| if mode == SYMLINK_MODE { mode } else { mode & (source.mode() | !0o070) });
+        }
     }
     // First: without its ACL, a mode would give the rights of the mask to the group.
     if attributes.mode.is_some() && (source.access.is_extended() || !source.default.0.is_empty()) {
@@ -230,7 +239,7 @@ impl Transfer<'_> {
             write_type: write_type.unwrap_or_default(),
             ..CreateOptions::default()
         };
-        let attributes = self.attributes_of_copy(source)?;
+        let attributes = self.attributes_of_copy(source);
         let counted = Cell::from_mut(&mut self.bytes_counted);
         let on_progress = |bytes| {
             attempt.recount(counted.replace(bytes), bytes);
@@ -247,14 +256,14 @@ impl Transfer<'_> {
     }
 
     /// A moved file keeps its times, and stays closed to others until it has all of its rights.
-    fn attributes_of_copy(&self, source: &File) -> Result<Attributes, Error> {
+    fn attributes_of_copy(&self, source: &File) -> Attributes {
         let info = source.info();
         let Attributes { mode, modified, accessed, .. } = info.attributes.as_deref().cloned().unwrap_or_default();
         if self.attempt.job.kind != JobKind::Move {
-            return Ok(Attributes::of_mode(mode_of_copy(&self.attempt.client, mode, &self.to)?));
+            return Attributes::default();
         }
         let modified = modified.or(Some(Time::from_ms(info.modified_ms)));
-        Ok(Attributes { modified, accessed, ..Attributes::of_mode(closed_mode(mode).map(|_| 0o600)) })
+        Attributes { modified, accessed, ..Attributes::of_mode(closed_mode(mode).map(|_| 0o600)) }
     }
 
     /// Fails with `different` unless the files have the same bytes.

@@ -119,11 +119,16 @@ impl Run<'_> {
         }
     }
 
-    /// A superuser's directories get no owner. They show that of their mount.
+    /// A superuser's directories get no owner. They show that of their mount, or that of their parent, who will
+    /// own the outputs anyway.
     fn is_own_name(&self, owner: &str, directory: &str) -> Result<bool, Error> {
         let user = self.client.whoami()?;
         if owner == user.name || !user.is_superuser() {
             return Ok(owner == user.name);
+        }
+        let parent = &directory[..=directory.rfind('/').unwrap_or(0)];
+        if self.client.permissions(parent)?.owner.as_deref() == Some(owner) {
+            return Ok(true);
         }
         let id = self.client.stat(directory)?.mount;
         let root = self

@@ -124,6 +124,7 @@ fn prepare(address: SocketAddr, home: &std::path::Path) {
         options: vec![],
         read_only: false,
         sync_interval_ms: Some(-1),
+        permissions: None,
     };
     operate(&mut stream, 3, mount);
 }

@@ -5,6 +5,7 @@
 //!    format       the name of its format
 //!    listen       with several masters: the last listen address
 //!    home-root    in a master that has joined: the URI of root/ in the home of the first master; may be empty
+//!    room-probe   for a moment, while the master waits for room on a full disk
 //!    retired      in a master that must not start, because the cluster was recovered without it
 //!  raft-until-*/  the log before `citius masters recover`
 //!  root/          the default under-store of /
@@ -22,6 +23,20 @@ pub(crate) const HOME_ROOT_FILE: &str = "home-root";
 pub(crate) const RETIRED_FILE: &str = "retired";
 /// The format of the home that this release reads and writes.
 const FORMAT: &str = "citius-master 1";
+/// With less room than this, a log would stop again at once.
+const ROOM_PROBE_BYTES: usize = 4 << 20;
+
+/// Whether the log has room to go on. It writes a file to find out, because the free space does not show quotas.
+pub(crate) fn has_room(raft_dir: &Path) -> bool {
+    let path = raft_dir.join("room-probe");
+    let probe = || {
+        let mut file = private::create_file(&path)?;
+        fs::remove_file(&path)?;
+        file.write_all(&vec![1; ROOM_PROBE_BYTES])?;
+        file.sync_data()
+    };
+    probe().is_ok()
+}
 
 /// Checks the format of the home, or writes it at the first start.
 pub(crate) fn check_format(raft_dir: &Path) -> Result<(), Error> {

@@ -6,14 +6,16 @@
 //! ```
 //! The listeners are bound first, so that a port in use is reported before anything is changed.
 
+use std::convert::Infallible;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use citius_shares::{Pacer, SharedPool};
 use citius_understore::{FOLDERS, Registry};
-use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, Secret, Status, Token};
+use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, Secret, SharedLimit, Status, Token};
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -64,6 +66,10 @@ const RPC_IDLE_MS_DEFAULT: u64 = 600_000;
 const CAPABILITY_MS_DEFAULT: u64 = 3_600_000;
 /// Default limit of the backlog.
 const BACKLOG_BYTES_DEFAULT: u64 = 16 << 30;
+/// How often a master whose disk was full looks for room.
+const RESUME_INTERVAL: Duration = Duration::from_millis(500);
+/// Each start that fails in spite of room doubles that interval, up to this.
+const RESUME_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The under-store to mount at `/` when a home is started for the first time.
 #[derive(Clone, PartialEq, Eq)]
@@ -192,10 +198,10 @@ pub struct Master {
     member: Arc<Member>,
     addresses: ListenAddresses,
     stop: watch::Sender<bool>,
-    rpc: RpcServer,
-    http: HttpServer,
-    /// Folders to delete at shutdown.
-    ephemeral: Vec<PathBuf>,
+    /// `None` once the master is closed.
+    servers: Option<(RpcServer, HttpServer)>,
+    /// The configuration for a start after a full disk.
+    config: MasterConfig,
 }
 
 impl std::fmt::Debug for Master {
@@ -245,18 +251,19 @@ impl Master {
             application: (config.http_application.0)(addresses),
             member: Arc::clone(&member),
             token: config.token.clone(),
-            tls: config.tls,
-            audit: config.audit,
-            hosts: config.hosts,
+            tls: config.tls.clone(),
+            audit: config.audit.clone(),
+            hosts: config.hosts.clone(),
             connections_max: config.http_connections_max,
             unauthenticated_max,
         };
         let http = HttpServer::start(http_listener, http_state, &runtime, stopped)
             .map_err(Error::listen("HTTP", http_address))?;
-        let ephemeral = if config.ephemeral { vec![raft_dir, config.home.join("root")] } else { Vec::new() };
-        let master = Self { member, addresses, stop, rpc, http, ephemeral };
+        let seeds = config.join.clone();
+        // The next start keeps the ports. It does not join, because a master that was removed meanwhile must stay out.
+        let config = MasterConfig { rpc_listen: rpc_address, http_listen: http_address, join: None, ..config };
+        let master = Self { member, addresses, stop, servers: Some((rpc, http)), config };
         let member = Arc::clone(&master.member);
-        let seeds = config.join;
         match member.join(seeds.as_deref(), &advertised).await {
             Ok(true) => {}
             Ok(false) => spawn_until_stopped(&master.stop, async move {
@@ -268,6 +275,43 @@ impl Master {
             }
         }
         Ok(master)
+    }
+
+    /// Waits for `end`. If a full disk stops the log meanwhile, the master starts anew as soon as there is room.
+    ///
+    /// A failed sync cannot be retried, so this takes the path of every start, which reads the log again. It stays in
+    /// the process, because a worker there may hold the only copy of a file.
+    pub async fn run_until<T>(&mut self, end: impl Future<Output = T>) -> T {
+        tokio::select! {
+            result = end => result,
+            never = self.resume_after_full_disk() => match never {},
+        }
+    }
+
+    async fn resume_after_full_disk(&mut self) -> Infallible {
+        let mut interval = RESUME_INTERVAL;
+        loop {
+            tokio::time::sleep(interval).await;
+            if !self.member.raft.is_stopped_by_full_disk() {
+                continue;
+            }
+            let raft_dir = self.config.home.join("raft");
+            if !tokio::task::spawn_blocking(move || home::has_room(&raft_dir)).await.unwrap_or(false) {
+                continue;
+            }
+            tracing::warn!("the disk has room again, so the master reads its log and goes on");
+            self.close().await;
+            match Self::start(self.config.clone()).await {
+                Ok(resumed) => {
+                    *self = resumed;
+                    interval = RESUME_INTERVAL;
+                }
+                Err(error) => {
+                    interval = RESUME_INTERVAL_MAX.min(2 * interval);
+                    tracing::error!("the master cannot go on, and tries again in {interval:?}: {error}");
+                }
+            }
+        }
     }
 
     /// The address of the metadata RPC.
@@ -319,21 +363,30 @@ impl Master {
 
     /// Stops accepting, closes all connections, and closes the log with everything that it has acknowledged. When this
     /// returns, another process can start in the same home.
-    pub async fn shutdown(self) {
+    pub async fn shutdown(mut self) {
         if let Some(service) = self.member.service() {
             // The log keeps what is left, but the next cluster on the bucket may have another home.
             drop(tokio::time::timeout(STORE_ATTRIBUTES_TIMEOUT, service.resolver.stored.store_urgent()).await);
         }
-        self.stop.send_replace(true);
-        let rpc = self.rpc;
-        drop(tokio::task::spawn_blocking(move || rpc.join()).await);
-        self.http.join().await;
-        self.member.raft.shutdown().await;
-        for folder in self.ephemeral {
+        self.close().await;
+        if !self.config.ephemeral {
+            return;
+        }
+        for folder in ["raft", "root"].map(|name| self.config.home.join(name)) {
             if let Err(error) = fs::remove_dir_all(&folder) {
                 tracing::warn!(folder = %folder.display(), %error, "cannot delete an ephemeral folder");
             }
         }
+    }
+
+    /// Stops the tasks and the servers, and closes the log. It can be repeated.
+    async fn close(&mut self) {
+        self.stop.send_replace(true);
+        if let Some((rpc, http)) = self.servers.take() {
+            drop(tokio::task::spawn_blocking(move || rpc.join()).await);
+            http.join().await;
+        }
+        self.member.raft.shutdown().await;
     }
 }
 
@@ -362,7 +415,7 @@ pub(crate) fn rpc_shared(
         providers: config.providers.clone(),
         refusals: rpc::Refusals::default(),
         counters: Arc::clone(&member.rpc),
-        connections_max: config.rpc_connections_max,
+        pacer: Pacer::new(rpc_threads(config.rpc_threads)),
         unauthenticated_max,
         idle_timeout: Duration::from_millis(config.rpc_idle_ms),
         background: Handle::current(),
@@ -380,6 +433,7 @@ pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> Servic
         capability_ms: config.capability_ms,
         backlog_bytes_max: config.backlog_bytes_max,
         cache_bytes_max: config.cache_bytes_max,
+        connections: SharedPool::new(SharedLimit::Connections, config.rpc_connections_max as u64),
         under_stores: config.under_stores,
         fault: config.fault.clone(),
     }

@@ -86,7 +86,11 @@ fn no_secret_is_left_in_freed_memory() {
 /// A mount command is decoded from the log and applied, then the mount is removed.
 fn mount_is_added_and_removed() {
     let init = Change::Init { cluster: ClusterId([1; 16]), keys: vec![MacKey([1; 32])], root: spec("/r", vec![]) };
-    let mount = Change::MountAdd { path: "/data".into(), spec: spec("s3://b", options("aws_secret_access_key")) };
+    let mount = Change::MountAdd {
+        path: "/data".into(),
+        spec: spec("s3://b", options("aws_secret_access_key")),
+        permissions: None,
+    };
     let entries = [entry(init), entry(mount), entry(Change::MountRemove { path: "/data".into() })];
     let mut seen = 0;
     let left = count_unwiped_blocks(|| {
@@ -110,6 +114,7 @@ fn messages_are_dropped() {
             options: options("aws_secret_access_key"),
             read_only: false,
             sync_interval_ms: None,
+            permissions: None,
         };
         let Operation::MountAdd { uri, options, .. } = operation.clone() else { unreachable!() };
         let for_worker = MountSecret { mount: citius_wire::MountId(1), uri, options, read_only: false, generation: 0 };

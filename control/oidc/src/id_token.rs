@@ -5,6 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use citius_wire::UserRole;
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde_json::Value;
 use std::time::Duration;
@@ -27,6 +28,17 @@ pub struct Subject {
     pub user: String,
     /// The time that the token has left.
     pub lifetime: Duration,
+    /// The role with which an unknown user is added; `None` if such a user is refused.
+    pub role_if_new: Option<UserRole>,
+    /// The groups of the user, if the provider decides on them.
+    pub groups: Option<Vec<String>>,
+}
+
+impl Subject {
+    /// A user who must exist, and keeps all groups.
+    pub fn new(user: String, lifetime: Duration) -> Self {
+        Self { user, lifetime, role_if_new: None, groups: None }
+    }
 }
 
 impl<'a> IdToken<'a> {
@@ -90,7 +102,14 @@ impl<'a> IdToken<'a> {
             Some((namespace, account)) => format!("{account}@{namespace}.svc"),
             None => name.to_owned(),
         };
-        Ok(Subject { user, lifetime })
+        Ok(Subject::new(user, lifetime))
+    }
+
+    /// The names in a claim, which is a list or one name. Keycloak writes groups as paths, with a slash in front.
+    pub(crate) fn groups(&self, claim: &str) -> impl Iterator<Item = &str> {
+        let value = &self.claims[claim];
+        let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        values.iter().filter_map(Value::as_str).map(|name| name.trim_start_matches('/'))
     }
 }
 
@@ -145,7 +164,7 @@ mod tests {
         ] {
             let found =
                 IdToken::decode(&sign(&json!({}), &claims).0).unwrap().subject(claim, Duration::from_secs(1000));
-            let expected = user.map(|user| Subject { user: user.to_owned(), lifetime: Duration::from_secs(10) });
+            let expected = user.map(|user| Subject::new(user.to_owned(), Duration::from_secs(10)));
             assert_eq!(found.ok(), expected, "{claims}");
         }
     }

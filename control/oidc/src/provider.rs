@@ -3,6 +3,7 @@
 //! Budget: two requests for each [`KEYS_INTERVAL`], and at most two for each [`FETCH_INTERVAL`] however many wrong tokens arrive.
 
 use crate::id_token::{IdToken, Subject};
+use citius_wire::UserRole;
 use reqwest::{Certificate, Client, Url, redirect::Policy};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -22,14 +23,16 @@ const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 type Fetched<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// A provider. As text it is `issuer=URL,audience=NAME`, and optionally `claim`, `suffix`, `ca-file` and `token-file`.
+/// A provider. As text it is `issuer=URL,audience=NAME`, and further settings that docs/security.md lists.
 #[derive(Clone, Debug)]
 pub struct Provider {
     issuer: String,
     audience: String,
     claim: String,
-    /// Appended to the names of its users, so that it cannot speak for those of another provider.
+    /// Appended to the names of its users and groups, so that it cannot speak for those of another provider.
     suffix: String,
+    role_of_new_users: Option<UserRole>,
+    groups_claim: Option<String>,
     ca_file: Option<String>,
     /// Kubernetes shows its keys only to its own accounts.
     token_file: Option<String>,
@@ -68,6 +71,9 @@ pub async fn verify(providers: &[Provider], text: &str) -> Result<Subject, Refus
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let mut subject = token.subject(&provider.claim, now).map_err(Refusal::Invalid)?;
     subject.user.push_str(&provider.suffix);
+    subject.role_if_new = provider.role_of_new_users;
+    let groups_in = |claim| token.groups(claim).map(|name| [name, &provider.suffix].concat()).collect();
+    subject.groups = provider.groups_claim.as_deref().map(groups_in);
     Ok(subject)
 }
 
@@ -135,7 +141,8 @@ impl FromStr for Provider {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let expected = "expected issuer=URL,audience=NAME, and optionally claim, suffix, ca-file and token-file";
+        let expected = "expected issuer=URL,audience=NAME, and optionally claim, suffix, create-users, groups-claim, \
+                        ca-file and token-file";
         let pairs = text.split(',').map(|pair| pair.split_once('=').filter(|(_, value)| !value.is_empty()));
         let mut settings: BTreeMap<_, _> = pairs.collect::<Option<_>>().ok_or(expected)?;
         let mut take = |name| settings.remove(name).map(str::to_owned);
@@ -144,6 +151,8 @@ impl FromStr for Provider {
             audience: take("audience").ok_or(expected)?,
             claim: take("claim").unwrap_or_else(|| "sub".to_owned()),
             suffix: take("suffix").unwrap_or_default(),
+            role_of_new_users: take("create-users").as_deref().map(role_of_new_users).transpose()?,
+            groups_claim: take("groups-claim"),
             ca_file: take("ca-file"),
             token_file: take("token-file"),
             cache: Arc::default(),
@@ -154,6 +163,12 @@ impl FromStr for Provider {
         }
         settings.keys().next().map_or(Ok(provider), |name| Err(format!("unknown setting {name}: {expected}")))
     }
+}
+
+/// Only an administrator makes superusers.
+fn role_of_new_users(name: &str) -> Result<UserRole, String> {
+    let role = UserRole::ALL.into_iter().find(|role| role.name() == name && *role < UserRole::Superuser);
+    role.ok_or_else(|| "create-users takes the role of new users: monitor, reader or writer".to_owned())
 }
 
 /// Keys that cross a network without TLS could be replaced on the way.

@@ -3,6 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The advice for an operator whose log has stopped.
+pub const STOPPED_LOG_ADVICE: &str =
+    "Free space on a full disk, and the master goes on by itself. Otherwise repair the disk and restart the master";
+
 /// An error of the replicated log.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -43,7 +47,7 @@ pub enum Error {
     },
     /// The log failed and accepts no more commands. A command that was in flight may or may not be there after the
     /// restart.
-    #[error("the log in {} stopped: {why}. Free space or repair the disk, then restart the master", path.display())]
+    #[error("the log in {} stopped: {why}. {STOPPED_LOG_ADVICE}", path.display())]
     Failed {
         /// The log's directory.
         path: PathBuf,

@@ -1,7 +1,7 @@
 //! The first error of the log. After it, nothing is acknowledged.
 //!
 //! A failed fsync cannot be retried: the kernel may have dropped the dirty pages, and the next fsync then succeeds
-//! without writing them. So the process has to restart and replay the log.
+//! without writing them. So the log has to be opened and replayed again.
 
 use std::io;
 use std::sync::OnceLock;

@@ -1,5 +1,6 @@
 //! The handle through which the rest of the control plane uses the log.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -257,6 +258,12 @@ impl<M: Machine> Raft<M> {
     /// The error that stopped the log, if one did.
     pub fn stopped_by(&self) -> Option<&str> {
         self.node.errors.first_error.message()
+    }
+
+    /// Whether the log has stopped only for lack of room, so that it can be opened again without a repair.
+    pub fn is_stopped_by_full_disk(&self) -> bool {
+        let result = self.node.errors.first_error.check();
+        result.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
     }
 
     /// On the leader, the time of the log in milliseconds. It began with the time since 1970, but counts only time that a member

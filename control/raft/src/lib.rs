@@ -87,7 +87,7 @@ pub mod host {
 }
 
 pub use config::{Config, MESSAGE_BYTES_MAX};
-pub use error::Error;
+pub use error::{Error, STOPPED_LOG_ADVICE};
 pub use handle::{Metrics, Raft};
 pub use machine::{Machine, Position, SnapshotWriter};
 pub use members::Member;

@@ -19,7 +19,7 @@ use super::command::{Effect, Reply};
 use super::files::{OrphanedUpload, WorkerIncarnation, WriteOutcome, WrittenFile};
 use super::namespace::Inode;
 use super::write::publishing_failure;
-use citius_wire::{Failure, FileKey, MountId, NamespacePath, Status, WriteType};
+use citius_wire::{Account, Failure, FileKey, MountId, NamespacePath, Status, Usage, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -57,6 +57,8 @@ pub struct Backlog {
     attempts: BTreeMap<FileKey, FileKey>,
     /// Files and bytes of each mount that has any.
     sizes: BTreeMap<MountId, (usize, u128)>,
+    /// The same by account.
+    usage: BTreeMap<MountId, [Usage; 2]>,
 }
 
 impl Backlog {
@@ -73,6 +75,20 @@ impl Backlog {
     /// Number of the files of a mount, and the sum of their lengths.
     pub fn size_of(&self, mount: MountId) -> (usize, u64) {
         self.sizes.get(&mount).map_or((0, 0), |(files, bytes)| (*files, u64::try_from(*bytes).unwrap_or(u64::MAX)))
+    }
+
+    /// The files and the bytes that each account has in a mount, if that has any.
+    pub fn usage_of(&self, mount: MountId) -> Option<&[Usage; 2]> {
+        self.usage.get(&mount)
+    }
+
+    fn count(&mut self, file: WrittenFile, change: fn(&mut Usage, Account, u64)) {
+        let [files, bytes] = self.usage.entry(file.mount).or_default();
+        change(files, file.account, 1);
+        change(bytes, file.account, file.length);
+        if files.total() == 0 {
+            self.usage.remove(&file.mount);
+        }
     }
 
     /// The entry of a file.
@@ -120,12 +136,14 @@ impl Backlog {
         self.attempts.extend(entry.attempt.as_ref().map(|attempt| (attempt.id, file.key)));
         let (files, bytes) = self.sizes.entry(file.mount).or_default();
         (*files, *bytes) = (*files + 1, *bytes + u128::from(file.length));
+        self.count(file, Usage::add);
         self.entries.insert(file.key, entry);
     }
 
     pub(super) fn remove(&mut self, file: WrittenFile) {
         let Some(entry) = self.entries.remove(&file.key) else { return };
         assert!(entry.attempt.is_none(), "an attempt ends before its file");
+        self.count(file, Usage::remove);
         self.by_age.remove(&(file.mount, entry.since_ms, file.key));
         let (files, bytes) = self.sizes.remove(&file.mount).expect("the file was counted");
         self.sizes.extend((files > 1).then_some((file.mount, (files - 1, bytes - u128::from(file.length)))));

@@ -6,7 +6,7 @@ use super::mounts::{MOUNTS_MAX, Mount};
 use super::namespace::Inode;
 use super::workers::Worker;
 use super::{Identity, State};
-use citius_wire::{ClusterId, Failure, FileKey, MacKey, MountId, NamespacePath, Status};
+use citius_wire::{Attributes, ClusterId, Failure, FileKey, MacKey, MountId, NamespacePath, Status};
 
 impl State {
     pub(super) fn init(
@@ -36,6 +36,7 @@ impl State {
         &mut self,
         path: &str,
         spec: &MountSpec,
+        permissions: Option<&Attributes>,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
@@ -43,6 +44,12 @@ impl State {
             let text =
                 "/ is always mounted: mount below it, or choose its under-store with --root when you start a new home";
             return Err(Failure::new(Status::AlreadyExists, text));
+        }
+        if let Some(permissions) = permissions {
+            permissions.check()?;
+            if !self.has_room_for_attributes() {
+                return Err(Failure::new(Status::NoSpace, format!("the masters have no room for the mode of {path}")));
+            }
         }
         if self.mounts.is_full() {
             let text = format!("there are {MOUNTS_MAX} mounts, which is the limit: remove one with `citius mount rm`");
@@ -74,7 +81,11 @@ impl State {
             self.hide_entries(outer, self.store_path(outer, &path), effects);
         }
         self.lineage.path_changed(|| path.clone());
-        Ok(Reply::Mount(self.insert_mount(path, spec, effects)))
+        let id = self.insert_mount(path, spec, effects);
+        if let Some(permissions) = permissions {
+            self.entries.change_attributes(id, "", |root| root.attributes = permissions.clone().take_rights());
+        }
+        Ok(Reply::Mount(id))
     }
 
     pub(super) fn mount_set(

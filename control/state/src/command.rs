@@ -17,6 +17,7 @@ use super::files::{AbortReason, WorkerIncarnation};
 use super::intents::IntentId;
 use super::jobs::JobChange;
 use super::lineage::LineageChange;
+use super::users::AccessChange;
 use citius_wire::{
     Added, Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, Layout,
     LineageId, LockChange, MacKey, Member, MountId, ObjectChange, Place, Ring, Secret, Serial, StableId, Status,
@@ -69,6 +70,9 @@ pub enum Change {
         path: String,
         /// The under-store and its options.
         spec: MountSpec,
+        /// The owner, group and mode of its root.
+        #[rkyv(with = Added<62>)]
+        permissions: Option<Box<Attributes>>,
     },
     /// Removes a mount. Returns [`Reply::Done`].
     MountRemove {
@@ -265,7 +269,7 @@ pub enum Change {
     /// Changes properties, uploads or keys. Returns [`Reply::Done`].
     Object(Box<ObjectChange>),
     /// Changes users, tokens or permissions.
-    Access(Box<super::users::AccessChange>),
+    Access(Box<AccessChange>),
     /// As [`Change::Create`], and reserves the name.
     CreateReserved {
         /// The write.
@@ -288,6 +292,19 @@ pub enum Change {
 }
 
 impl Change {
+    /// Whether the log must have the [`SHARES_FORMAT`](super::SHARES_FORMAT) for it.
+    pub fn needs_shares_format(&self) -> bool {
+        match self {
+            Self::MountAdd { permissions, .. } => permissions.is_some(),
+            Self::Object(change) => matches!(**change, ObjectChange::AddSource(..)),
+            Self::Access(change) => match &**change {
+                AccessChange::AddUser(user) | AccessChange::SetUser(user) => !user.limits.is_empty(),
+                other => matches!(other, AccessChange::KeepPermissions { .. }),
+            },
+            _ => false,
+        }
+    }
+
     /// The write that it begins, if it begins just one.
     pub fn as_create(&self) -> Option<&Create> {
         match self {

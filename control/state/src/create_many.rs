@@ -110,6 +110,7 @@ impl State {
                         length,
                         epoch,
                         modified_ms,
+                        account: self.entries.payer,
                         progress,
                     },
                     Write { client: caller.client, lease_until_ms, overwrite, replaces: None, phase: Phase::Writing },

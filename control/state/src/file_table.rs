@@ -3,7 +3,7 @@
 //! ```text
 //!            ┌─▶ writes:    the file, its writer, lease and phase           at most WRITES_MAX
 //!  by_key ───┤
-//!            └─▶ complete:  48 bytes each ──▶ profiles: mount, epoch, block size, write type
+//!            └─▶ complete:  48 bytes each ──▶ profiles: mount, epoch, block size, write type, account
 //! ```
 //!
 //! There can be millions of complete files, so they keep nothing of their writer, and share the fields in which few of
@@ -13,7 +13,7 @@ use super::cow::CowSlab;
 use super::files::{Phase, Progress, Write, WrittenFile};
 use super::key_index::KeyIndex;
 use super::namespace::Inode;
-use citius_wire::{Epoch, FileKey, MountId, Place, WriteType};
+use citius_wire::{Account, Added, Epoch, FileKey, MountId, Place, Usage, WriteType};
 use core::num::NonZeroU32;
 use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -48,6 +48,8 @@ pub(super) struct Profile {
     epoch: Epoch,
     block_bytes: u32,
     is_async: bool,
+    #[rkyv(with = Added<64>)]
+    account: Account,
 }
 
 /// The other fields of a complete file.
@@ -74,16 +76,19 @@ impl WrittenFile {
     pub(super) fn split(self) -> (Profile, Particulars) {
         let Self { key, mount, place, write_type, block_bytes, length, epoch, modified_ms, .. } = self;
         let is_async = write_type == WriteType::AsyncThrough;
-        (Profile { mount, epoch, block_bytes, is_async }, Particulars { key, place, length, modified_ms })
+        (
+            Profile { mount, epoch, block_bytes, is_async, account: self.account },
+            Particulars { key, place, length, modified_ms },
+        )
     }
 
     /// The reverse of [`WrittenFile::split`].
     fn join(inode: Inode, profile: Profile, particulars: Particulars) -> Self {
-        let Profile { mount, epoch, block_bytes, is_async } = profile;
+        let Profile { mount, epoch, block_bytes, is_async, account } = profile;
         let Particulars { key, place, length, modified_ms } = particulars;
         let write_type = if is_async { WriteType::AsyncThrough } else { WriteType::MustCache };
         let progress = Progress::Complete;
-        Self { key, inode, mount, place, write_type, block_bytes, length, epoch, modified_ms, progress }
+        Self { key, inode, mount, place, write_type, block_bytes, length, epoch, modified_ms, account, progress }
     }
 }
 
@@ -162,6 +167,25 @@ impl WriteIndex {
     }
 }
 
+/// The files of each account.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct FileUsage {
+    pub(super) all: Usage,
+    pub(super) writes: Usage,
+    pub(super) must_cache_bytes: Usage,
+}
+
+impl FileUsage {
+    fn count(&mut self, file: &WrittenFile, change: impl Fn(&mut Usage, Account, u64)) {
+        change(&mut self.all, file.account, 1);
+        if !file.is_complete() {
+            change(&mut self.writes, file.account, 1);
+        } else if file.write_type == WriteType::MustCache {
+            change(&mut self.must_cache_bytes, file.account, file.length);
+        }
+    }
+}
+
 /// All written files.
 #[derive(Default)]
 pub(super) struct Files {
@@ -169,9 +193,14 @@ pub(super) struct Files {
     by_key: KeyIndex,
     profile_uses: HashMap<Profile, ProfileUse>,
     write_index: WriteIndex,
+    usage: FileUsage,
 }
 
 impl Files {
+    pub(super) fn usage(&self) -> &FileUsage {
+        &self.usage
+    }
+
     pub(super) fn get(&self, slot: FileSlot) -> WrittenFile {
         self.rows.get(slot)
     }
@@ -283,11 +312,13 @@ impl Files {
     /// Stores a write without indexing its key; see [`Files::index_keys`].
     pub(super) fn store_write(&mut self, file: WrittenFile, write: Write) -> FileSlot {
         self.write_index.add(&file, &write);
+        self.usage.count(&file, Usage::add);
         FileSlot::of_write(self.rows.writes.insert(Some((file, write))))
     }
 
     /// Stores a complete file without indexing its key; see [`Files::index_keys`].
     pub(super) fn store_complete(&mut self, inode: Inode, (profile, particulars): (Profile, Particulars)) -> FileSlot {
+        self.usage.count(&WrittenFile::join(inode, profile, particulars), Usage::add);
         let first_use = || ProfileUse { slot: self.rows.profiles.insert(profile), files: 0 };
         let used = self.profile_uses.entry(profile).or_insert_with(first_use);
         used.files += 1;
@@ -302,6 +333,7 @@ impl Files {
 
     /// Removes a file, but not its key from the index.
     fn take(&mut self, slot: FileSlot) -> WrittenFile {
+        self.usage.count(&self.rows.get(slot), Usage::remove);
         if slot.is_write() {
             let (file, write) = self.rows.writes.remove(slot.index()).expect("a linked slot holds a file");
             self.write_index.remove(&file, &write);
@@ -331,6 +363,9 @@ impl Files {
             assert!(is_published || write.phase == Phase::Writing, "only the backlog publishes other files");
         }
         assert_eq!(write_index, self.write_index);
+        let mut usage = FileUsage::default();
+        self.iter().for_each(|file| usage.count(&file, Usage::add));
+        assert_eq!(usage, self.usage);
         assert_eq!(self.profile_uses.len(), self.rows.profiles.len());
         for (profile, used) in &self.profile_uses {
             let files = self.iter().filter(|file| file.is_complete() && file.split().0 == *profile).count();

@@ -15,7 +15,7 @@
 //! settled.
 
 use super::namespace::Inode;
-use citius_wire::{ClientId, Epoch, FileKey, Incarnation, MountId, Place, Ring, WorkerId, WriteType, units};
+use citius_wire::{Account, ClientId, Epoch, FileKey, Incarnation, MountId, Place, Ring, WorkerId, WriteType, units};
 use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -108,6 +108,8 @@ pub struct WrittenFile {
     pub epoch: Epoch,
     /// When it was completed; until then, when it was created.
     pub modified_ms: u64,
+    /// The account that is charged for it.
+    pub account: Account,
     pub(super) progress: Progress,
 }
 

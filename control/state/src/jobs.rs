@@ -30,7 +30,7 @@ pub const JOBS_ACTIVE_MAX: usize = 1024;
 pub const JOBS_ENDED_MAX: usize = 256;
 /// Limit for the paths and targets of one job, and for those of all active jobs.
 const JOB_PATH_BYTES_MAX: usize = 3 << 20;
-const ALL_PATH_BYTES_MAX: usize = 64 << 20;
+pub(super) const ALL_PATH_BYTES_MAX: usize = 64 << 20;
 /// A job fails when a task has failed this often, or has had this many attempts, including those of lost workers.
 const FAILURES_MAX: usize = 3;
 const ATTEMPTS_MAX: u32 = 10;
@@ -81,7 +81,7 @@ pub struct Job {
     pub ended_ms: Option<u64>,
     submitted_ms: u64,
     path_count: u64,
-    path_bytes: u64,
+    pub(super) path_bytes: u64,
     task_count: u32,
     found_files: u64,
     found_bytes: u64,

@@ -9,6 +9,7 @@
 //! | `backlog` | complete files that are persisted in the background |
 //! | `conditions` | what these files may replace in their under-store; conflicts with other programs |
 //! | `users`, `permissions` | users and their tokens; what modes and ACLs allow them |
+//! | `shares` | the part of each table that one user may take |
 //! | `markers` | the files that a `_SUCCESS` waits for |
 //! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
@@ -74,6 +75,7 @@ mod read;
 mod recovery;
 mod reservations;
 mod sessions;
+mod shares;
 mod snapshot;
 mod tree_snapshot;
 mod users;
@@ -112,6 +114,7 @@ pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not
 pub use read::{Overlay, Presence, Resolution};
 pub use recovery::{Abandoned, Recovery};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
+pub use shares::account_of;
 pub use snapshot::NamelessState;
 pub use tree_snapshot::{NameLoader, TreeSection};
 pub use users::AccessChange;
@@ -134,7 +137,10 @@ use workers::Workers;
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
 /// an unknown one. Format 2 keeps attributes in buckets, exchanges paths, and has commands with added fields.
 /// Format 3 defers changes of names, and has write leases.
-pub const LOG_FORMAT: u32 = 3;
+/// Format 4 is [`SHARES_FORMAT`].
+pub const LOG_FORMAT: u32 = 4;
+/// The format of the log from which on users have shares, and paths inherit the permissions of their directories.
+pub const SHARES_FORMAT: u32 = 4;
 /// The format of the log from which on files keep their attributes in their under-stores.
 pub const ATTRIBUTES_FORMAT: u32 = 2;
 
@@ -171,6 +177,7 @@ pub struct State {
     view_version: u64,
     time_of_day_offset_ms: i64,
     log_format: u32,
+    applied_commands: u64,
 }
 
 impl Default for State {
@@ -208,6 +215,7 @@ impl State {
             view_version: 0,
             time_of_day_offset_ms: 0,
             log_format: 1,
+            applied_commands: 0,
         }
     }
 
@@ -221,11 +229,18 @@ impl State {
         self.log_format
     }
 
+    /// The number of commands that this process has applied. While it stays, every query has the same answer.
+    #[inline]
+    pub fn applied_commands(&self) -> u64 {
+        self.applied_commands
+    }
+
     /// Applies one command. `now_ms` must never go back.
     ///
     /// # Errors
     /// The refusal, for the caller. Then nothing has changed, and there are no effects.
     pub fn apply(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
+        self.applied_commands += 1;
         // `CreateMany` stands for several operations, and records the answer to each of them itself.
         let caller = command.caller.filter(|_| !matches!(command.change, Change::CreateMany(_)));
         let Some(caller) = caller else { return self.change(command, now_ms) };
@@ -247,11 +262,15 @@ impl State {
         }
         self.jobs.check_caller(command.caller)?;
         self.check_not_leased(&command.change, command.caller)?;
+        self.paid_by(self.payer_of(command), |state| state.execute(command, now_ms))
+    }
+
+    fn execute(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
         let mut effects = Vec::new();
         let out = &mut effects;
         let reply = match &command.change {
             Change::Init { cluster, keys, root } => self.init(*cluster, keys, root, out)?,
-            Change::MountAdd { path, spec } => self.mount_add(path, spec, out)?,
+            Change::MountAdd { path, spec, permissions } => self.mount_add(path, spec, permissions.as_deref(), out)?,
             Change::MountRemove { path } => self.mount_remove(path, now_ms, out)?,
             Change::MountSet { path, options } => self.mount_set(path, options, out)?,
             Change::Register { member, backing, memory_bytes } => {
@@ -299,7 +318,7 @@ impl State {
             Change::Identify(path) => self.identify(path)?,
             Change::Object(change) => self.change_objects(change, command.caller, now_ms, &mut effects)?,
             Change::Access(change) => self.change_access(change, command.caller, now_ms, out)?,
-            Change::SetLocks(change) => self.locks.change(change, now_ms)?,
+            Change::SetLocks(change) => self.set_locks(change, now_ms)?,
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
             Change::FinishRecovery => self.finish_recovery(),

@@ -7,14 +7,14 @@
 use super::State;
 use super::command::{Action, Reply};
 use citius_wire::{
-    ClientId, Failure, FileLocks, LOCK_LEASE, LOCKS_MAX, Lock, LockChange, LockedFile, NamespacePath, Status,
-    is_at_or_below,
+    ClientId, Failure, FileLocks, LOCK_LEASE, LOCKS_MAX, Lock, LockChange, LockedFile, NamespacePath, SharedLimit,
+    Status, is_at_or_below,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Limit for pairs of a holder and a file. Each change of locks or names visits all of them.
-const LOCKED_FILES_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
+pub(super) const LOCKED_FILES_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
 
 /// A holder, and its number of a file.
 pub(super) type LockKey = (ClientId, u64);
@@ -102,6 +102,18 @@ impl LockTable {
 }
 
 impl State {
+    pub(super) fn set_locks(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
+        let is_new = !change.locks.is_empty() && !self.locks.0.contains_key(&(change.file.holder, change.file.number));
+        let Err(refusal) = self.check_share(SharedLimit::Locks, is_new.into()) else {
+            return self.locks.change(change, now_ms);
+        };
+        // Expired locks stay until their room is needed.
+        let expired = Vec::from_iter(self.locks.0.extract_if(.., |_, held| held.until_ms <= now_ms));
+        let changed =
+            self.check_share(SharedLimit::Locks, 1).or(Err(refusal)).and_then(|()| self.locks.change(change, now_ms));
+        changed.inspect_err(|_| self.locks.0.extend(expired))
+    }
+
     /// The advisory locks on a file.
     pub fn locks(&self, file: &LockedFile, now_ms: u64) -> FileLocks {
         let key = (file.holder, file.number);

@@ -180,6 +180,7 @@ impl State {
             length,
             epoch: self.workers.pin_current_ring(),
             modified_ms: self.adopt_entry(mount, &path, object, now_ms),
+            account: self.entries.payer,
             progress: Progress::Complete,
         };
         let slot = self.files.insert_complete(file);

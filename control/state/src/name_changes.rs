@@ -21,7 +21,7 @@ use super::files::AbortReason;
 use super::intents::{Claim, INTENTS_MAX, Intent, IntentId, Purpose};
 use super::namespace::Inode;
 use super::write::{claimed_failure, exists_failure, publishing_failure};
-use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, Status};
+use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status};
 
 impl Action {
     /// The purpose for which the action claims its names.
@@ -129,6 +129,7 @@ impl State {
     }
 
     pub(super) fn check_room_for_intent(&self) -> Result<(), Failure> {
+        self.check_share(SharedLimit::NameChanges, 1)?;
         if self.intents.is_full() {
             let text = format!("{INTENTS_MAX} changes of names are in progress: try again when some are done");
             return Err(Failure::new(Status::Busy, text));

@@ -1,7 +1,15 @@
 //! Decides what a user may do with a path, from owners, modes and ACLs.
 //!
-//! A path that lacks an owner, a group or a mode of its own has that of the root of its mount, and with the mode its ACL. A root that
-//! lacks them belongs to nobody and is open to all. So the files that other programs have stored take no room in the log.
+//! A path without a mode of its own inherits owner, group, mode and ACL from the nearest directory of its mount that
+//! has them. If none has, it belongs to nobody and is open to all. So the files that other programs have stored take
+//! no room in the log. Three rules keep anybody from gaining by that:
+//! - A rename first makes the permissions in force the path's own, and so does a chmod with the owner and the group.
+//! - Only the owner's right to write is inherited from a sticky directory.
+//! - A path with a mode, but without an owner or a group, is a superuser's. It has those of the root of its mount.
+//!
+//! Until a cluster has users, only the root of a mount passes its permissions on. The POSIX mounts of such a cluster do
+//! not store usual modes, and a chmod of a directory must not change its files there.
+//!
 //! In a folder that is mounted with `permissions=folder`, a file has only its own, which the caller reads. The log has
 //! those of new files until they exist, and may override those of the root.
 //!
@@ -9,11 +17,11 @@
 //! that it shows, so a chmod need not touch them.
 
 use super::State;
-use super::entries::AttributeEntry;
+use super::entries::{AttributeEntry, split};
 use super::mounts::Mount;
 use citius_wire::{
     Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY,
-    SYMLINK_MODE, Status, User, WRITE, is_part_name, rights_text,
+    SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text,
 };
 use std::sync::Arc;
 
@@ -39,40 +47,63 @@ pub struct Rights<'a> {
     pub folders: FolderLookup<'a>,
 }
 
-/// The permissions that are in force at a path, without a copy. Earlier fields win.
-struct InForce<'a> {
-    own: Option<&'a AttributeEntry>,
+/// The permissions that are in force at a path, without a copy.
+#[derive(Clone, Default)]
+pub(super) struct InForce<'a> {
+    owner: Option<&'a str>,
+    group: Option<&'a str>,
+    /// The entry that has the mode and the ACL.
+    source: Option<&'a AttributeEntry>,
+    /// Whether that entry is of a directory above the path.
+    is_inherited: bool,
+    /// They count wherever the log has nothing.
     folder: Option<Arc<Permissions>>,
-    root: Option<&'a AttributeEntry>,
 }
 
-impl InForce<'_> {
-    fn find<'a, T>(
-        &'a self,
-        in_log: impl Fn(&'a AttributeEntry) -> Option<T>,
-        in_folder: impl Fn(&'a Permissions) -> Option<T>,
-    ) -> Option<T> {
-        self.own
-            .and_then(&in_log)
-            .or_else(|| self.folder.as_deref().map_or_else(|| self.root.and_then(&in_log), in_folder))
+impl<'a> InForce<'a> {
+    /// Those of an entry of this directory, which has these attributes of its own.
+    #[inline]
+    fn child(&self, own: Option<&'a AttributeEntry>, root: &Self) -> Self {
+        let Some(own) = own else { return Self { is_inherited: true, folder: None, ..*self } };
+        let is_inherited = own.attributes.mode.is_none();
+        let above = if is_inherited { self } else { root };
+        Self {
+            owner: own.attributes.owner.as_deref().or(above.owner),
+            group: own.attributes.group.as_deref().or(above.group),
+            source: if is_inherited { self.source } else { Some(own) },
+            is_inherited,
+            folder: None,
+        }
+    }
+
+    fn of(own: Option<&'a AttributeEntry>) -> Self {
+        Self::default().child(own, &Self::default())
+    }
+
+    pub(super) fn source(&self) -> Option<&'a AttributeEntry> {
+        self.source
     }
 
     fn owner(&self) -> Option<&str> {
-        self.find(|it| it.attributes.owner.as_deref(), |it| it.owner.as_deref())
+        self.owner.or_else(|| self.folder.as_ref()?.owner.as_deref())
     }
 
     fn group(&self) -> Option<&str> {
-        self.find(|it| it.attributes.group.as_deref(), |it| it.group.as_deref())
+        self.group.or_else(|| self.folder.as_ref()?.group.as_deref())
     }
 
-    /// `None` if nothing has a mode. A file gets no `x` from the root.
-    fn shown_mode(&self, is_directory: bool) -> Option<u32> {
-        let mode = self.find(|it| it.attributes.mode, |it| Some(it.mode()))?;
-        Some(if is_directory || self.has_own_mode() { mode } else { mode & 0o666 })
+    /// `None` if nothing has a mode. A file inherits no `x`.
+    pub(super) fn shown_mode(&self, is_directory: bool) -> Option<u32> {
+        let mode = self.source.map_or_else(|| Some(self.folder.as_ref()?.mode()), |entry| entry.attributes.mode)?;
+        if self.has_own_mode() {
+            return Some(mode);
+        }
+        let inherited = if mode & STICKY == 0 && mode != SYMLINK_MODE { mode } else { mode & 0o6755 };
+        Some(if is_directory { inherited } else { inherited & 0o666 })
     }
 
     fn has_own_mode(&self) -> bool {
-        self.folder.is_some() || self.own.is_some_and(|entry| entry.attributes.mode.is_some())
+        self.folder.is_some() || !self.is_inherited
     }
 
     fn mode(&self) -> u32 {
@@ -84,14 +115,32 @@ impl InForce<'_> {
 
     /// It comes from where the mode does.
     fn extended_acl(&self) -> Option<Acl> {
-        let in_log = |entry: &AttributeEntry| entry.attributes.mode.map(|_| acl_in(entry, ACCESS_ACL));
-        Some(self.find(in_log, |it| Some(it.access.is_extended().then(|| it.access.clone())))??.with_mode(self.mode()))
+        let acl = match self.source {
+            Some(entry) => acl_in(entry, ACCESS_ACL)?,
+            None => self.folder.as_ref().filter(|folder| folder.access.is_extended())?.access.clone(),
+        };
+        Some(acl.with_mode(self.mode()))
     }
 
     fn default_acl(&self) -> Option<Acl> {
-        match self.own.filter(|entry| entry.attributes.mode.is_some()) {
+        match self.source.filter(|_| !self.is_inherited) {
             Some(entry) => acl_in(entry, DEFAULT_ACL),
-            None => self.folder.as_ref().map(|it| it.default.clone()),
+            None => self.folder.as_ref().map(|folder| folder.default.clone()),
+        }
+    }
+
+    fn has_acl(&self) -> bool {
+        self.extended_acl().is_some() || self.default_acl().is_some_and(|acl| !acl.0.is_empty())
+    }
+
+    fn to_permissions(&self, is_directory: bool) -> Permissions {
+        let mode = if is_directory || self.has_own_mode() { self.mode() } else { self.mode() & 0o666 };
+        Permissions {
+            owner: self.owner().map(str::to_owned),
+            group: self.group().map(str::to_owned),
+            flags: mode & 0o7000,
+            access: self.extended_acl().map_or_else(|| Acl::of_mode(mode), |acl| acl.with_mode(mode)),
+            default: self.default_acl().unwrap_or_default(),
         }
     }
 
@@ -136,6 +185,11 @@ pub fn check_not_part(path: &NamespacePath) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The length of each path from the first name of a path down to all of it.
+fn ends_of_names(store_path: &str) -> impl Iterator<Item = usize> {
+    (1..=store_path.len()).filter(|end| store_path.as_bytes().get(*end).is_none_or(|byte| *byte == b'/'))
+}
+
 fn denied(text: String) -> Failure {
     Failure::new(Status::PermissionDenied, text)
 }
@@ -144,16 +198,16 @@ impl Rights<'_> {
     fn in_force(&self, mount: &Mount, store_path: &str) -> InForce<'_> {
         let entry = |store_path| self.state.entries.attributes(mount.id, store_path);
         if !mount.has_folder_permissions() {
-            return InForce { own: entry(store_path), folder: None, root: entry("") };
+            return self.state.in_force(mount.id, store_path);
         }
         match (self.folders)(mount.id, store_path) {
             Some(found) => {
                 // Users can put any file at a path that they own.
                 let own =
                     entry(store_path).filter(|_| store_path.is_empty() || *found == Permissions::of_missing_path());
-                InForce { own, folder: Some(found), root: None }
+                InForce { folder: Some(found), ..InForce::of(own) }
             }
-            None => InForce { own: None, folder: Some(Permissions::closed().into()), root: None },
+            None => InForce { folder: Some(Permissions::closed().into()), ..InForce::default() },
         }
     }
 
@@ -166,15 +220,7 @@ impl Rights<'_> {
     /// # Errors
     /// `Unavailable` before the cluster is set up.
     pub fn permissions(&self, path: &NamespacePath, is_directory: bool) -> Result<Permissions, Failure> {
-        let found = self.in_force_at(path)?;
-        let mode = if is_directory || found.has_own_mode() { found.mode() } else { found.mode() & 0o666 };
-        Ok(Permissions {
-            owner: found.owner().map(str::to_owned),
-            group: found.group().map(str::to_owned),
-            flags: mode & 0o7000,
-            access: found.extended_acl().map_or_else(|| Acl::of_mode(mode), |acl| acl.with_mode(mode)),
-            default: found.default_acl().unwrap_or_default(),
-        })
+        Ok(self.in_force_at(path)?.to_permissions(is_directory))
     }
 
     /// The attributes that `stat` shows: owner, group and mode as they are in force, and the times of the path itself.
@@ -204,8 +250,7 @@ impl Rights<'_> {
         match self.state.stamp(info.mount, store_path) {
             Some(stamp) if !stamp.describes(store_path, info) => {
                 if let Some(shown) = attributes.as_mut().filter(|shown| shown.mode == Some(SYMLINK_MODE)) {
-                    let root_mode = self.state.entries.attributes(info.mount, "").and_then(|root| root.attributes.mode);
-                    shown.mode = root_mode.map(|mode| mode & 0o666);
+                    shown.mode = self.state.inherited_from(info.mount, split(store_path).0).shown_mode(false);
                 }
             }
             Some(stamp) if stamp.covers(info.modified_ms) => {
@@ -228,10 +273,8 @@ impl Rights<'_> {
         let mount = self
             .state
             .mount(mount)
-            .filter(|it| self.state.entries.indexes().extended_bytes > 0 || it.has_folder_permissions());
-        mount.map(|mount| self.in_force(mount, store_path)).is_some_and(|found| {
-            found.extended_acl().is_some() || found.default_acl().is_some_and(|acl| !acl.0.is_empty())
-        })
+            .filter(|it| self.state.entries.indexes().extended_bytes() > 0 || it.has_folder_permissions());
+        mount.map(|mount| self.in_force(mount, store_path)).is_some_and(|found| found.has_acl())
     }
 
     /// Checks that a user may pass through the directories above a path, and has the `wanted` rights on it. It need not exist.
@@ -247,26 +290,41 @@ impl Rights<'_> {
         if let Some(above) = mount.path.parent() {
             self.check_rights(user, &above, SEARCH)?;
         }
-        let is_in_folder = mount.has_folder_permissions();
-        if !self.state.has_attributes(mount.id) && !is_in_folder {
+        let check = |end: usize, found: InForce<'_>| {
+            let shown = if end == 0 {
+                mount.path.as_str()
+            } else {
+                &path.as_str()[..path.as_str().len() - store_path.len() + end]
+            };
+            found.check(user, if end == store_path.len() { wanted } else { SEARCH }, shown)
+        };
+        if mount.has_folder_permissions() {
+            let mut ends = core::iter::once(0).chain(ends_of_names(store_path));
+            return ends.try_for_each(|end| check(end, self.in_force(mount, &store_path[..end])));
+        }
+        if !self.state.has_attributes(mount.id) {
             return Ok(());
         }
-        let root = self.in_force(mount, "");
-        let start = path.as_str().len() - store_path.len();
-        if !store_path.is_empty() {
-            root.check(user, SEARCH, mount.path.as_str())?;
+        let last = if wanted == 0 { split(store_path).0 } else { store_path };
+        self.state.walk(mount.id, last).try_for_each(|(end, found)| check(end, found))
+    }
+
+    /// As [`Self::check_rights`], but the user needs no right on the paths that it owns.
+    ///
+    /// # Errors
+    /// `PermissionDenied`.
+    pub fn check_rights_or_owner(&self, user: &User, path: &NamespacePath, wanted: u8) -> Result<(), Failure> {
+        if self.check_rights(user, path, wanted).is_ok() {
+            return Ok(());
         }
-        let check = |end: usize, wanted| {
-            let found = match self.state.entries.attributes(mount.id, &store_path[..end]) {
-                _ if is_in_folder => self.in_force(mount, &store_path[..end]),
-                // It has the permissions of the root, which the user has just passed.
-                None if wanted == SEARCH && end > 0 => return Ok(()),
-                own => InForce { own, folder: None, root: root.own },
-            };
-            found.check(user, wanted, &path.as_str()[..start + end])
-        };
-        store_path.match_indices('/').try_for_each(|(end, _)| check(end, SEARCH))?;
-        if wanted == 0 { Ok(()) } else { check(store_path.len(), wanted) }
+        core::iter::successors(Some(path.clone()), NamespacePath::parent).try_for_each(|at| {
+            let found = self.in_force_at(&at)?;
+            if found.is_owner(user) {
+                Ok(())
+            } else {
+                found.check(user, if at == *path { wanted } else { SEARCH }, at.as_str())
+            }
+        })
     }
 
     /// Whether a user may hear of a path without having named it: its owner may, and whoever can list the way to it.
@@ -310,7 +368,7 @@ impl Rights<'_> {
     /// Whether a user may delete all that can be below a path, because nothing there has permissions of its own.
     pub fn is_tree_open_to(&self, user: &User, path: &NamespacePath) -> bool {
         self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
-            let found = self.in_force(mount, "");
+            let found = self.in_force(mount, store_path);
             let is_open = !mount.has_folder_permissions()
                 && found.allows(user, 7)
                 && (found.mode() & STICKY == 0 || found.is_owner(user));
@@ -324,6 +382,99 @@ impl Rights<'_> {
 }
 
 impl State {
+    /// Whether directories pass their permissions on, and not only the roots of mounts.
+    pub fn inherits_permissions(&self) -> bool {
+        self.log_format >= super::SHARES_FORMAT && self.has_added_users()
+    }
+
+    /// Whether nothing says who may use the files of a mount.
+    pub fn is_without_mode(&self, mount: &Mount) -> bool {
+        !mount.has_folder_permissions() && self.in_force(mount.id, "").source.is_none()
+    }
+
+    /// The permissions that the log gives a path.
+    pub(super) fn in_force(&self, mount: MountId, store_path: &str) -> InForce<'_> {
+        self.walk(mount, store_path).last().expect("a walk begins at the root").1
+    }
+
+    /// The permissions of each path from the root of a mount down to `store_path`, with the length of that path.
+    fn walk<'a>(&'a self, mount: MountId, store_path: &str) -> impl Iterator<Item = (usize, InForce<'a>)> {
+        let root = InForce::of(self.entries.attributes(mount, ""));
+        let first = (0, root.clone());
+        let mut above = root.clone();
+        core::iter::once(first).chain(ends_of_names(store_path).map(move |end| {
+            let found = above.child(self.entries.attributes(mount, &store_path[..end]), &root);
+            if self.inherits_permissions() {
+                above = found.clone();
+            }
+            (end, found)
+        }))
+    }
+
+    /// The permissions of an entry of a directory that has none of its own.
+    fn inherited_from(&self, mount: MountId, directory: &str) -> InForce<'_> {
+        InForce { is_inherited: true, ..self.in_force(mount, if self.inherits_permissions() { directory } else { "" }) }
+    }
+
+    /// Whether a rename would change the permissions that a path inherits. One that is open to all loses nothing.
+    pub fn would_inherit_otherwise(&self, from: &NamespacePath, to: &NamespacePath) -> bool {
+        let Ok((mount, old_path)) = self.locate_in_mount(from) else { return false };
+        if !self.inherits_permissions()
+            || mount.has_folder_permissions()
+            || self.mount_of(to).is_none_or(|target| target.id != mount.id)
+        {
+            return false;
+        }
+        let found = self.in_force(mount.id, old_path);
+        let inherited = |store_path| self.inherited_from(mount.id, split(store_path).0).to_permissions(true);
+        found.is_inherited && found.source.is_some() && inherited(old_path) != inherited(self.store_path(mount.id, to))
+    }
+
+    pub(super) fn keep_permissions(&mut self, path: &str, kind: EntryKind) -> Result<(), Failure> {
+        let parsed = NamespacePath::parse(path)?;
+        let (&Mount { id: mount, .. }, store_path) = self.locate_in_mount(&parsed)?;
+        let permissions = self.in_force(mount, store_path).to_permissions(kind == EntryKind::Directory);
+        self.set_permissions(path, mount, &permissions, true)?;
+        // Nobody has asked for this mode, so a file in a folder must not get it.
+        let is_mode_on_file = !self.is_bucket(mount);
+        self.entries.change_attributes(mount, store_path, |entry| entry.is_mode_on_file = is_mode_on_file);
+        Ok(())
+    }
+
+    /// Adds the owner and the group that a path would cease to inherit with the mode of this change.
+    pub(super) fn with_inherited_owners(&self, mount: MountId, store_path: &str, change: Attributes) -> Attributes {
+        if change.mode.is_none()
+            || !self.inherits_permissions()
+            || self.mount(mount).is_some_and(Mount::has_folder_permissions)
+        {
+            return change;
+        }
+        let [found, root] = [store_path, ""].map(|store_path| self.in_force(mount, store_path));
+        let kept =
+            |name: Option<&str>, of_root| name.filter(|_| found.is_inherited && name != of_root).map(str::to_owned);
+        change.or(Attributes {
+            owner: kept(found.owner, root.owner),
+            group: kept(found.group, root.group),
+            ..Attributes::default()
+        })
+    }
+
+    /// Whether a directory has no attributes beyond the permissions that a new directory gets at its place.
+    pub(super) fn has_only_initial_permissions(&self, path: &NamespacePath) -> bool {
+        let Ok((mount, store_path)) = self.locate_in_mount(path) else { return false };
+        let Some(own) = self.entries.attributes(mount.id, store_path) else { return true };
+        let [found, above] =
+            [store_path, split(store_path).0].map(|at| self.in_force(mount.id, at).to_permissions(true));
+        let initial = above.of_new_entry(&User::new("", UserRole::Writer), true);
+        let Attributes { owner, modified, accessed, .. } = &own.attributes;
+        (owner.is_some() || !above.default.0.is_empty())
+            && modified.or(*accessed).is_none()
+            && own.extended().iter().all(|(name, _)| ACL_NAMES.contains(&name.as_str()))
+            && found.flags == initial.flags
+            && found.access == initial.access
+            && found.default == initial.default
+    }
+
     pub(super) fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
         let mount = self.mount_of(path).ok_or_else(super::not_initialized)?;
         Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))

@@ -481,6 +481,7 @@ impl Contents {
             state.backlog.insert(file.ok_or_else(|| invalid("the backlog holds an unknown file"))?, entry);
         }
         restore_sessions(&mut state, self.sessions)?;
+        state.objects.charges = state.charges_of_uploads();
         Ok(state)
     }
 }

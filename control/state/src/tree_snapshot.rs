@@ -20,7 +20,7 @@ use super::files::{Phase, Write, WrittenFile};
 use super::intents::Claim;
 use super::namespace::{Inode, Links, Namespace, NamespaceBuilder};
 use super::snapshot::{ITEM_BYTES, SECTION_BYTES, invalid};
-use citius_wire::{ClientId, Epoch, FileKey, MountId, Place, WriteType};
+use citius_wire::{Account, Added, ClientId, Epoch, FileKey, MountId, Place, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::io;
 
@@ -69,6 +69,8 @@ struct FileRecord {
     overwrite: bool,
     replaces: Option<Box<[u8]>>,
     phase: Phase,
+    #[rkyv(with = Added<63>)]
+    account: Account,
 }
 
 /// A node with its depth and its name, before it is put into a section.
@@ -218,15 +220,28 @@ impl FileRecord {
             overwrite,
             replaces,
             phase,
+            account: file.account,
         })
     }
 
     fn into_file(self, inode: Inode) -> (WrittenFile, Write) {
         let Self { key, mount, place, write_type, block_bytes, length, epoch, modified_ms, .. } = self;
-        let Self { client, lease_until_ms, overwrite, replaces, phase, .. } = self;
+        let Self { client, lease_until_ms, overwrite, replaces, phase, account, .. } = self;
         let progress = phase.progress();
         (
-            WrittenFile { key, inode, mount, place, write_type, block_bytes, length, epoch, modified_ms, progress },
+            WrittenFile {
+                key,
+                inode,
+                mount,
+                place,
+                write_type,
+                block_bytes,
+                length,
+                epoch,
+                modified_ms,
+                account,
+                progress,
+            },
             Write { client, lease_until_ms, overwrite, replaces, phase },
         )
     }

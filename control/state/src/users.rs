@@ -5,8 +5,8 @@ use super::command::{Caller, Effect, Reply};
 use super::jobs::JobChange;
 use super::lineage::LineageChange;
 use citius_wire::{
-    ADMIN_USER, CLIENT_USER, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId, Permissions,
-    Properties, Status, TokenId, TokenInfo, UploadId, UploadName, User, UserRole,
+    ADMIN_USER, Account, CLIENT_USER, EntryKind, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId,
+    Permissions, Properties, SharedLimit, Status, TokenId, TokenInfo, UploadId, UploadName, User, UserRole,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, LazyLock};
 
 const USERS_MAX: usize = if cfg!(test) { 4 } else { 1 << 16 };
-const TOKENS_MAX: usize = if cfg!(test) { 4 } else { 1 << 17 };
+pub(super) const TOKENS_MAX: usize = if cfg!(test) { 4 } else { 1 << 17 };
 const NOTE_BYTES_MAX: usize = 256;
 
 static ADMIN: LazyLock<Arc<User>> = LazyLock::new(|| User::new(ADMIN_USER, UserRole::Administrator).into());
@@ -49,6 +49,15 @@ pub enum AccessChange {
     BeginUpload(String, UploadName, Properties),
     /// Removes the permissions that a file has left behind, before a superuser takes its name.
     ClearPermissions(String, MountId),
+    /// Makes the permissions that a path inherits its own, before it is renamed.
+    KeepPermissions {
+        /// The old path.
+        path: String,
+        /// A file inherits no `x`.
+        kind: EntryKind,
+        /// The account of the user who renames it.
+        payer: Account,
+    },
 }
 
 impl From<AccessChange> for super::Change {
@@ -69,6 +78,7 @@ pub(super) enum Work {
 #[derive(Clone, Default)]
 pub(super) struct Users {
     by_name: BTreeMap<String, Arc<User>>,
+    by_account: BTreeMap<Account, Arc<User>>,
     tokens: BTreeMap<TokenId, TokenInfo>,
     owners: BTreeMap<Work, String>,
 }
@@ -101,7 +111,11 @@ impl Users {
 
     pub(super) fn restore(&mut self, record: UserRecord) {
         match record {
-            UserRecord::User(user) => drop(self.by_name.insert(user.name.clone(), user.into())),
+            UserRecord::User(user) => {
+                let user = Arc::new(user);
+                self.by_account.insert(Account::of(&user.name), Arc::clone(&user));
+                self.by_name.insert(user.name.clone(), user);
+            }
             UserRecord::Token(token) => drop(self.tokens.insert(token.id, token)),
             UserRecord::Owner(work, user) => drop(self.owners.insert(work, user)),
         }
@@ -124,6 +138,22 @@ impl State {
             CLIENT_USER => Some(&*CLIENT),
             _ => None,
         })
+    }
+
+    /// The user of an account; `None` for that of the cluster, and for a removed user.
+    pub fn user_of(&self, account: Account) -> Option<&Arc<User>> {
+        self.users.by_account.get(&account)
+    }
+
+    /// The users of `citius user add`.
+    pub fn added_users(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.users.by_name.values().filter(|user| user.name != CLIENT_USER)
+    }
+
+    /// See [`citius_wire::ClusterView::exceptional_users`].
+    pub fn exceptional_users(&self) -> Vec<User> {
+        let all = [ADMIN_USER, CLIENT_USER].into_iter().filter_map(|name| self.user(name)).chain(self.added_users());
+        all.filter(|user| is_exceptional(user)).map(|user| User::clone(user)).collect()
     }
 
     /// Whether there are more users than the two that are built in.
@@ -154,8 +184,12 @@ impl State {
     pub fn job_owner(&self, id: JobId) -> Option<&str> {
         match self.job(id)?.spec.kind {
             JobKind::Recompute(record) => self.lineage_owner(LineageId(record)),
-            _ => self.users.owners.get(&Work::Job(id.0)).map(String::as_str),
+            _ => self.submitter(id),
         }
+    }
+
+    pub(super) fn submitter(&self, id: JobId) -> Option<&str> {
+        self.users.owners.get(&Work::Job(id.0)).map(String::as_str)
     }
 
     /// The user who has created a lineage record; `None` for an administrator.
@@ -175,6 +209,13 @@ impl State {
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
+        let concerns_workers = match change {
+            AccessChange::AddUser(user) | AccessChange::SetUser(user) if is_exceptional(user) => true,
+            AccessChange::SetUser(User { name, .. }) | AccessChange::RemoveUser(name) => {
+                self.user(name).is_some_and(|user| is_exceptional(user))
+            }
+            _ => false,
+        };
         match change {
             AccessChange::AddUser(user) => self.add_user(user)?,
             AccessChange::SetUser(user) => self.set_user(user)?,
@@ -190,6 +231,11 @@ impl State {
             }
             AccessChange::SetTtlOwner(path, mount, user) => self.set_ttl_owner(path, *mount, user.as_deref())?,
             AccessChange::SubmitJob(user, spec) => {
+                self.check_share(SharedLimit::Jobs, 1)?;
+                self.check_share(
+                    SharedLimit::JobPathBytes,
+                    spec.paths.iter().chain(&spec.targets).map(String::len).sum(),
+                )?;
                 let reply = self.change_jobs(&JobChange::Submit(spec.clone()), caller, now_ms, effects)?;
                 return Ok(self.record_owner(reply, user));
             }
@@ -204,8 +250,13 @@ impl State {
                 }
                 self.begin_upload(name, properties, now_ms)?;
                 self.set_owner(Work::Upload(name.path.clone(), name.id.0), user);
+                self.objects.charges.extend(self.charge_of(name));
             }
             AccessChange::ClearPermissions(path, mount) => self.clear_permissions(path, *mount)?,
+            AccessChange::KeepPermissions { path, kind, .. } => self.keep_permissions(path, *kind)?,
+        }
+        if concerns_workers && self.log_format >= super::SHARES_FORMAT {
+            self.bump_view_version(effects);
         }
         Ok(Reply::Done)
     }
@@ -243,6 +294,7 @@ impl State {
             ));
         }
         self.users.by_name.remove(name).ok_or_else(|| no_user(name))?;
+        self.users.by_account.remove(&Account::of(name));
         self.users.tokens.retain(|_, token| token.user != name);
         Ok(())
     }
@@ -291,6 +343,10 @@ impl State {
         assert!(self.users.by_name.iter().all(|(name, user)| *name == user.name && user.check().is_ok()));
         assert!(self.users.tokens.values().all(|token| self.user(&token.user).is_some()), "tokens end with their user");
     }
+}
+
+fn is_exceptional(user: &User) -> bool {
+    user.is_superuser() || !user.limits.is_empty()
 }
 
 fn is_live(token: &TokenInfo, now_ms: u64) -> bool {

@@ -12,7 +12,7 @@ use super::files::{
     WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
 use super::namespace::INODES_MAX;
-use citius_wire::{Attributes, ClientId, Failure, FileKey, NamespacePath, Status, WriteType, units};
+use citius_wire::{Attributes, ClientId, Failure, FileKey, NamespacePath, SharedLimit, Status, WriteType, units};
 
 impl State {
     /// The path may be one that is kept for `holder`.
@@ -83,6 +83,7 @@ impl State {
             length: 0,
             epoch,
             modified_ms: self.time_of_day_ms(now_ms),
+            account: self.entries.payer,
             progress: Progress::Leased,
         };
         let write = Write {
@@ -128,6 +129,8 @@ impl State {
                 format!("file key {key} was used before: generate another"),
             ));
         }
+        self.check_share(SharedLimit::Writes, 1)?;
+        self.check_share(SharedLimit::UnpersistedFiles, 1)?;
         let writes = self.files.writes_count() + self.backlog.attempts().len();
         if writes + self.orphaned_uploads.len() >= WRITES_MAX && !replaces_expired {
             let text = format!("{WRITES_MAX} files are being written or cleaned up: try again when some are done");

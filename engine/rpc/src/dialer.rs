@@ -33,6 +33,8 @@ pub struct Dialer {
     pub interface: &'static str,
     /// The client for which a server calls, for the audit log.
     pub forwarded_for: Option<IpAddr>,
+    /// See [`citius_wire::Login::key_name`].
+    pub key_name: Option<String>,
     /// See [`Login::is_async_through`].
     pub is_async_through: bool,
     /// See [`Login::follows_redirections`].
@@ -62,6 +64,7 @@ impl Dialer {
             acts_for: None,
             interface: "",
             forwarded_for: None,
+            key_name: None,
             is_async_through: false,
             follows_redirections: false,
             authorities: None,
@@ -139,6 +142,7 @@ impl Dialer {
             acts_for: self.acts_for.clone(),
             interface: self.interface.to_owned(),
             forwarded_for: self.forwarded_for,
+            key_name: self.key_name.clone(),
             is_async_through: self.is_async_through,
             follows_redirections: self.follows_redirections,
         });

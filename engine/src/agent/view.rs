@@ -7,7 +7,8 @@ use super::access::Access;
 use super::shared_bucket::SharedBucket;
 use citius_understore::{MountSpec, Registry, Traffic, UnderStore};
 use citius_wire::{
-    CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, Status, WorkerId,
+    CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, Status, User, UserRole,
+    WorkerId,
 };
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -36,6 +37,7 @@ pub(crate) struct View {
     pub(crate) keys: Vec<MacKey>,
     /// Pins and quotas.
     pub(crate) rules: Vec<CacheRule>,
+    exceptional_users: Vec<User>,
     mounts: HashMap<MountId, Mounted>,
     shared_buckets: Arc<Mutex<SharedBuckets>>,
     under_stores: Registry,
@@ -66,6 +68,7 @@ impl View {
             ring: cluster.ring,
             keys: cluster.keys,
             rules: cluster.rules,
+            exceptional_users: cluster.exceptional_users,
             mounts,
             shared_buckets: Arc::default(),
             under_stores: self.under_stores,
@@ -120,12 +123,33 @@ impl View {
         self.shared_buckets.lock().unwrap_or_else(PoisonError::into_inner).entry(mounts).or_insert_with(open).clone()
     }
 
-    /// The rules, with the share of each quota that falls to a worker: the same as its share of the blocks.
-    pub(crate) fn rules_of(&self, worker: WorkerId) -> Vec<CacheRule> {
+    /// The part of an amount for the whole cluster that falls to a worker: the same as its part of the blocks.
+    fn part_of(&self, worker: WorkerId, bytes: u64) -> u64 {
         let all = self.ring.members.iter().map(|member| u128::from(member.weight)).sum::<u128>().max(1);
         let own = self.ring.member(worker).map_or(all, |member| u128::from(member.weight));
-        let share = |bytes: u64| (u128::from(bytes) * own / all) as u64;
-        self.rules.iter().map(|rule| CacheRule { quota_bytes: rule.quota_bytes.map(share), ..rule.clone() }).collect()
+        (u128::from(bytes) * own / all) as u64
+    }
+
+    /// A user, with a worker's part of the user's limits; `None` if the user may take all of the memory.
+    pub(crate) fn limited_user(&self, worker: WorkerId, name: &str) -> Option<User> {
+        let exception = self.exceptional_users.iter().find(|user| user.name == name);
+        // A master of an earlier release does not even name `admin`.
+        if self.exceptional_users.is_empty() || exception.is_some_and(User::is_superuser) {
+            return None;
+        }
+        let mut user = exception.cloned().unwrap_or_else(|| User::new(name, UserRole::Writer));
+        user.limits.iter_mut().for_each(|(_, bytes)| *bytes = self.part_of(worker, *bytes));
+        Some(user)
+    }
+
+    /// The rules, with a worker's part of each quota.
+    pub(crate) fn rules_of(&self, worker: WorkerId) -> Vec<CacheRule> {
+        let own_part = |rule: &CacheRule| CacheRule {
+            quota_bytes: rule.quota_bytes.map(|bytes| self.part_of(worker, bytes)),
+            pinned_by: rule.pinned_by.as_ref().and_then(|user| self.limited_user(worker, &user.name)).map(Box::new),
+            ..rule.clone()
+        };
+        self.rules.iter().map(own_part).collect()
     }
 
     /// The traffic of every mount that is open or was open.
@@ -168,6 +192,7 @@ mod tests {
             mounts: vec![mount],
             keys: Vec::new(),
             rules: Vec::new(),
+            exceptional_users: Vec::new(),
         }
     }
 

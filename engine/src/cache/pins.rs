@@ -7,6 +7,7 @@ use super::Cache;
 use super::entries::Class;
 use super::event::{EntryId, FilePath, PinListing, PinState, Refusal};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
+use citius_wire::{Failure, FairShare, SharedLimit};
 
 /// Pins leave one part in this many of the memory to writers, but no more than a block.
 const WRITER_PART: u64 = 4;
@@ -22,16 +23,49 @@ impl Cache {
         self.entries.get(id)?.is_over_pin_limit.then_some(Refusal::PinLimit { limit_bytes })
     }
 
+    /// Checks that the user who has pinned a block has room for it, in all tiers together.
+    pub(crate) fn check_pin_share(&self, id: EntryId) -> Result<(), Failure> {
+        let Some(entry) = self.entries.get(id) else { return Ok(()) };
+        let Some((user, used)) = self.entries.rules().pinner(entry) else { return Ok(()) };
+        let mut share = FairShare {
+            limit: SharedLimit::PinnedBytes,
+            size: self.budget.capacity_bytes,
+            used_by_all: self.entries.memory().of(Class::Pinned),
+            used,
+        };
+        for (device, capacity_bytes) in self.tiers.capacities().enumerate() {
+            share.size += capacity_bytes;
+            share.used_by_all += self.entries.device(device).of(Class::Pinned);
+        }
+        if entry.class() == Class::Pinned {
+            share.used = share.used.saturating_sub(entry.size.bytes);
+            share.used_by_all -= entry.size.bytes;
+        }
+        share.check(user, entry.size.bytes)
+    }
+
+    /// The memory that no eviction frees.
+    pub(crate) fn fixed_memory_bytes(&self) -> u64 {
+        self.budget.capacity_bytes - self.room_max()
+    }
+
+    /// A quota over a file that `must-cache` files would exceed with `more_bytes`.
+    pub(crate) fn quota_full_of_kept(&self, file: &FilePath, more_bytes: u64) -> Option<u64> {
+        self.entries.rules().quota_full_of_kept(file, more_bytes)
+    }
+
     /// In a memory of less than four blocks, the room for writers grows with the block that waits for it.
     fn pinned_bytes_max(&self) -> u64 {
         let (capacity, block) = (self.budget.capacity_bytes, u64::from(BLOCK_BYTES_DEFAULT));
         capacity.saturating_sub((capacity / WRITER_PART).min(block).max(self.writers.room_for_waiting(block)))
     }
 
-    /// Takes the pin from the block that got it last, if pins exceed their limit and no device takes them. Returns whether it did.
+    /// Takes the pin from the block that got it last, if pins exceed their limit and no device takes them, or if its
+    /// user has no room for it. Returns whether it did.
     pub(super) fn limit_pins(&mut self) -> bool {
         let Some(id) = self.entries.newest_pin() else { return false };
-        let is_over = self.entries.memory().of(Class::Pinned) > self.pinned_bytes_max() && !self.can_move_pins();
+        let is_over = self.entries.memory().of(Class::Pinned) > self.pinned_bytes_max() && !self.can_move_pins()
+            || self.check_pin_share(id).is_err();
         if is_over {
             self.entries.update(id, |entry| (entry.is_pinned, entry.is_over_pin_limit) = (false, true));
         }

@@ -2,7 +2,7 @@
 
 use super::entries::{Class, Entry, Totals, set_member};
 use super::event::{EntryId, FilePath};
-use citius_wire::{CacheRule, MountId, RuleUsage};
+use citius_wire::{CacheRule, MountId, RuleUsage, User};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,6 +16,8 @@ pub(super) struct Rules {
 
 struct Rule {
     given: CacheRule,
+    /// Whether a pin above it counts its bytes already.
+    is_nested_pin: bool,
     totals: Totals,
     /// The evictable copies under a quota, the least recently used first.
     order: BTreeSet<(u64, EntryId)>,
@@ -28,7 +30,9 @@ impl Rules {
         for (number, given) in given.into_iter().enumerate() {
             let path = given.path.trim_matches('/').to_owned();
             all.by_path.entry(given.mount).or_default().entry(path).or_default().push(number);
-            all.rules.push(Rule { given, totals: Totals::default(), order: BTreeSet::new() });
+            let is_nested_pin =
+                all.rules.iter().any(|outer| outer.given.is_pinned && outer.given.covers(given.mount, &given.path));
+            all.rules.push(Rule { given, is_nested_pin, totals: Totals::default(), order: BTreeSet::new() });
         }
         all
     }
@@ -53,6 +57,22 @@ impl Rules {
             let fixed = rule.totals.of(Class::Pinned) + rule.totals.of(Class::Kept);
             rule.given.quota_bytes.filter(|quota| fixed + entry.size.bytes + more_bytes > *quota)
         })
+    }
+
+    /// A quota over a file that `must-cache` files would exceed with `more_bytes`.
+    pub(super) fn quota_full_of_kept(&self, file: &FilePath, more_bytes: u64) -> Option<u64> {
+        let full =
+            |rule: &Rule| rule.given.quota_bytes.filter(|quota| rule.totals.of(Class::Kept) + more_bytes > *quota);
+        self.covering(file).iter().find_map(|number| full(&self.rules[*number]))
+    }
+
+    /// The user of the outermost pin over a copy, and the bytes of all pins of that user. `None` if a superuser has
+    /// pinned it too.
+    pub(super) fn pinner(&self, entry: &Entry) -> Option<(&User, u64)> {
+        let pins = entry.counted_rules().iter().map(|number| &self.rules[*number].given).filter(|rule| rule.is_pinned);
+        let user = pins.min_by_key(|pin| (pin.pinned_by.is_some(), pin.path.len()))?.pinned_by.as_deref()?;
+        let own = self.rules.iter().filter(|rule| !rule.is_nested_pin && rule.given.pinned_by.as_deref() == Some(user));
+        Some((user, own.map(|rule| rule.totals.of(Class::Pinned)).sum()))
     }
 
     /// The copies that exceeded quotas may evict, in order.

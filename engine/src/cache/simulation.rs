@@ -471,6 +471,7 @@ impl Simulation {
             path: path.to_owned(),
             is_pinned: !self.is_gentle && self.random.one_in(4),
             quota_bytes: self.random.one_in(3).then(|| self.random.below(40) * PAGE),
+            pinned_by: None,
         };
         self.model.rules = DIRECTORIES.map(rule).into();
         self.send(Event::Rules(self.model.rules.clone()));

@@ -25,7 +25,7 @@ fn block(key: u8) -> BlockId {
 }
 
 fn rule(path: &str, is_pinned: bool, quota_bytes: Option<u64>) -> Event {
-    Event::Rules(vec![CacheRule { mount: MountId(1), path: path.into(), is_pinned, quota_bytes }])
+    Event::Rules(vec![CacheRule { mount: MountId(1), path: path.into(), is_pinned, quota_bytes, pinned_by: None }])
 }
 
 impl Rig {

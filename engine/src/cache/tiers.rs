@@ -48,6 +48,11 @@ pub(super) struct Tiers {
 }
 
 impl Tiers {
+    /// The capacity of each device, in bytes.
+    pub(super) fn capacities(&self) -> impl Iterator<Item = u64> {
+        self.devices.iter().map(|device| device.capacity_bytes)
+    }
+
     /// `devices` has the tier and the capacity in bytes of each.
     pub(super) fn new(devices: impl Iterator<Item = (usize, u64)>) -> Self {
         let device =

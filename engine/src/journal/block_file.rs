@@ -15,6 +15,7 @@
 
 use crate::block_format::Footer;
 use crate::index::{sector_crcs, sectors_of, verify_sectors};
+use citius_understore::DiskClaim;
 use citius_wire::BlockId;
 use citius_wire::units::{PAGE_BYTES, SECTOR_BYTES};
 use rustix::fs::{OFlags, fcntl_setfl};
@@ -34,6 +35,7 @@ const DIRECT_BYTES_MIN: usize = 1 << 20;
 /// Writes and syncs the file of a block. The caller syncs its folder.
 pub(super) fn write(path: &Path, block: BlockId, bytes: &[u8], crcs: &[u32]) -> io::Result<()> {
     let file = create(path)?;
+    let _claim = DiskClaim::take(&file, bytes.len() as u64)?;
     let written = write_direct(&file, bytes)?;
     file.write_all_at(&bytes[written..], written as u64)?;
     finish(&file, block, bytes.len() as u32, crcs)
@@ -42,6 +44,12 @@ pub(super) fn write(path: &Path, block: BlockId, bytes: &[u8], crcs: &[u32]) -> 
 /// Creates an empty file for a block.
 pub(super) fn create(path: &Path) -> io::Result<File> {
     File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
+}
+
+/// Writes some of the bytes of a block.
+pub(super) fn write_piece(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    let _claim = DiskClaim::take(file, bytes.len() as u64)?;
+    file.write_all_at(bytes, offset)
 }
 
 /// Adds checksums and footer to a file that has the bytes of a block, and syncs it.
@@ -117,6 +125,7 @@ pub(super) fn patch(path: &Path, new: Footer, from: &Path, old: Footer, changes:
     is_own.resize(sectors, true);
     changes.ranges.iter().for_each(|range| is_own[sectors_of(range)].fill(true));
     let file = create(path)?;
+    let _claim = DiskClaim::take(&file, new.trailer_range().len() as u64)?;
     let mut crcs = source.crcs.clone();
     crcs.resize(sectors, 0);
     for (piece, _) in runs(&is_own, 0..new.length).filter(|(_, is_own)| *is_own) {
@@ -125,7 +134,7 @@ pub(super) fn patch(path: &Path, new: Footer, from: &Path, old: Footer, changes:
         bytes.resize(piece.len(), 0);
         changes.apply(&piece, &mut bytes);
         crcs[sectors_of(&piece)].copy_from_slice(&sector_crcs(&bytes));
-        file.write_all_at(&bytes, piece.start.into())?;
+        write_piece(&file, &bytes, piece.start.into())?;
     }
     let byte_of = |flags: &[bool]| flags.iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(*flag));
     let map: Vec<u8> = is_own.chunks(8).map(byte_of).chain(new.length.to_le_bytes()).collect();

@@ -28,7 +28,7 @@ use std::collections::HashSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -175,7 +175,7 @@ impl Journal {
             for piece in pieces(length) {
                 let (offset, bytes) = (u64::from(piece.start), read(piece).await?);
                 crcs.push(&bytes);
-                file = self.write_step(move |_| file.write_all_at(&bytes, offset).map(|()| file)).await?;
+                file = self.write_step(move |_| block_file::write_piece(&file, &bytes, offset).map(|()| file)).await?;
             }
             let path = temporary.clone();
             self.write_step(move |journal| {

@@ -6,14 +6,15 @@
 
 use crate::shard::{ShardInbox, ShardMessage};
 use citius_rpc::{Stream, TlsSession};
+use citius_shares::{Permit, SharedPool};
 use citius_wire::{
-    Authenticated, ClientId, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Nonce, Protection, Role,
-    ServerHandshake, Status, Target, Token, Welcome, WorkerId,
+    Authenticated, ClientId, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Hello, Nonce, Protection,
+    Role, ServerHandshake, Status, Target, Token, Welcome, WorkerId,
 };
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -38,7 +39,7 @@ pub(crate) struct Accepted {
     pub(crate) transport: Transport,
     pub(crate) caller: Caller,
     /// Counts the connection as open until dropped.
-    pub(crate) permit: ConnectionPermit,
+    pub(crate) permit: Permit,
 }
 
 /// The other end of a connection, as its handshake has shown it.
@@ -57,24 +58,6 @@ pub(crate) enum Transport {
     Unix,
 }
 
-/// A counted slot among the open connections, released when dropped.
-pub(crate) struct ConnectionPermit(Arc<AtomicUsize>);
-
-impl ConnectionPermit {
-    fn take(open_connections: &Arc<AtomicUsize>, max: usize) -> Option<Self> {
-        open_connections
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < max).then_some(count + 1))
-            .ok()
-            .map(|_| Self(Arc::clone(open_connections)))
-    }
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 /// The state that all handshakes share.
 pub(crate) struct Acceptor {
     /// The cluster's token. Peers prove it, or the client token.
@@ -84,12 +67,9 @@ pub(crate) struct Acceptor {
     /// The newest epoch, which is part of the welcome.
     pub(crate) epoch: Arc<AtomicU64>,
     pub(crate) shards: Vec<Arc<ShardInbox>>,
-    /// Limit on open connections.
-    pub(crate) connections_max: usize,
+    pub(crate) connections: SharedPool,
     /// Limit on unauthenticated connections for each listener. Past it, a new connection closes the oldest of them.
     pub(crate) handshakes_max: usize,
-    /// Number of open connections.
-    pub(crate) open_connections: Arc<AtomicUsize>,
 }
 
 impl Acceptor {
@@ -149,7 +129,7 @@ impl Acceptor {
         stream: &mut S,
         protection: Protection,
         deadline: Instant,
-    ) -> Result<(Caller, ConnectionPermit, &Arc<ShardInbox>), Failure> {
+    ) -> Result<(Caller, Permit, &Arc<ShardInbox>), Failure> {
         let mut nonce = Nonce::default();
         getrandom::fill(&mut nonce)
             .map_err(|error| Failure::new(Status::Internal, format!("the kernel gives no random bytes: {error}")))?;
@@ -158,7 +138,7 @@ impl Acceptor {
             .await
             .unwrap_or_else(|_| Err(Failure::new(Status::Unavailable, "the handshake took too long")));
         let (client, (permit, shard)) =
-            match client.and_then(|client| self.reserve(client.hello.target).map(|it| (client, it))) {
+            match client.and_then(|client| self.reserve(&client.hello).map(|it| (client, it))) {
                 Ok(accepted) => accepted,
                 Err(failure) => {
                     handshake.refuse(&failure, &mut answer);
@@ -179,8 +159,8 @@ impl Acceptor {
         Ok((Caller { client: client.hello.client, role: client.role, follows_redirections }, permit, shard))
     }
 
-    fn reserve(&self, target: Target) -> Result<(ConnectionPermit, &Arc<ShardInbox>), Failure> {
-        let Target::Shard(index) = target else {
+    fn reserve(&self, hello: &Hello) -> Result<(Permit, &Arc<ShardInbox>), Failure> {
+        let Target::Shard(index) = hello.target else {
             let message = "this is the address of a worker, not of a master: check --master";
             return Err(Failure::new(Status::Protocol, message));
         };
@@ -191,15 +171,7 @@ impl Acceptor {
                 format!("there is no shard {index}: this worker has {}", self.shards.len()),
             )
         })?;
-        let permit = ConnectionPermit::take(&self.open_connections, self.connections_max).ok_or_else(|| {
-            Failure::new(
-                Status::Busy,
-                format!(
-                    "{} connections are open, the most that the limit of open files allows: raise `ulimit -n`",
-                    self.connections_max
-                ),
-            )
-        })?;
+        let permit = self.connections.try_connect(hello.login.token)?;
         Ok((permit, shard))
     }
 }

@@ -98,6 +98,7 @@ impl Shard {
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
         if let Some(refusal) = self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)) {
+            self.cache.shared.ask(|cache| cache.check_pin_share(hold.id))?;
             return Err(failure_of(&refusal));
         }
         drop(hold);

@@ -22,6 +22,7 @@
 //! | `kept` | records blocks for the next worker, and verifies those of the previous one |
 //! | `write` | receives blocks of files being written, and hands them to the publisher |
 //! | `put` | all steps of a write at once, for a small file |
+//! | `must_cache` | keeps files that cannot be evicted within quotas and the shares of users |
 //! | `spill` | keeps unfinished blocks on disk while memory is short |
 //! | `backlog` | journals and fetches blocks of `async-through` files |
 //! | `map` | exports complete blocks to local clients |
@@ -51,6 +52,7 @@ mod kept;
 mod map;
 mod memory;
 mod message;
+mod must_cache;
 mod peer_fetch;
 mod put;
 mod read;
@@ -359,15 +361,12 @@ impl Shard {
         self.node.get().ok_or_else(|| Failure::new(Status::Unavailable, "the worker is starting"))
     }
 
-    /// The under-store of a mount. An unknown mount may be newer than this worker's view, so the view is refreshed
-    /// first.
+    /// The under-store of a mount. The agent finds one that is newer than this shard's view.
     async fn store(&self, mount: MountId) -> Result<Arc<dyn UnderStore>, Failure> {
-        match self.view().store(mount) {
-            Err(failure) if failure.status == Status::NotFound => {}
-            known => return known.cloned(),
+        if let Ok(store) = self.view().store(mount) {
+            return Ok(Arc::clone(store));
         }
-        self.refresh().await?;
-        self.view().store(mount).cloned()
+        self.on_agent(move |node| async move { node.store(mount).await }).await
     }
 
     /// Refuses a block of an under-store file that belongs to another shard.

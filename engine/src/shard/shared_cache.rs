@@ -12,7 +12,8 @@ use crate::cache::{
 };
 use crate::error::{Error, Result};
 use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store, TierConfig};
-use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceUsage, FileKey, Place, Recalled};
+use citius_shares::SharedPool;
+use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceUsage, FileKey, Place, Recalled, SharedLimit};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -30,6 +31,8 @@ pub(crate) struct SharedCache {
     state: Mutex<State>,
     disks: Vec<Disk>,
     pub(super) memory_bytes: u64,
+    /// The bytes of the `must-cache` files of users.
+    pub(super) must_cache: SharedPool,
     /// The memfds that clients are asked to unmap.
     pub(super) recalled: watch::Sender<Recalled>,
     pub(super) joins: JoinSchedule,
@@ -127,6 +130,7 @@ impl SharedCache {
             state: Mutex::new(State { cache, shards: Vec::new(), waiters: HashMap::new(), stored: HashMap::new() }),
             disks,
             memory_bytes,
+            must_cache: SharedPool::new(SharedLimit::MustCacheBytes, memory_bytes),
             joins: JoinSchedule::default(),
             recalled: watch::Sender::new(Recalled { version: 1, inodes: Vec::new() }),
             number_next: AtomicU64::new(0),

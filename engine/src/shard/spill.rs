@@ -12,6 +12,7 @@ use crate::agent::Node;
 use crate::cache::{Event, WriterId};
 use crate::tier::mem::Memory;
 use bytes::Bytes;
+use citius_understore::DiskClaim;
 use citius_wire::{BlockId, Failure, Right, Status};
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// Space that spilling leaves free. The journal, and often the master's log, are on the same disk.
+/// Space that spilling leaves to the journal, which is on the same disk.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// The file of a spilled block. Dropping it removes the file.
@@ -34,9 +35,12 @@ impl SpillFile {
     fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let folder = self.folder();
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        let space = rustix::fs::statvfs(folder)?;
-        if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN + bytes.len() as u64 {
-            return Err(io::Error::other(format!("less than {} MiB would stay free", FREE_BYTES_MIN >> 20)));
+        let claim = DiskClaim::take(File::open(folder)?, bytes.len() as u64)?;
+        if claim.spare_bytes() < FREE_BYTES_MIN {
+            return Err(io::Error::other(format!(
+                "less than {} MiB would stay free for the journal",
+                FREE_BYTES_MIN >> 20
+            )));
         }
         File::options().write(true).create(offset == 0).truncate(false).open(&self.path)?.write_all_at(bytes, offset)
     }

@@ -18,6 +18,7 @@ use super::AttachedFile;
 use super::cached_block::{CachedBlock, OpenWrite};
 use super::evict::key_of;
 use super::join::Layout;
+use super::must_cache::Charges;
 use super::spill::{self, SpillFile};
 use super::{Shard, SharedBlock, add};
 use crate::agent::{CopiedRange, CopySource, Step, subject_of};
@@ -58,6 +59,7 @@ pub(super) struct BlockWrites {
     locked: Rc<RefCell<HashMap<BlockId, bool>>>,
     /// The handle through which each unsealed block was last written.
     handles: RefCell<HashMap<BlockId, Weak<AttachedFile>>>,
+    pub(super) charges: Charges,
 }
 
 /// Exclusive permission to write a block, until dropped.
@@ -137,6 +139,7 @@ impl BlockWrites {
         let open: Vec<_> = self.open.borrow_mut().extract_if(|block, _| block.file == file).collect();
         let local: Vec<_> = self.local_writes.borrow_mut().extract_if(|block, _| block.file == file).collect();
         self.files.borrow_mut().remove(&file);
+        self.charges.forget(file);
         self.handles.borrow_mut().retain(|block, _| block.file != file);
         drop((open, local));
     }
@@ -250,6 +253,7 @@ impl Shard {
             if start != written.unwrap_or(0) {
                 return Err(refuse("a block must be written in order"));
             }
+            self.charge(right, index, end)?;
             self.destination(right, block, start..end).await
         };
         let destination = self.retry_after_refresh(allocate_range).await?;
@@ -440,6 +444,7 @@ impl Shard {
                 let words = "the memory tier is too small to map whole blocks for writing: write in frames";
                 return Err(Failure::new(Status::Unsupported, words));
             }
+            self.charge(right, index, right.block_bytes as usize).map_err(unsupported_if_full)?;
             let write = self.cache.begin_write();
             let allocate = async || LocalWrite::new(&self.pool, right.block_bytes as usize).await;
             let local = self.with_pages_for(right, block, Purpose::MapWrite(write.id), allocate).await;
@@ -521,6 +526,7 @@ impl Shard {
     /// Inserts a completely written block into the index, as complete and dirty.
     fn insert_written(&self, right: &Right, block: BlockId, length: u32, memory: Memory, crcs: &[u32]) {
         self.writes.handles.borrow_mut().remove(&block);
+        self.writes.charges.settle(block, length);
         // Faults cannot be injected into memory that the kernel has sealed.
         if cfg!(debug_assertions)
             && let Ok(run) = memory.span_mut(0..length as usize)

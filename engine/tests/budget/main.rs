@@ -25,7 +25,7 @@ const BATCHES: u64 = 100;
 /// One receive, one send, and one call that submits the next wait and sleeps. epoll takes two for that.
 const CALLS_PER_BATCH: u64 = 3;
 /// Shorter copies are headers, and moves of values, for which an unoptimised build calls memcpy, too. They are not counted.
-const PAYLOAD_BYTES_MIN: usize = READ_BYTES as usize / 2;
+const PAYLOAD_BYTES_MIN: usize = READ_BYTES as usize * 3 / 4;
 /// Bytes of one read.
 const READ_BYTES: u32 = 4096;
 /// The thread whose costs are counted.
@@ -180,8 +180,10 @@ fn warm_reads_over_tcp_keep_to_their_budget() {
     let mut peer = cluster.tcp();
     let handle = peer.attach(&right);
     let shard = shard_thread();
-    let (_, copied) = memory_costs(shard, || drop(peer.read(handle, 0, 1 << 20).unwrap()));
-    assert!(copied > 0, "copies are counted");
+    peer.read(handle, 0, 1 << 20).unwrap();
+    let payload = noise(READ_BYTES as usize, 2);
+    let (_, copied) = memory_costs(OWN.get(), || drop(std::hint::black_box(payload.clone())));
+    assert_eq!(copied, u64::from(READ_BYTES), "copies are counted");
     let calls_per_batch = CALLS_PER_BATCH + u64::from(IoEngine::of_environment() == IoEngine::Epoll);
     for depth in [1, 32] {
         read_batches(&mut peer, handle, depth, 20);

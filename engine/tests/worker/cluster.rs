@@ -76,6 +76,7 @@ impl Cluster {
             mounts: vec![secret(MOUNT)],
             keys: vec![KEY],
             rules: Vec::new(),
+            exceptional_users: Vec::new(),
         };
         let state = Arc::new(Mutex::new(MasterState { view, heartbeat_ms, tasks: Vec::new(), has_heartbeat: false }));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -90,6 +90,13 @@ fn invalid(message: String) -> Failure {
     Failure::new(Status::InvalidArgument, message)
 }
 
+impl AclChange {
+    /// The subjects of the entries that it sets.
+    pub fn names(&self) -> Vec<AclTag> {
+        self.access.set.iter().chain(&self.default.set).map(|entry| entry.tag.clone()).collect()
+    }
+}
+
 impl AclTag {
     fn name(&self) -> Option<&str> {
         match self {
@@ -263,6 +270,46 @@ impl Permissions {
             },
             default: if is_directory { self.default.clone() } else { Acl::default() },
         }
+    }
+
+    /// Whether every user may read the file.
+    pub fn is_public(&self) -> bool {
+        self.access.0.iter().all(|entry| entry.tag == AclTag::Owner || entry.rights & READ != 0)
+    }
+
+    /// Whether a user may read the file, or could give itself that right.
+    pub fn is_readable_by(&self, user: &User) -> bool {
+        user.is_superuser()
+            || self.owner.as_ref() == Some(&user.name)
+            || self.access.allows(user, self.group.as_deref(), READ)
+    }
+
+    /// The mode that a file with these permissions needs as a copy of `source`, so that nobody but its owner can read
+    /// it who cannot read the source. `None` if it can stay as it is.
+    pub fn mode_as_copy_of(&self, source: &Self) -> Option<u32> {
+        if source.is_public() || self.subjects().eq(source.subjects()) {
+            return None;
+        }
+        let has = |permissions: &Self, subject: &(AclTag, bool)| permissions.subjects().any(|own| own == *subject);
+        // The entry of a user can keep that user out of a group's rights.
+        let mut kept_out = source.subjects().filter(|subject| matches!(subject, (AclTag::User(_), false)));
+        let mut readers = self.subjects().filter(|(tag, can_read)| *can_read && *tag != AclTag::Other);
+        let keeps_group = readers.all(|reader| has(source, &reader)) && kept_out.all(|user| has(self, &user));
+        let allowed = if keeps_group { 0o770 } else { 0o700 };
+        (self.mode() & 0o044 & !allowed != 0).then(|| (self.mode() | 0o110) & source.mode() & allowed | 0o600)
+    }
+
+    /// The subjects of the ACL besides the owner, each with whether it may read. The owning group is named.
+    fn subjects(&self) -> impl Iterator<Item = (AclTag, bool)> {
+        let mask = self.access.get(&AclTag::Mask).unwrap_or(READ);
+        self.access.0.iter().filter_map(move |AclEntry { tag, rights }| match tag {
+            AclTag::Owner | AclTag::Mask => None,
+            AclTag::Other => Some((AclTag::Other, rights & READ != 0)),
+            AclTag::OwningGroup => {
+                Some((AclTag::Group(self.group.clone().unwrap_or_default()), rights & mask & READ != 0))
+            }
+            AclTag::User(_) | AclTag::Group(_) => Some((tag.clone(), rights & mask & READ != 0)),
+        })
     }
 
     /// Changes the ACLs. A new default ACL begins with the entries of the mode.

@@ -1,6 +1,6 @@
 //! Owner, mode and times that users set on a path. The master enforces owner, group and mode.
 
-use crate::acl::Acl;
+use crate::acl::{Acl, AclTag};
 use crate::added::Added;
 use crate::status::{Failure, Status};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -143,6 +143,11 @@ impl Attributes {
     /// Whether owner, group or mode is set.
     pub fn has_rights(&self) -> bool {
         self.owner.is_some() || self.group.is_some() || self.mode.is_some()
+    }
+
+    /// The owner and the group, as far as they are set.
+    pub fn names(&self) -> Vec<AclTag> {
+        self.owner.clone().map(AclTag::User).into_iter().chain(self.group.clone().map(AclTag::Group)).collect()
     }
 
     /// Removes owner, group and mode, and returns them.

@@ -77,6 +77,9 @@ pub struct CacheRule {
     pub is_pinned: bool,
     /// The most bytes that the covered files may take, in all tiers of all workers together.
     pub quota_bytes: Option<u64>,
+    /// The user whose share the pin takes; `None` for a superuser.
+    #[rkyv(with = crate::Added<58>)]
+    pub pinned_by: Option<Box<crate::User>>,
 }
 
 impl CacheRule {
@@ -184,7 +187,13 @@ mod tests {
 
     #[test]
     fn rule_covers_whole_names_of_its_mount() {
-        let rule = |path: &str| CacheRule { mount: MountId(1), path: path.into(), is_pinned: true, quota_bytes: None };
+        let rule = |path: &str| CacheRule {
+            mount: MountId(1),
+            path: path.into(),
+            is_pinned: true,
+            quota_bytes: None,
+            pinned_by: None,
+        };
         let covered = ["a/b", "a/b/c", "a/bc", "a", ""].map(|path| rule("a/b").covers(MountId(1), path));
         assert_eq!(covered, [true, true, false, false, false]);
         assert!(rule("").covers(MountId(1), "a") && !rule("").covers(MountId(2), "a"));

@@ -54,6 +54,9 @@ pub struct ClusterView {
     pub keys: Vec<MacKey>,
     /// Pins and quotas, sorted by mount and path.
     pub rules: Vec<CacheRule>,
+    /// The superusers, and the users with limits of their own. All others have a fair share of a worker.
+    #[rkyv(with = crate::Added<59>)]
+    pub exceptional_users: Vec<crate::User>,
 }
 
 /// A mount with the secrets that a worker needs to open its under-store.

@@ -115,6 +115,9 @@ pub struct Login {
     /// Whether a worker may answer its reads with [`Status::Redirected`].
     #[rkyv(with = crate::Added<51>)]
     pub follows_redirections: bool,
+    /// The name of the S3 key whose requests an endpoint passes on, for the audit log. It is not verified.
+    #[rkyv(with = crate::Added<60>)]
+    pub key_name: Option<String>,
 }
 
 /// Answers [`Hello`].

@@ -30,6 +30,9 @@ pub struct InterfaceTraffic {
     /// The part of `read_bytes` that was read again from mapped blocks, and that no worker has counted.
     #[rkyv(with = Added<18>)]
     pub reread_bytes: u64,
+    /// The number of an S3 endpoint's turns for changes, and those that each account holds now.
+    #[rkyv(with = crate::Added<69>)]
+    pub turns: Option<(u64, Vec<(crate::Account, u64)>)>,
 }
 
 impl Interface {
@@ -48,6 +51,15 @@ impl Interface {
 impl InterfaceTraffic {
     /// No traffic.
     pub fn none(interface: Interface) -> Self {
-        Self { interface, urls: Vec::new(), requests: 0, failures: 0, read_bytes: 0, written_bytes: 0, reread_bytes: 0 }
+        Self {
+            interface,
+            urls: Vec::new(),
+            requests: 0,
+            failures: 0,
+            read_bytes: 0,
+            written_bytes: 0,
+            reread_bytes: 0,
+            turns: None,
+        }
     }
 }

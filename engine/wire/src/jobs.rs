@@ -14,6 +14,8 @@ use crate::status::Failure;
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// Tasks that run on one worker at a time.
+pub const WORKER_TASKS_MAX: usize = 16;
 /// The number of a job. Numbers begin at 1 and are never reused.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId(pub u64);

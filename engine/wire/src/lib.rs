@@ -17,6 +17,7 @@
 //! | `handshake` | limit on connections that have not completed their handshake |
 //! | `token` | the shared secret that lets a connection in |
 //! | `users` | users, their roles and their tokens |
+//! | `shares` | the limits that users share, and the rule that divides them |
 //! | `sign_in` | exchanges an ID token or a local account for a token |
 //! | `acl` | POSIX ACLs |
 //! | `rules` | who may ask for each operation |
@@ -81,6 +82,7 @@ mod report;
 mod ring;
 mod rules;
 mod secret;
+mod shares;
 mod sign_in;
 mod stat;
 mod status;
@@ -138,7 +140,7 @@ pub use ids::{
 pub use interfaces::{Interface, InterfaceTraffic};
 pub use jobs::{
     Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,
-    TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo,
+    TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo, WORKER_TASKS_MAX,
 };
 pub use leases::{LeaseGrant, RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId};
 pub use lineage::{
@@ -167,8 +169,9 @@ pub use report::{ClusterInfo, WorkerInfo};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use rules::{Callers, Rule};
 pub use secret::Secret;
+pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
-pub use stat::SingleStat;
+pub use stat::{SingleStat, StatAttributes};
 pub use status::{ExitCode, Failure, Status};
 pub use temporary::{is_in_staging_directory, is_temporary_path};
 pub use token::{Role, Token, TokenId};

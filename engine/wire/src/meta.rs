@@ -152,6 +152,9 @@ pub enum Operation {
         /// The sync interval: the time in milliseconds for which cached metadata of the under-store is used. -1 means
         /// forever, 0 never. `None` selects the default of the URI scheme.
         sync_interval_ms: Option<i64>,
+        /// The owner, group and mode that its root has from its first moment.
+        #[rkyv(with = Added<57>)]
+        permissions: Option<Box<Attributes>>,
     },
     /// Removes a mount; the under-store keeps its files. Returns [`Outcome::Done`].
     MountRemove {
@@ -736,6 +739,9 @@ pub struct MountInfo {
     /// Whether it is a bucket with room in its backlog, so that files with temporary names can wait for their rename.
     #[rkyv(with = Added<42>)]
     pub holds_back: bool,
+    /// Whether a path without permissions has those of its directory. Otherwise it has those of the root.
+    #[rkyv(with = Added<61>)]
+    pub inherits_permissions: bool,
 }
 
 impl MountInfo {
@@ -758,6 +764,7 @@ mod tests {
             options: vec![("aws_secret_access_key".into(), "hunter2".into())],
             read_only: false,
             sync_interval_ms: None,
+            permissions: None,
         };
         let batch = Batch { first: Serial(1), operations: vec![mount] };
         let printed = format!("{batch:?}");

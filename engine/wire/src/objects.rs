@@ -1,5 +1,6 @@
 //! The calls that object protocols need besides those on files: properties, conditions, multipart uploads and access keys.
 
+use crate::acl::Permissions;
 use crate::added::Added;
 use crate::attributes::Attributes;
 use crate::ids::{FileKey, StableId, UploadId};
@@ -102,6 +103,8 @@ pub enum ObjectChange {
     AddKey(AccessKey),
     /// Revokes the key with this name or id.
     RemoveKey(String),
+    /// Adds to the [sources](Upload::sources) of an open upload.
+    AddSource(UploadName, Box<Permissions>),
 }
 
 /// The result of an [`ObjectOperation`].
@@ -151,6 +154,10 @@ pub struct WriteTerms {
     /// change that it is in the way of ends it, and so does the upload's abort. A superuser's may lack its directory in a bucket.
     #[rkyv(with = Added<47>)]
     pub is_tentative: bool,
+    /// The permissions of the private files whose bytes it copies. The create gives it a mode that keeps the same users
+    /// out, or fails with `PermissionDenied` if its user cannot.
+    #[rkyv(with = Added<55>)]
+    pub sources: Vec<Permissions>,
 }
 
 /// Identifies a multipart upload.
@@ -177,6 +184,9 @@ pub struct Upload {
     pub changed_ms: u64,
     /// Whether it has ended.
     pub phase: UploadPhase,
+    /// The permissions of the private files from which parts were copied; see [`WriteTerms::sources`].
+    #[rkyv(with = Added<56>)]
+    pub sources: Vec<Permissions>,
 }
 
 /// The progress of an upload.

@@ -44,6 +44,8 @@ pub struct ClusterInfo {
 }
 
 impl ClusterInfo {
+    /// The beginning of a warning of something that is open to more users than it may be meant for.
+    pub const STILL_OPEN: &str = "still open: ";
     /// Begins a warning about work that normally ends by itself.
     pub const IN_PROGRESS: &str = "in progress: ";
 }

@@ -228,7 +228,9 @@ fn of_object(operation: &ObjectOperation) -> Rule<'_> {
             ObjectChange::SetTerms(..) => query("set-terms", Writer),
             ObjectChange::SetProperties { path, .. } => change("set-properties", Writer).on(path).needs(WRITE),
             ObjectChange::BeginUpload(name, _) => change("upload-begin", Writer).on(&name.path),
-            ObjectChange::AddPart(name, _) => query("upload-part", Writer).on(&name.path),
+            ObjectChange::AddPart(name, _) | ObjectChange::AddSource(name, _) => {
+                query("upload-part", Writer).on(&name.path)
+            }
             ObjectChange::AbortUpload(name) => change("upload-abort", Writer).on(&name.path),
             ObjectChange::ForgetUpload(name) => query("upload-forget", Superuser).on(&name.path),
             ObjectChange::AddKey(_) => change("s3-key-add", Administrator),
@@ -261,6 +263,8 @@ fn of_access(operation: &AccessOperation) -> Rule<'_> {
             Rule { callers: Callers::ServersOrAdministrators, ..change("token-add", Administrator) }
         }
         AccessOperation::RevokeToken(_) => change("token-rm", Monitor),
+        AccessOperation::Usage(_) => query("usage", Monitor),
+        AccessOperation::CheckNames(path, _) => query("check-write", Writer).on(path),
         AccessOperation::Permissions(path) => query("getfacl", Reader).on(path),
         AccessOperation::ChangeAcl(path, _) => change("setfacl", Writer).on(path),
     }

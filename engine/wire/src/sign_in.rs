@@ -28,6 +28,8 @@ pub enum SignIn {
     },
     /// A credential that a server has found to be wrong. The leader logs and delays its refusal like any other.
     Rejected,
+    /// The number of such credentials that a server has had no time to report. The audit log counts them as lost.
+    Unreported(u64),
 }
 
 /// Answers [`SignIn`].

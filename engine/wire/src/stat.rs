@@ -9,6 +9,8 @@
 //! ```
 //! A string and a vector are eight bytes that point back to their content.
 
+use crate::added::{Layout, append_archive};
+use crate::attributes::Attributes;
 use crate::codec::{Encoder, Head};
 use crate::frame::{Flags, HEADER_ALIGN, Kind, PRELUDE_BYTES, Prelude, write_checksum};
 use crate::meta::{Batch, BatchReply, FileInfo, Operation, Outcome};
@@ -21,6 +23,8 @@ const OPERATION_BYTES: usize = size_of::<Archived<Operation>>();
 const RESULT_BYTES: usize = size_of::<Archived<Result<Outcome, Failure>>>();
 const POINTER_BYTES: usize = 8;
 const SERIAL_BYTES: usize = 8;
+const ATTRIBUTES_BYTES: usize = size_of::<Archived<Attributes>>();
+const TAG_SOME: u8 = 1;
 const TAG_STAT: u8 = 0;
 const TAGS_OK_INFO: [u8; 2] = [0, 1];
 /// rkyv stores a shorter string in the place of its pointer.
@@ -31,6 +35,19 @@ const PATH_BYTES: RangeInclusive<usize> = POINTER_BYTES + 1..=PATH_BYTES_MAX;
 pub struct SingleStat<'a> {
     request_id: u64,
     path: &'a str,
+}
+
+/// The archive of the attributes in a reply, or nothing. It follows the path.
+pub struct StatAttributes(Vec<u8>);
+
+impl StatAttributes {
+    /// `None` if the reply needs a table of added fields.
+    #[inline]
+    pub fn of(info: &FileInfo) -> Option<Self> {
+        let mut archive = Vec::new();
+        let is_plain = |attributes: &Attributes| append_archive(attributes, &mut archive) == Layout::Plain;
+        (!info.has_acl && info.attributes.as_deref().is_none_or(is_plain)).then_some(Self(archive))
+    }
 }
 
 impl<'a> SingleStat<'a> {
@@ -59,9 +76,9 @@ impl<'a> SingleStat<'a> {
     /// Appends the reply, with the path of the request in place of that in `info`, and without [`FileInfo::own`].
     #[inline]
     pub fn reply(&self, encoder: &mut Encoder, out: &mut Vec<u8>, info: FileInfo) {
-        match info.attributes {
-            None if !info.has_acl => self.reply_directly(out, &info),
-            _ => self.reply_with(
+        match StatAttributes::of(&info) {
+            Some(attributes) => self.reply_directly(out, &info, &attributes),
+            None => self.reply_with(
                 encoder,
                 out,
                 Ok(Outcome::Info(FileInfo { path: self.path.to_owned(), own: Default::default(), ..info })),
@@ -74,8 +91,9 @@ impl<'a> SingleStat<'a> {
         encoder.reply::<Batch>(out, self.request_id, &Ok(BatchReply { results: vec![result] }));
     }
 
+    /// As [`Self::reply`], with these attributes in the place of those in `info`.
     #[inline]
-    fn reply_directly(&self, out: &mut Vec<u8>, info: &FileInfo) {
+    pub fn reply_directly(&self, out: &mut Vec<u8>, info: &FileInfo, StatAttributes(attributes): &StatAttributes) {
         // All fields are named, so that an added one is not left out by mistake.
         let FileInfo {
             path: _,
@@ -91,7 +109,8 @@ impl<'a> SingleStat<'a> {
             has_acl: _,
             own: _,
         } = info;
-        let header_len = (self.path.len() + RESULT_BYTES + POINTER_BYTES).next_multiple_of(HEADER_ALIGN);
+        let header_len =
+            (self.path.len() + attributes.len() + RESULT_BYTES + POINTER_BYTES).next_multiple_of(HEADER_ALIGN);
         let start = out.len();
         out.resize(start + PRELUDE_BYTES + header_len, 0);
         let frame = &mut out[start..];
@@ -106,10 +125,16 @@ impl<'a> SingleStat<'a> {
         frame[..PRELUDE_BYTES].copy_from_slice(&prelude.to_bytes());
 
         let result_at = frame.len() - RESULT_BYTES - POINTER_BYTES;
-        frame[result_at - self.path.len()..result_at].copy_from_slice(self.path.as_bytes());
+        let attributes_at = result_at - attributes.len();
+        frame[attributes_at - self.path.len()..attributes_at].copy_from_slice(self.path.as_bytes());
+        if !attributes.is_empty() {
+            frame[attributes_at..result_at].copy_from_slice(attributes);
+            frame[result_at + 53] = TAG_SOME;
+            frame[result_at + 54..][..4].copy_from_slice(&(offset_back(ATTRIBUTES_BYTES + 54) as u32).to_le_bytes());
+        }
         let result = &mut frame[result_at..][..RESULT_BYTES + POINTER_BYTES];
         result[0..2].copy_from_slice(&TAGS_OK_INFO);
-        result[2..10].copy_from_slice(&string(self.path.len(), TAGS_OK_INFO.len()));
+        result[2..10].copy_from_slice(&string(self.path.len(), attributes.len() + TAGS_OK_INFO.len()));
         result[10] = *kind as u8;
         result[11..19].copy_from_slice(&length.to_le_bytes());
         result[19..27].copy_from_slice(&modified_ms.to_le_bytes());
@@ -177,7 +202,13 @@ mod tests {
                 block_bytes: 0x2122_2324,
                 mount: MountId(0x4142_4344),
                 is_mount: length % 3 == 0,
-                attributes: (length % 101 == 0).then(Box::default),
+                attributes: (length % 5 == 0).then(|| {
+                    Box::new(Attributes {
+                        owner: Some("o".repeat(length % 19)),
+                        modified: Some(crate::Time::from_ns(length as u64 % 2)),
+                        ..Attributes::of_mode(Some(0o640))
+                    })
+                }),
                 has_acl: length % 103 == 0,
                 own: Default::default(),
             };

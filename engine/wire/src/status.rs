@@ -71,8 +71,8 @@ pub enum Status {
     CrossMount = 29,
     /// A defect of Citius.
     Internal = 30,
-    /// The log of this master stopped at an error of its disk, and a person must restart it. Asking the same master again
-    /// is in vain; whether a change that was under way happened shows after the restart.
+    /// The log of this master stopped at an error of its disk. After a full disk it goes on when there is room, and
+    /// otherwise a person must restart it. Only then does it show whether a change that was under way has happened.
     LogStopped = 31,
     /// Many clients read this block, so this one should read a copy. The client handles it; no program sees it.
     Redirected = 32,

@@ -1,7 +1,9 @@
 //! Users, their roles and their tokens. docs/security.md has the rules.
 
-use crate::acl::AclChange;
+use crate::acl::{AclChange, AclTag};
+use crate::added::Added;
 use crate::secret::Secret;
+use crate::shares::{Account, LimitUse, SharedLimit};
 use crate::status::{Failure, Status};
 use crate::token::TokenId;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -57,17 +59,30 @@ pub struct User {
     pub groups: Vec<String>,
     /// Whether it may act for any user who is no superuser, as a shared service does.
     pub can_impersonate: bool,
+    /// Amounts that replace the user's fair share, by the names of their [limits](SharedLimit).
+    #[rkyv(with = Added<54>)]
+    pub limits: Vec<(String, u64)>,
 }
 
 impl User {
     /// A user without groups.
     pub fn new(name: &str, role: UserRole) -> Self {
-        Self { name: name.to_owned(), role, groups: Vec::new(), can_impersonate: false }
+        Self { name: name.to_owned(), role, groups: Vec::new(), can_impersonate: false, limits: Vec::new() }
     }
 
     /// Whether modes and ACLs do not apply to this user.
     pub fn is_superuser(&self) -> bool {
         self.role >= UserRole::Superuser
+    }
+
+    /// The account that is charged for the things that the user holds.
+    pub fn account(&self) -> Account {
+        if self.is_superuser() { Account::CLUSTER } else { Account::of(&self.name) }
+    }
+
+    /// The amount of a limit that an administrator has set for the user.
+    pub fn limit(&self, limit: SharedLimit) -> Option<u64> {
+        self.limits.iter().find(|(name, _)| name == limit.name()).map(|(_, amount)| *amount)
     }
 
     /// The group of the user's new files.
@@ -80,13 +95,28 @@ impl User {
         self.primary_group() == group || self.groups.iter().any(|own| own == group)
     }
 
+    /// Takes the first 64 of these groups that have valid names. The group of new files stays, if it is among them.
+    pub fn set_groups(&mut self, groups: &[String]) {
+        let mut valid = Vec::from_iter(groups.iter().filter(|name| check_name(name).is_ok()).cloned());
+        valid.sort_by_key(|name| (name != self.primary_group(), name.clone()));
+        valid.dedup();
+        valid.truncate(GROUPS_MAX);
+        self.groups = valid;
+    }
+
     /// Checks the names.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid name, and for over 64 groups.
+    /// `InvalidArgument` for an invalid name, for over 64 groups, and for a limit that is unknown or set twice.
     pub fn check(&self) -> Result<(), Failure> {
         if self.groups.len() > GROUPS_MAX {
             return Err(Failure::new(Status::InvalidArgument, format!("a user can be in {GROUPS_MAX} groups")));
+        }
+        for (at, (name, _)) in self.limits.iter().enumerate() {
+            name.parse::<SharedLimit>()?;
+            if self.limits[..at].iter().any(|(earlier, _)| earlier == name) {
+                return Err(Failure::new(Status::InvalidArgument, format!("the limit {name} is set twice")));
+            }
         }
         self.groups.iter().chain([&self.name]).try_for_each(|name| check_name(name))
     }
@@ -146,6 +176,11 @@ pub enum AccessOperation {
     Permissions(String),
     /// Changes the ACLs of a path.
     ChangeAcl(String, AclChange),
+    /// Returns the [`AccessOutcome::Usage`] of one user, or of the largest users of each limit. Only administrators
+    /// see those of others.
+    Usage(Option<String>),
+    /// Fails with `NotFound` if the cluster has users, and one of these users or groups means nobody at this path.
+    CheckNames(String, Vec<AclTag>),
 }
 
 /// The result of an [`AccessOperation`].
@@ -157,14 +192,24 @@ pub enum AccessOutcome {
     Tokens(Vec<TokenInfo>),
     /// The digits of a new token. They cannot be asked for again.
     Issued(Secret),
-    /// Those in force, which may be those of the mount.
+    /// Those in force, which may be inherited.
     Permissions(crate::Permissions),
+    /// In the order of [`SharedLimit::ALL`].
+    Usage(Vec<LimitUse>),
 }
 
 impl AccessOperation {
     /// Whether it needs a log entry.
     pub const fn is_mutation(&self) -> bool {
-        !matches!(self, Self::WhoAmI | Self::Users(_) | Self::Tokens(_) | Self::Permissions(_))
+        !matches!(
+            self,
+            Self::WhoAmI
+                | Self::Users(_)
+                | Self::Tokens(_)
+                | Self::Permissions(_)
+                | Self::Usage(_)
+                | Self::CheckNames(..)
+        )
     }
 }
 

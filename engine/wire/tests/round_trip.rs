@@ -86,7 +86,8 @@ fn operation() -> impl Strategy<Value = Operation> {
                 uri,
                 options: options.into_iter().map(|(name, value)| (name, value.into())).collect(),
                 read_only,
-                sync_interval_ms
+                sync_interval_ms,
+                permissions: None
             }
         ),
         (name(), vec((name(), name()), 0..4), vec(name(), 0..4)).prop_map(|(path, options, unset)| {

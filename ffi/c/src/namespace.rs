@@ -278,7 +278,7 @@ pub unsafe extern "C" fn citius_mount(
             Ok((name.to_owned(), Secret::new(value)))
         });
         let pairs = pairs.collect::<Result<Vec<_>, Failure>>()?;
-        let options = MountOptions { options: pairs, read_only: given.read_only != 0, sync_interval_ms: None };
+        let options = MountOptions { options: pairs, read_only: given.read_only != 0, ..MountOptions::default() };
         client.0.mount_add(path, uri, options)?;
         Ok(0)
     })

@@ -56,6 +56,8 @@ pub struct Config {
     pub interface: &'static str,
     /// For a server that passes requests on: the address of its own client, which the audit log shows. Default: none.
     pub forwarded_for: Option<IpAddr>,
+    /// The name of the S3 key whose requests this client passes on, for the audit log.
+    pub key_name: Option<String>,
     /// For a POSIX mount whose changes are all `async-through`: the master then goes by its cache for the whole sync
     /// interval also in calls that have no write type, such as lookups and changes of times. Default: false.
     pub is_async_through: bool,
@@ -129,6 +131,7 @@ impl Config {
         dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
         (dialer.acts_for, dialer.interface) = (self.acts_for.clone(), self.interface);
         dialer.forwarded_for = self.forwarded_for;
+        dialer.key_name.clone_from(&self.key_name);
         dialer.is_async_through = self.is_async_through;
         dialer.follows_redirections = true;
         dialer
@@ -141,6 +144,7 @@ impl Default for Config {
             acts_for: None,
             interface: "rust",
             forwarded_for: None,
+            key_name: None,
             is_async_through: false,
             timeout: Duration::from_secs(30),
             transfer_timeout: Duration::from_secs(600),

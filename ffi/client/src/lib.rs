@@ -81,11 +81,11 @@ pub use write::writer::{AsyncWriter, CreateOptions, Written};
 pub use citius_wire::{
     Acl, AclChange, AclEdit, AclEntry, AclTag, Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep,
     ClusterInfo, DeviceUsage, EntryKind, ExitCode, Expected, FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec,
-    JobState, LineageId, LineageInfo, LineageSpec, LineageState, MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup,
-    MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence, ReadType,
-    ResidentBlock, RunInfo, Secret, StableId, StateDigest, Status, StepResult, Tally, TierUsage, Time, Token, TokenId,
-    TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState, WorkerStatus, WriteTerms, WriteType,
-    WriterInfo,
+    JobState, LimitUse, LineageId, LineageInfo, LineageSpec, LineageState, MEMORY_TIER, MasterHealth, MasterInfo,
+    MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence,
+    ReadType, ResidentBlock, RunInfo, Secret, SharedLimit, StableId, StateDigest, Status, StepResult, Tally, TierUsage,
+    Time, Token, TokenId, TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState, WorkerStatus,
+    WriteTerms, WriteType, WriterInfo,
     units::{block_count, block_length},
 };
 

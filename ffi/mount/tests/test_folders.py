@@ -56,7 +56,7 @@ def test_a_private_file_stays_private_below_a_root_with_an_owner(here, cluster, 
     shell("mkdir store; cd store; touch private moved program; chmod 600 private moved; chmod 755 program", tmp_path)
     os.setxattr(store / "moved", "user.origin", b"folder")
     cluster.run("mount", "add", f"{directory}/m", store)
-    cluster.run("chown", "root:root", f"{directory}/m")
+    cluster.run("chown", "--force", "root:root", f"{directory}/m")
     shell("chmod u+x m/private; m/program", here.path)
     cluster.run("mv", f"{directory}/m/moved", f"{directory}/moved")
     assert shell("stat -c %a private", store) + shell("stat -c %a moved", here.path) == "700\n600\n"

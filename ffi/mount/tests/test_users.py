@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import resource
 import subprocess
 
 import pytest
@@ -229,7 +230,7 @@ def test_acls_and_the_umask_work_as_on_tmpfs_and_agree_with_the_cluster(cluster,
     for uid, refused in (bo, ": >>named"), (bo, "cat narrowed"), (eve, "cat named"):
         run(uid, refused, mount.path, is_refused=True)
 
-    cluster.run("setfacl", "-m", f"user:{eve}:r,user:elsewhere:r", f"{directory}/named")
+    cluster.run("setfacl", "--force", "-m", f"user:{eve}:r,user:elsewhere:r", f"{directory}/named")
     wait_until(lambda: start(eve, "cat named", mount.path).communicate()[0] == "a\n")
     run(ada, f"setfacl -x u:{eve} named", mount.path)
     run(eve, "cat named", mount.path, is_refused=True)
@@ -246,3 +247,33 @@ def test_a_file_without_an_acl_is_checked_without_the_master(cluster, stored, sh
     run(users[0], "stat d/f", shared.path)
     with stopped(int((cluster.home / "lock").read_text())):
         assert entries(run(users[0], "test -r d/f; getfacl d/f", shared.path)) == ["user::rw-", "group::r--", "other::r--"]
+
+
+@on_a_folder
+def test_a_user_who_fills_the_spool_leaves_room_for_others_also_after_a_crash(cluster, directory, fuse, users):
+    ada, bo, _ = users
+    cluster.run("chmod", "1777", directory)
+    shared = fuse("--multi-user", "--spool-size=16MiB")
+    # A deleted file lives only in the spool.
+    hold = "exec 3>{0}; rm {0}; head -c {1} /dev/zero >&3".format
+    with start(ada, f"{hold('a', '7M')}; echo full; read", shared.path) as holder:
+        assert holder.stdout.readline() == "full\n"
+        for attempt in range(2):
+            assert "No space left" in start(ada, hold("more", "1"), shared.path).communicate()[0]
+            run(bo, hold("b", "1M"), shared.path)
+            if attempt == 0:
+                shared.kill_server()
+        run(0, hold("r", "8M"), shared.path)
+    assert f"uid {ada} uses {7 << 20} and may use {7 << 20}" in shared.log.read_text()
+
+
+@on_a_folder
+def test_a_user_with_many_drafts_leaves_descriptors_to_others(shared, users):
+    ada, bo, _ = users
+    resource.prlimit(shared.server(), resource.RLIMIT_NOFILE, (256, 256))
+    # A byte at this offset needs a file in the spool.
+    hold = "exec {fd}>$UID; rm $UID; dd if=/dev/zero bs=1 count=1 seek=2M conv=notrunc status=none >&$fd"
+    with start(ada, f"while {hold}; do :; done; read", shared.path) as holder:
+        assert "No space left" in holder.stdout.readline()
+        run(bo, hold, shared.path)
+    assert f"128 files open (uid {ada} uses 56 and may use 56)" in shared.log.read_text()

@@ -306,3 +306,25 @@ def test_a_volume_shows_the_links_and_modes_of_a_folder(driver, directory, store
     shell("rm -r tree", volume)
     assert os.listdir(stored()) == ["kept"] and (stored() / "kept/script").read_text() == "one\n"
     assert (volume / "kept/script").stat().st_mode & 0o111
+
+
+@on_a_folder
+def test_a_volume_that_fills_the_spool_leaves_room_for_another(driver, directory):
+    driver.command.append("--spool-size=16MiB"), driver.restart()
+    for name in "ab":
+        driver.create(name, 1 << 30, parent=directory, mode="777")
+    greedy, same, other = [driver.publish(path=f"{directory}/{name}") for name in "aab"]
+
+    @contextlib.contextmanager
+    def spooled(volume, length):
+        """A deleted file lives only in the spool."""
+        with open(volume / "f", "wb", buffering=0) as file:
+            (volume / "f").unlink()
+            assert file.write(bytes(length)) == length
+            yield
+
+    with spooled(greedy, 7 << 20):
+        with raises(errno.ENOSPC), spooled(same, 1):
+            pass
+        with spooled(other, 3 << 20):
+            pass

@@ -4,16 +4,16 @@
 //!
 //! Invariant: an option that Citius cannot honour is refused. s3s would pass it on, and the call would report a false success.
 
+use crate::callers::{Callers, Connection};
 use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
-use crate::limits::{CHANGES_MAX, IDLE_TIMEOUT};
+use crate::limits::IDLE_TIMEOUT;
 use crate::names::owner;
 use crate::payload::ALGORITHMS;
 use crate::properties::USER_PREFIX;
-use citius_client::{AsyncClient, Config, Endpoint, Secret, Status, Token, TokenId, UserRole};
+use citius_client::{AsyncClient, Config, Secret, Status, Token, TokenId, UserRole};
 use citius_wire::{AccessKey, SignIn};
 use http::{StatusCode, header};
-use lru::LruCache;
 use parking_lot::RwLock;
 use s3s::S3Result;
 use s3s::access::{S3Access, S3AccessContext};
@@ -21,8 +21,8 @@ use s3s::auth::{S3Auth, SecretKey};
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Semaphore};
 
@@ -35,8 +35,7 @@ const USER_KEY_PREFIX: &str = "CU";
 /// Wrong keys that are reported at the same time. Each report takes one of the master's slots for handshakes.
 const REPORTS_MAX: usize = 2;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Clients that stay connected: one for each user's key and each address that uses it.
-const USER_CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// As in S3.
 const PRESIGNED_SECONDS_MAX: u32 = 7 * 86_400;
 
@@ -97,10 +96,6 @@ pub(crate) fn token_id(key_id: &str) -> Option<TokenId> {
     TokenId::from_hex(&key_id.strip_prefix(USER_KEY_PREFIX)?.to_lowercase())
 }
 
-/// The client of the user who has signed a request, among the extensions of that request.
-#[derive(Clone)]
-pub(crate) struct UserClient(pub(crate) AsyncClient);
-
 #[derive(Clone)]
 pub(crate) struct Access(Arc<Shared>);
 
@@ -110,52 +105,67 @@ struct Shared {
     /// By id, with the time of their request.
     keys: RwLock<Option<(Instant, HashMap<String, AccessKey>)>>,
     fetching: Mutex<()>,
-    users: parking_lot::Mutex<LruCache<(TokenId, Option<IpAddr>), AsyncClient>>,
+    callers: Callers,
     reports: Semaphore,
-    changes: Arc<Semaphore>,
+    /// Wrong keys that the master has not heard of, and will not.
+    unreported: AtomicU64,
+}
+
+/// Counts a wrong key as unreported, unless it is forgotten. The client can cancel a report by hanging up.
+struct Unreported<'a>(&'a AtomicU64);
+
+impl Drop for Unreported<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_add(1, Relaxed);
+    }
 }
 
 impl Access {
-    pub(crate) fn new(client: AsyncClient, public_buckets: Vec<String>) -> Self {
-        let changes = Arc::new(Semaphore::new(CHANGES_MAX));
-        let users = LruCache::sparse(USER_CLIENTS_MAX).into();
+    pub(crate) fn new(client: AsyncClient, public_buckets: Vec<String>, connections_max: usize) -> Self {
         Self(Arc::new(Shared {
+            callers: Callers::new(client.clone(), connections_max),
             client,
             public_buckets,
             keys: RwLock::default(),
             fetching: Mutex::default(),
-            users,
             reports: Semaphore::new(REPORTS_MAX),
-            changes,
+            unreported: AtomicU64::new(0),
         }))
     }
 
-    /// Only for a request whose signature is verified.
-    async fn client_of(&self, id: TokenId, forwarded_for: Option<IpAddr>) -> Result<AsyncClient> {
-        if let Some(client) = self.0.users.lock().get(&(id, forwarded_for)) {
-            return Ok(client.clone());
-        }
-        let Endpoint { master, token, .. } = self.0.client.endpoint();
-        let config = Config { forwarded_for, ..self.0.client.config().clone() };
-        let client = match Box::pin(AsyncClient::connect(Endpoint::new(master, token.for_user(id)), config)).await {
-            Err(error) if error.status() == Status::Unauthenticated => return Err(refusal!(AccessDenied, "{error}")),
-            connected => connected?,
-        };
-        Ok(self.0.users.lock().get_or_insert((id, forwarded_for), || client).clone())
+    pub(crate) fn callers(&self) -> &Callers {
+        &self.0.callers
     }
 
     /// Tells the master if this response refuses a key or a signature. It writes the audit log, and slows an address down that keeps trying.
     pub(crate) async fn report_if_wrong_key(&self, body: &[u8], address: IpAddr) {
         let has_code = |code| String::from_utf8_lossy(body).contains(&format!("<Code>{code}</Code>"));
         if has_code("SignatureDoesNotMatch") || has_code("InvalidAccessKeyId") {
-            let config = Config { forwarded_for: Some(address), ..self.0.client.config().clone() };
-            let report = async {
-                let _turn = self.0.reports.acquire().await;
-                self.0.client.endpoint().forward_sign_in(&SignIn::Rejected, &config).await
-            };
-            // The request is refused whatever comes of it.
-            drop(tokio::time::timeout(REPORT_TIMEOUT, report).await);
+            let unreported = Unreported(&self.0.unreported);
+            if let Ok(_turn) = tokio::time::timeout(REPORT_TIMEOUT, self.0.reports.acquire()).await
+                && self.report(&SignIn::Rejected, Some(address)).await
+            {
+                core::mem::forget(unreported);
+            }
         }
+    }
+
+    /// Tells the master how many wrong keys it has missed.
+    pub(crate) async fn keep_reporting_counts(&self) {
+        loop {
+            tokio::time::sleep(COUNT_INTERVAL).await;
+            let count = self.0.unreported.load(Relaxed);
+            if count > 0 && self.report(&SignIn::Unreported(count), None).await {
+                self.0.unreported.fetch_sub(count, Relaxed);
+            }
+        }
+    }
+
+    /// Returns whether the master has got it.
+    async fn report(&self, request: &SignIn, forwarded_for: Option<IpAddr>) -> bool {
+        let config = Config { forwarded_for, timeout: REPORT_TIMEOUT, ..self.0.client.config().clone() };
+        let answer = self.0.client.endpoint().forward_sign_in(request, &config).await;
+        answer.is_err_and(|error| error.status() == Status::Unauthenticated)
     }
 
     async fn read_key<T>(&self, id: &str, read: fn(&AccessKey) -> T) -> Result<T> {
@@ -178,36 +188,39 @@ impl Access {
     }
 
     async fn admit(&self, request: &mut S3AccessContext<'_>) -> Result<()> {
-        let user = match request.credentials().and_then(|key| token_id(&key.access_key)) {
-            Some(id) => Some(self.client_of(id, request.extensions_mut().get().copied()).await?),
-            None => None,
-        };
-        let is_administrator = async |key_id: &str| match &user {
-            Some(client) => Ok(client.whoami().await?.role == UserRole::Administrator),
-            None => self.read_key(key_id, |key| key.is_administrator).await,
-        };
-        let (call, bucket) = (request.s3_op().name(), request.s3_path().get_bucket_name());
-        match request.credentials() {
-            None if PUBLIC_CALLS.contains(&call)
-                && self.0.public_buckets.iter().any(|public| Some(public.as_str()) == bucket) => {}
-            None => return Err(refusal!(AccessDenied, "the request is not signed: `citius s3 env` prints a key")),
-            Some(key) if ADMINISTRATIVE_CALLS.contains(&call) && !is_administrator(&key.access_key).await? => {
-                return Err(refusal!(AccessDenied, "{call} needs a key from `citius s3 key add --administrator`"));
+        let connection: Arc<Connection> = request.extensions_mut().get().cloned().expect("the server has added it");
+        let call = request.s3_op().name();
+        let bucket = request.s3_path().get_bucket_name();
+        let Some(key_id) = request.credentials().map(|key| &key.access_key) else {
+            if PUBLIC_CALLS.contains(&call)
+                && self.0.public_buckets.iter().any(|public| Some(public.as_str()) == bucket)
+            {
+                return check_request(request);
             }
-            Some(_) => {}
+            return Err(refusal!(AccessDenied, "the request is not signed: `citius s3 env` prints a key"));
+        };
+        let key = match token_id(key_id) {
+            Some(_) => None,
+            None => Some(self.read_key(key_id, |key| (key.name.clone(), key.is_administrator)).await?),
+        };
+        let (key_name, is_administrator) = key.unzip();
+        let is_change = !request.method().is_safe();
+        let caller = self.0.callers.find(key_id, key_name, &connection, is_change).await?;
+        if ADMINISTRATIVE_CALLS.contains(&call)
+            && (is_administrator == Some(false) || caller.client.whoami().await?.role != UserRole::Administrator)
+        {
+            return Err(refusal!(AccessDenied, "{call} needs a key from `citius s3 key add --administrator`"));
         }
         check_request(request)?;
-        if let Some(client) = user {
-            request.extensions_mut().insert(UserClient(client));
-        }
-        if !request.method().is_safe() {
-            let turn = tokio::time::timeout(IDLE_TIMEOUT, Arc::clone(&self.0.changes).acquire_owned()).await;
-            let Ok(Ok(turn)) = turn else {
-                return Err(refusal!(SlowDown, "this endpoint has {CHANGES_MAX} changes in progress"));
+        if is_change {
+            let path = || {
+                format!("/{}/{}", bucket.unwrap_or_default(), request.s3_path().get_object_key().unwrap_or_default())
             };
+            let turn = self.0.callers.take_turn(&caller, path).await?;
             let exchange = Exchange::of(request.extensions_mut());
-            exchange.admit(turn, request.s3_op().name(), request.headers());
+            exchange.admit(turn, Arc::clone(&caller), request.s3_op().name(), request.headers());
         }
+        request.extensions_mut().insert(caller);
         Ok(())
     }
 }

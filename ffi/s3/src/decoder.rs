@@ -2,6 +2,7 @@
 //! changes waiting.
 
 use crate::REGION;
+use crate::callers::Caller;
 use crate::error::{Error, refusal};
 use crate::limits::{
     ANSWER_TIMEOUT, BUFFER_BYTES_MAX, FORM_BYTES_MAX, IDLE_TIMEOUT, UNPARSED_BYTES_FREE, UNPARSED_BYTES_MAX,
@@ -10,6 +11,8 @@ use crate::limits::{
 use crate::names::{bucket_of_host, bucket_path};
 use crate::payload::Checks;
 use bytes::Bytes;
+use citius_shares::{Permit, SharedPool};
+use citius_wire::{ADMIN_USER, SharedLimit, User, UserRole};
 use core::convert::Infallible;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use http::{Extensions, HeaderMap, HeaderValue, Request, StatusCode, header};
@@ -27,7 +30,7 @@ use s3s::validation::NameValidation;
 use s3s::{Body, HttpResponse, S3, S3Error, S3Result};
 use std::io;
 use std::sync::Arc;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 const XML: HeaderValue = HeaderValue::from_static("application/xml");
@@ -37,8 +40,8 @@ const CALLS_WITH_CONTENT: [&str; 3] = ["PutObject", "PostObject", "UploadPart"];
 #[derive(Clone)]
 pub(crate) struct Decoder {
     service: S3Service,
-    unparsed_budget: Arc<Semaphore>,
-    form_budget: Arc<Semaphore>,
+    unparsed_budget: SharedPool,
+    form_budget: SharedPool,
 }
 
 /// The state that a change shares with its connection.
@@ -50,12 +53,12 @@ pub(crate) struct Exchange {
 
 #[derive(Default)]
 struct Intake {
-    turn: Option<OwnedSemaphorePermit>,
+    turn: Option<(Permit, Arc<Caller>)>,
     checks: Checks,
     /// Bytes of XML that may still come; `None` if the body is the content of an object.
     xml_bytes_left: Option<usize>,
     /// Bytes that s3s has received and not passed on, and their share of a budget.
-    unparsed: (usize, Vec<OwnedSemaphorePermit>),
+    unparsed: (usize, Vec<Permit>),
     /// Whether s3s has begun to pass them on. It receives more only after it has passed on all.
     is_parsed: bool,
     /// Why the body was cut off. s3s would report that as an internal error.
@@ -69,9 +72,9 @@ impl Exchange {
         extensions.get().cloned().unwrap_or_default()
     }
 
-    pub(crate) fn admit(&self, turn: OwnedSemaphorePermit, call: &str, headers: &HeaderMap) {
+    pub(crate) fn admit(&self, turn: Permit, caller: Arc<Caller>, call: &str, headers: &HeaderMap) {
         let intake = &mut *self.intake.lock();
-        intake.turn = Some(turn);
+        intake.turn = Some((turn, caller));
         intake.checks = Checks::of_document(call, headers);
         intake.xml_bytes_left = (!CALLS_WITH_CONTENT.contains(&call)).then_some(XML_BYTES_MAX);
     }
@@ -112,7 +115,7 @@ impl Decoder {
         builder.set_host(Names(domains));
         builder.set_validation(Names(Vec::new()));
         let [unparsed_budget, form_budget] =
-            [UNPARSED_BYTES_MAX, FORM_BYTES_MAX].map(|bytes| Arc::new(Semaphore::new(bytes)));
+            [UNPARSED_BYTES_MAX, FORM_BYTES_MAX].map(|bytes| SharedPool::new(SharedLimit::S3BufferBytes, bytes as u64));
         Self { service: builder.build(), unparsed_budget, form_budget }
     }
 
@@ -158,14 +161,14 @@ impl Decoder {
         let next = async |(decoder, mut body, exchange): (Self, Body, Arc<Exchange>)| {
             let refusal = match timeout(IDLE_TIMEOUT, body.next()).await {
                 Ok(None) => return Ok(None),
-                Ok(Some(Ok(bytes))) if decoder.try_hold(&exchange, bytes.len()) => {
-                    match exchange.check(&bytes, body.is_end_stream()) {
+                Ok(Some(Ok(bytes))) => {
+                    match decoder
+                        .try_hold(&exchange, bytes.len())
+                        .and_then(|()| exchange.check(&bytes, body.is_end_stream()))
+                    {
                         Ok(()) => return Ok(Some((bytes, (decoder, body, exchange)))),
                         Err(refusal) => refusal,
                     }
-                }
-                Ok(Some(Ok(_))) => {
-                    refusal!(SlowDown, "the endpoint has no memory for this body now: send smaller chunks")
                 }
                 Ok(Some(Err(error))) => refusal!(IncompleteBody, "nothing was stored: {error}"),
                 Err(_) => refusal!(RequestTimeout, "no byte of the body has arrived for {IDLE_TIMEOUT:?}"),
@@ -175,20 +178,23 @@ impl Decoder {
         body_of(stream::try_unfold((self.clone(), Body::from(body), exchange), next))
     }
 
-    fn try_hold(&self, exchange: &Exchange, count: usize) -> bool {
+    fn try_hold(&self, exchange: &Exchange, count: usize) -> Result<(), Error> {
         let intake = &mut *exchange.intake.lock();
         if core::mem::take(&mut intake.is_parsed) {
             intake.unparsed = Default::default();
         }
         intake.unparsed.0 += count;
-        let budget = match intake.turn {
-            Some(_) if intake.unparsed.0 <= UNPARSED_BYTES_FREE => return true,
-            Some(_) => &self.unparsed_budget,
-            None => &self.form_budget,
-        };
         // A piece costs memory of its own, however short it is.
-        let cost = count + size_of::<(Bytes, OwnedSemaphorePermit)>();
-        Arc::clone(budget).try_acquire_many_owned(cost as u32).map(|share| intake.unparsed.1.push(share)).is_ok()
+        let cost = (count + size_of::<(Bytes, Permit)>()) as u64;
+        let held = match &intake.turn {
+            Some(_) if intake.unparsed.0 <= UNPARSED_BYTES_FREE => return Ok(()),
+            Some((_, caller)) => self.unparsed_budget.try_take(&caller.user, cost)?,
+            None => self.form_budget.try_take(&User::new(ADMIN_USER, UserRole::Administrator), cost).map_err(|_| {
+                refusal!(SlowDown, "forms fill their {FORM_BYTES_MAX} bytes of this endpoint: use a presigned PUT")
+            })?,
+        };
+        intake.unparsed.1.push(held);
+        Ok(())
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `decoder` | HTTP around s3s: the memory of request bodies, error documents, slow answers |
 //! | `access` | keys and their rights; refuses the options that Citius would have to ignore |
 //! | `cors` | requests of browsers |
+//! | `callers` | the users of requests, and their shares of connections and turns |
 //! | `calls/` | the calls of S3 |
 //! | `objects/` | a directory as a bucket: listings in the order of keys, and ranges of files |
 //! | `names`, `properties` | keys as paths and versions as ETags; metadata and tags |
@@ -20,6 +21,7 @@
 //! An endpoint has no state that another lacks, so any worker can answer any request.
 
 mod access;
+mod callers;
 mod calls;
 mod cors;
 mod decoder;

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-/// Open connections, unless that is more than half of the open files. Further ones wait in the kernel.
-pub(crate) const CONNECTIONS_MAX: usize = 16_384;
+/// Open connections, unless that is more than half of the open files. A third of them are for strangers.
+pub(crate) const CONNECTIONS_MAX: usize = 24_576;
 /// The receive buffer of a connection, which must hold the head of a request.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Changes in progress. Each holds up to 2 MiB; further ones wait.

@@ -1,6 +1,7 @@
 //! The threads and connections of an endpoint. It has a runtime of its own, so no load on it delays the heartbeats of its worker.
 
 use crate::access::Access;
+use crate::callers::Connection;
 use crate::calls::Calls;
 use crate::cors;
 use crate::decoder::{Decoder, error_response, http};
@@ -21,7 +22,6 @@ use rustix::net::sockopt::{set_tcp_nodelay, set_tcp_user_timeout};
 use rustix::process::{Resource, getrlimit};
 use s3s::HttpResponse;
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -82,12 +82,12 @@ impl Server {
         // Accepted sockets inherit both options.
         set_tcp_user_timeout(&listener, SEND_TIMEOUT.as_millis() as u32)?;
         set_tcp_nodelay(&listener, true)?;
-        let access = Access::new(client.clone(), public_buckets);
-        let calls = Calls::new(client, TrafficMeter::new(Interface::S3, Some(url.clone())));
-        let decoder = Decoder::new(calls.clone(), access.clone(), access.clone(), domains.clone());
-        let endpoint = Arc::new(Endpoint { calls: calls.clone(), access, decoder, domains, tls });
-
+        let access = Access::new(client.clone(), public_buckets, connections_max());
         let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
+        let calls = Calls::new(client, threads, TrafficMeter::new(Interface::S3, Some(url.clone())));
+        let decoder = Decoder::new(calls.clone(), access.clone(), access.clone(), domains.clone());
+        let endpoint = Arc::new(Endpoint { calls: calls.clone(), access: access.clone(), decoder, domains, tls });
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name("citius-s3")
@@ -98,7 +98,11 @@ impl Server {
         let _entered = handle.enter();
         handle.spawn(endpoint.accept(TcpListener::from_std(listener)?, server.stopping.subscribe()));
         handle.spawn(async move {
-            tokio::join!(calls.meter.keep_reporting(&calls.client), calls.keep_expiring_uploads(upload_timeout))
+            let turns = &access.callers().turns;
+            let reports = calls
+                .meter
+                .keep_reporting_after(&calls.client, || calls.meter.note_turns(turns.size(), &turns.usage()));
+            tokio::join!(reports, access.keep_reporting_counts(), calls.keep_expiring_uploads(upload_timeout))
         });
         Ok(server)
     }
@@ -128,8 +132,7 @@ impl Drop for Server {
 
 impl Endpoint {
     async fn accept(self: Arc<Self>, listener: TcpListener, mut stopping: watch::Receiver<()>) {
-        let files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX.min(files_max as usize / 2)));
+        let slots = Arc::new(Semaphore::new(connections_max()));
         loop {
             let (slot, accepted) = tokio::select! {
                 next = async { (Arc::clone(&slots).acquire_owned().await, listener.accept().await) } => next,
@@ -142,7 +145,8 @@ impl Endpoint {
                 continue;
             };
             let (endpoint, mut stopping) = (Arc::clone(&self), stopping.clone());
-            tokio::spawn(async move {
+            let (connection, evicted) = self.access.callers().connect(peer.ip());
+            let serving = async move {
                 let _slot = slot;
                 let accepted = tokio::select! {
                     biased;
@@ -150,24 +154,25 @@ impl Endpoint {
                     _ = stopping.changed() => return,
                 };
                 match accepted {
-                    Ok(Ok(HttpStream::Plain(stream))) => endpoint.serve(Socket(stream), peer.ip(), stopping).await,
-                    Ok(Ok(HttpStream::Tls(stream))) => endpoint.serve(stream, peer.ip(), stopping).await,
+                    Ok(Ok(HttpStream::Plain(stream))) => endpoint.serve(Socket(stream), connection, stopping).await,
+                    Ok(Ok(HttpStream::Tls(stream))) => endpoint.serve(stream, connection, stopping).await,
                     Ok(Ok(HttpStream::Refused(stream))) => refuse_plain(stream).await,
                     Ok(Err(_)) | Err(_) => {}
                 }
-            });
+            };
+            tokio::spawn(futures::future::select(Box::pin(serving), Box::pin(evicted)).map(drop));
         }
     }
 
     async fn serve(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
-        address: IpAddr,
+        peer: Arc<Connection>,
         mut stopping: watch::Receiver<()>,
     ) {
         let running = Arc::new(stopping.clone());
         let service = hyper::service::service_fn(|request| {
-            self.answer(request, address, Arc::clone(&running)).map(Ok::<_, Infallible>).boxed()
+            self.answer(request, Arc::clone(&peer), Arc::clone(&running)).map(Ok::<_, Infallible>).boxed()
         });
         let mut connection = core::pin::pin!(http().serve_connection(TokioIo::new(stream), service));
         tokio::select! {
@@ -181,10 +186,11 @@ impl Endpoint {
     async fn answer(
         &self,
         mut request: Request<Incoming>,
-        address: IpAddr,
+        connection: Arc<Connection>,
         running: Arc<watch::Receiver<()>>,
     ) -> HttpResponse {
-        request.extensions_mut().insert(address);
+        let address = connection.address;
+        request.extensions_mut().insert(connection);
         // hyper sends no `100 Continue` for an empty body. botocore then misreads the next upload's answer on that connection.
         let must_close = request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
         let has_origin = request.headers().contains_key(header::ORIGIN);
@@ -220,6 +226,10 @@ impl Endpoint {
         let bucket = bucket_of_host(host, &self.domains).or_else(|| request.uri().path().split('/').nth(1))?;
         cors::permission(&cors::rules_of(&self.calls.client, bucket).await.ok()??, request.method(), request.headers())
     }
+}
+
+fn connections_max() -> usize {
+    CONNECTIONS_MAX.min(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) as usize / 2)
 }
 
 /// Answers one request with the reason, and closes the connection.

@@ -200,10 +200,6 @@ impl<'a> Injector<'a> {
         server.disk.fill()?;
         self.last(1500..5000);
         server.disk.free()?;
-        // The log of a master stops at its first error, until it is restarted.
-        if MASTERS.contains(&host) {
-            server.restart()?;
-        }
         Ok(String::new())
     }
 

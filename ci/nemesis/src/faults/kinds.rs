@@ -103,7 +103,7 @@ impl Kind {
             Self::MasterStopped => "a master is stopped in order",
             Self::MasterPaused => "a master is paused",
             Self::MasterCutOff => "a master is cut off",
-            Self::MasterDiskFull => "a master's disk is full, then it is restarted",
+            Self::MasterDiskFull => "a master's disk is full",
             Self::MasterDiskSlow => "a master's disk is slow",
             Self::MasterClockWrong => "a master's clock is wrong",
             Self::LeaderCutOffInDelete => "the leader is cut off during `rm -r`",

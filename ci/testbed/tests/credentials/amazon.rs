@@ -23,7 +23,7 @@ fn answer(issuer: &CredentialIssuer, request: &Request<String>) -> Response<Stri
     let line = request_line(request);
     let has_session = header(request, "x-aws-ec2-metadata-token") == "hidden-session";
     let Some(line) = line.strip_prefix("GET ") else { return post(issuer, request, &line) };
-    if line == "http://169.254.170.2/v2/credentials/uuid" {
+    if line == "http://169.254.170.2/v2/credentials/hidden-uuid" {
         return response(200, json(&issuer.issue_keys()));
     }
     if line == "http://169.254.170.23/v1/credentials" {
@@ -36,7 +36,7 @@ fn answer(issuer: &CredentialIssuer, request: &Request<String>) -> Response<Stri
     }
     match line.strip_prefix(roles) {
         Some(_) if !has_session => response(401, ""),
-        Some("") => response(200, "storage-role"),
+        Some("") => response(200, "storage-role\n"),
         Some("storage-role") => response(200, json(&issuer.issue_keys())),
         _ => response(404, ""),
     }
@@ -72,7 +72,7 @@ fn json(keys: &Keys) -> String {
     keys.json("SecretAccessKey", "Token")
 }
 
-fn assumed(keys: &Keys) -> String {
+pub(crate) fn assumed(keys: &Keys) -> String {
     let Keys { id, secret, token, until } = keys;
     format!(
         r#"<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/">
@@ -157,7 +157,7 @@ async fn roles(issuer: &CredentialIssuer, mount: &MountSpec) {
         .option("aws_config_file", issuer.file("pod-config", &config))
         .option("aws_shared_credentials_file", issuer.file("no-credentials", ""));
     issuer.check_login("web identity of a profile", &profile).await;
-    let ecs = mount.clone().option("aws_container_credentials_relative_uri", "/v2/credentials/uuid");
+    let ecs = mount.clone().option("aws_container_credentials_relative_uri", "/v2/credentials/hidden-uuid");
     issuer.check_login("container role", &ecs).await;
     let eks = mount
         .clone()
@@ -172,7 +172,7 @@ fn roles_by_environment(issuer: &CredentialIssuer, mount: &MountSpec) {
     let identity_token = identity_token.to_str().unwrap();
     let variables = [("AWS_WEB_IDENTITY_TOKEN_FILE", identity_token), ("AWS_ROLE_ARN", ROLE)];
     issuer.check_login_in_subprocess("AWS_WEB_IDENTITY_TOKEN_FILE", mount, &variables);
-    let relative = [("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/credentials/uuid")];
+    let relative = [("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/credentials/hidden-uuid")];
     issuer.check_login_in_subprocess("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", mount, &relative);
     let variables = [FULL, ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", identity_token)];
     issuer.check_login_in_subprocess("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", mount, &variables);

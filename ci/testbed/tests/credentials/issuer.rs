@@ -108,7 +108,9 @@ impl CredentialIssuer {
         let number = self.next();
         let until = (Utc::now() + TimeDelta::seconds(LIFETIME_S)).to_rfc3339_opts(SecondsFormat::Secs, true);
         let named = |what: &str| format!("hidden-{what}-{number}");
-        let keys = Keys { id: named("id"), secret: named("secret"), token: named("token"), until };
+        // Key ids of STS have at least 16 characters and no hyphen.
+        let id = format!("hidden_access_key_{number}");
+        let keys = Keys { id, secret: named("secret"), token: named("token"), until };
         self.proxy.accept(Credential::keys(&keys.id, &keys.secret, Some(&keys.token)));
         keys
     }

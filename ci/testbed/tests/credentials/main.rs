@@ -9,6 +9,7 @@
 
 mod alibaba;
 mod amazon;
+mod amazon_profiles;
 mod azure;
 mod google;
 mod issuer;

@@ -19,6 +19,8 @@ impl CapturedLog {
         let begin = || {
             let log = Self::default();
             tracing::subscriber::set_global_default(log.clone()).unwrap();
+            log::set_logger(Box::leak(Box::new(log.clone()))).unwrap();
+            log::set_max_level(log::LevelFilter::Trace);
             log
         };
         LOG.get_or_init(begin).clone()
@@ -28,6 +30,21 @@ impl CapturedLog {
     pub(crate) fn text(&self) -> String {
         self.0.lock().unwrap().clone()
     }
+}
+
+/// The library for Amazon's credentials writes to `log` instead of `tracing`.
+impl log::Log for CapturedLog {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        metadata.target().starts_with("reqsign")
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        if self.enabled(record.metadata()) {
+            writeln!(self.0.lock().unwrap(), "{}: {}", record.target(), record.args()).unwrap();
+        }
+    }
+
+    fn flush(&self) {}
 }
 
 impl tracing::field::Visit for CapturedLog {

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 /// Calls of one role that run at once, besides the slow ones. Others are queued.
 const RUNNING_MAX: usize = 64;
-const SLOW_MAX: usize = 128;
+pub(super) const SLOW_MAX: usize = 128;
 /// A call that has run for this long is slow.
 const SLOW_MIN: Duration = Duration::from_millis(250);
 /// Each call may need a connection of its own.

@@ -9,7 +9,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::http::{StatusCode, header, request::Parts};
-use citius_client::{Client, Error, Status, Token, UserRole};
+use citius_client::{Client, Error, Status, Token, User, UserRole};
 use serde::{Deserialize, de::DeserializeOwned};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -37,6 +37,8 @@ pub(super) struct Caller {
     pub(super) token: Token,
     pub(super) expires_ms: u64,
     pub(super) address: Option<IpAddr>,
+    /// The user of the token, once the master has named one who is no superuser.
+    pub(super) limited_user: Option<User>,
 }
 
 impl Caller {
@@ -62,7 +64,13 @@ impl Caller {
             }
             None => return None,
         };
-        Some(Self { api: Arc::clone(api), token, expires_ms, address: request.extensions.get().copied() })
+        Some(Self {
+            api: Arc::clone(api),
+            token,
+            expires_ms,
+            address: request.extensions.get().copied(),
+            limited_user: None,
+        })
     }
 
     /// Asks the master if the token is that of a user, which also tells whether it is still valid.
@@ -84,6 +92,10 @@ impl Caller {
         &self,
         call: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
     ) -> Reply<T> {
+        let _turn = match &self.limited_user {
+            Some(user) => Some(self.api.turns.take(user).await),
+            None => None,
+        };
         Arc::clone(&self.api).run(self.token.clone(), self.address, Box::new(call)).await
     }
 
@@ -123,10 +135,13 @@ impl FromRequestParts<Arc<Api>> for Caller {
                        file `token` in the home of the master";
         let refusal = || ApiError::new(Status::Unauthenticated, message);
         let caller = Self::authenticate(api, request).ok_or_else(refusal)?;
+        if caller.token.id().is_none() {
+            return Ok(caller);
+        }
         // Some routes answer without the master, which alone knows of revocations.
-        match caller.role().await {
+        match caller.run(Client::whoami).await {
             Err(error) if error.is_unauthenticated() => Err(refusal()),
-            role => role.map(|_| caller),
+            user => Ok(Self { limited_user: Some(user?).filter(|user| !user.is_superuser()), ..caller }),
         }
     }
 }

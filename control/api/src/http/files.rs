@@ -7,6 +7,7 @@ use crate::listings::{EntryPage, Order, Scope, Sort};
 use crate::{BlockPage, File, Writer};
 use axum::Json;
 use axum::http::StatusCode;
+use citius_client::Client;
 use serde::Deserialize;
 use std::ops::Range;
 use std::sync::Arc;
@@ -93,14 +94,21 @@ struct Rename {
 #[utoipa::path(get, path = "/entries", tag = "files", params(EntriesParams), responses((status = OK, body = EntryPage)))]
 async fn entries(caller: Caller, Params(params): Params<EntriesParams>) -> Reply<Json<EntryPage>> {
     let page = page_range(params.offset, params.limit)?;
-    let scope = Scope { path: params.path, search: params.search.unwrap_or_default().to_lowercase() };
+    let scope =
+        Scope { token: caller.token.id(), path: params.path, search: params.search.unwrap_or_default().to_lowercase() };
     let order = Order {
         filter: params.filter.unwrap_or_default().to_lowercase(),
         sort: params.sort.unwrap_or_default(),
         is_descending: params.descending == Some(true),
     };
     let api = Arc::clone(&caller.api);
-    caller.query(move |client| api.listings.open(client, params.listing.as_deref(), scope)?.page(order, page)).await
+    let has_all_rights = caller.token.matches(&api.config.token);
+    let answer = move |client: &Client| {
+        let listing = api.listings.open(client, params.listing.as_deref(), scope)?;
+        let page = listing.page(order, page)?;
+        if has_all_rights { Ok(page) } else { listing.still_visible(client, page) }
+    };
+    caller.query(answer).await
 }
 
 /// A file or directory, and how much of it is cached.

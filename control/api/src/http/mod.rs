@@ -26,7 +26,8 @@ use axum::extract::DefaultBodyLimit;
 use axum::http::{StatusCode, header, request::Parts};
 use axum::{Router, routing::get};
 use calls::{CALLS_MAX, Calls};
-use citius_client::{Client, Config, Endpoint, Error, Local, Status, Token, TokenId};
+use citius_client::{Client, Config, Endpoint, Error, Local, SharedLimit, Status, Token, TokenId};
+use citius_shares::SharedPool;
 use error::ApiError;
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -71,6 +72,8 @@ pub struct Api {
     clients: Mutex<LruCache<ClientKey, Client>>,
     /// The calls of all others and of the cluster's token, so that they cannot delay it.
     calls: [Calls; 2],
+    /// A user waits for one of these before a call, and so cannot fill the queue or the slow calls.
+    turns: SharedPool,
     used_codes: Mutex<UsedCodes>,
     listings: Listings,
     monitor: Monitor,
@@ -83,6 +86,7 @@ impl Api {
             config,
             clients: Mutex::new(LruCache::new(CLIENTS_MAX)),
             calls: Default::default(),
+            turns: SharedPool::new(SharedLimit::HttpCalls, calls::SLOW_MAX as u64),
             used_codes: Mutex::new(UsedCodes::new(crate::now_ms())),
             listings: Listings::default(),
             monitor: Monitor::default(),
@@ -107,9 +111,9 @@ impl Api {
             .with_state(Arc::clone(self))
     }
 
-    /// Whether a request has a valid token, session or download ticket.
-    pub fn is_authenticated(self: &Arc<Self>, request: &Parts) -> bool {
-        extract::Caller::authenticate(self, request).is_some()
+    /// The token that a request has, or for which it has a valid session or download ticket.
+    pub fn token_of(self: &Arc<Self>, request: &Parts) -> Option<Token> {
+        extract::Caller::authenticate(self, request).map(|caller| caller.token)
     }
 
     async fn tick(api: Weak<Self>) {

@@ -1,11 +1,12 @@
 //! Routes that list, add, change, check and remove mounts, and take their change events.
 
 use super::extract::{Body, Caller, Params, Target};
+use super::permissions::parse_mode;
 use super::{Reply, Routes};
 use crate::{Checkup, Mount};
 use axum::Json;
 use axum::http::StatusCode;
-use citius_client::{MountOptions, Secret};
+use citius_client::{Attributes, MountOptions, Secret};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -35,6 +36,12 @@ struct NewMount {
     read_only: bool,
     /// How long cached metadata is used; -1 for ever. The default depends on the URI.
     sync_interval_ms: Option<i64>,
+    /// The owner of its root.
+    owner: Option<String>,
+    /// The group of its root.
+    group: Option<String>,
+    /// The mode of its root in octal digits, such as `750`. Without one, the mount is open to every user.
+    mode: Option<String>,
 }
 
 /// Changes to the options of a mount.
@@ -71,8 +78,9 @@ async fn mounts(caller: Caller) -> Reply<Json<Vec<Mount>>> {
 /// Checks an under-store and mounts it. For administrators.
 #[utoipa::path(post, path = "/mounts", tag = "mounts", request_body = NewMount, responses((status = OK, body = Mount)))]
 async fn add_mount(caller: Caller, Body(mount): Body<NewMount>) -> Reply<Json<Mount>> {
-    let NewMount { path, uri, options, read_only, sync_interval_ms } = mount;
-    let options = MountOptions { options: secrets(options), read_only, sync_interval_ms };
+    let NewMount { path, uri, options, read_only, sync_interval_ms, owner, group, mode } = mount;
+    let permissions = Attributes { owner, group, ..Attributes::of_mode(mode.as_deref().map(parse_mode).transpose()?) };
+    let options = MountOptions { options: secrets(options), read_only, sync_interval_ms, permissions };
     caller.query(move |client| Ok(client.mount_add(&path, &uri, options)?.into())).await
 }
 

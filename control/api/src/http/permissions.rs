@@ -6,7 +6,7 @@ use super::{Reply, Routes};
 use crate::Permissions;
 use axum::Json;
 use axum::http::StatusCode;
-use citius_client::{AclChange, AclEdit, AclEntry, Attributes, Error};
+use citius_client::{AclChange, AclEdit, AclEntry, AclTag, Attributes, Client, Error};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -56,17 +56,33 @@ async fn change_permissions(caller: Caller, Body(change): Body<PermissionsChange
     let PermissionsChange { path, owner, group, mode } = change;
     let mode = mode.as_deref().map(parse_mode).transpose()?;
     let attributes = Attributes { owner, group, mode, ..Attributes::default() };
-    caller.change(move |client| client.set_attributes(&path, attributes)).await
+    caller
+        .change(move |client| {
+            check_new_names(client, &path, attributes.names()).and_then(|()| client.set_attributes(&path, attributes))
+        })
+        .await
 }
 
 /// Replaces the ACLs of a path. For its owner and superusers.
 #[utoipa::path(put, path = "/acl", tag = "files", request_body = NewAcl, responses((status = NO_CONTENT)))]
 async fn set_acl(caller: Caller, Body(NewAcl { path, access, default }): Body<NewAcl>) -> Reply<StatusCode> {
     let change = AclChange { access: replacement(access)?, default: replacement(default)? };
-    caller.change(move |client| client.change_acl(&path, change)).await
+    caller
+        .change(move |client| {
+            check_new_names(client, &path, change.names()).and_then(|()| client.change_acl(&path, change))
+        })
+        .await
 }
 
-fn parse_mode(digits: &str) -> Reply<u32> {
+/// A form sends back the names that the path has already, which may be those of removed users.
+fn check_new_names(client: &Client, path: &str, mut names: Vec<AclTag>) -> Result<(), Error> {
+    let citius_client::Permissions { owner, group, access, default, .. } = client.permissions(path)?;
+    let owners = Attributes { owner, group, ..Attributes::default() }.names();
+    names.retain(|name| !owners.contains(name) && access.get(name).or(default.get(name)).is_none());
+    client.check_names(path, names)
+}
+
+pub(super) fn parse_mode(digits: &str) -> Reply<u32> {
     let mode = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o7777 && !digits.starts_with('+'));
     mode.ok_or_else(|| ApiError::invalid("a mode has up to four octal digits, such as 750"))
 }

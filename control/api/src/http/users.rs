@@ -3,7 +3,7 @@
 use super::error::ApiError;
 use super::extract::{Body, Caller, Params};
 use super::{Reply, Routes};
-use crate::{IssuedToken, TokenInfo, User};
+use crate::{IssuedToken, LimitUse, TokenInfo, User};
 use axum::Json;
 use axum::http::StatusCode;
 use citius_client::TokenId;
@@ -13,11 +13,11 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(whoami)).routes(routes!(users, add_user, set_user, remove_user)).routes(routes!(
-        tokens,
-        issue_token,
-        revoke_token
-    ))
+    Routes::new()
+        .routes(routes!(whoami))
+        .routes(routes!(usage))
+        .routes(routes!(users, add_user, set_user, remove_user))
+        .routes(routes!(tokens, issue_token, revoke_token))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -53,6 +53,20 @@ struct NewToken {
 #[utoipa::path(get, path = "/whoami", tag = "users", responses((status = OK, body = User)))]
 async fn whoami(caller: Caller) -> Reply<Json<User>> {
     caller.query(|client| Ok(client.whoami()?.into())).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct UsageParams {
+    /// The name of a user. Without it, the largest users of each limit.
+    user: Option<String>,
+}
+
+/// The use of the limits that all users share. Only administrators see that of others.
+#[utoipa::path(get, path = "/usage", tag = "users", params(UsageParams), responses((status = OK, body = [LimitUse])))]
+async fn usage(caller: Caller, Params(UsageParams { user }): Params<UsageParams>) -> Reply<Json<Vec<LimitUse>>> {
+    caller.query(move |client| Ok(client.limit_uses(user.as_deref())?.into_iter().map(LimitUse::from).collect())).await
 }
 
 /// All users, by name. For administrators.

@@ -1,7 +1,8 @@
 //! Users, their tokens, and the permissions of paths.
 
-use citius_client::{Acl, Error, Status, Token, UserRole};
+use citius_client::{Acl, Error, SharedLimit, Status, Token, UserRole};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// A user of the cluster.
@@ -18,24 +19,56 @@ pub struct User {
     /// Whether it may act for any user who is no superuser.
     #[serde(default)]
     pub can_impersonate: bool,
+    /// Amounts that replace the fair share, by the names of their limits.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<String, u64>,
 }
 
 impl From<citius_client::User> for User {
     fn from(user: citius_client::User) -> Self {
         let role = user.role.name().to_owned();
-        Self { name: user.name, role, groups: user.groups, can_impersonate: user.can_impersonate }
+        Self {
+            name: user.name,
+            role,
+            groups: user.groups,
+            can_impersonate: user.can_impersonate,
+            limits: user.limits.into_iter().collect(),
+        }
     }
 }
 
 impl TryFrom<User> for citius_client::User {
     type Error = Error;
 
-    fn try_from(User { name, role, groups, can_impersonate }: User) -> Result<Self, Error> {
+    fn try_from(User { name, role, groups, can_impersonate, limits }: User) -> Result<Self, Error> {
         let Some(role) = UserRole::ALL.into_iter().find(|known| known.name() == role) else {
             let known = UserRole::ALL.map(UserRole::name).join(", ");
             return Err(crate::error(Status::InvalidArgument, format!("the role must be one of {known}")));
         };
-        Ok(Self { name, role, groups, can_impersonate })
+        Ok(Self { name, role, groups, can_impersonate, limits: limits.into_iter().collect() })
+    }
+}
+
+/// The use that a user makes of a limit that all users share. Amounts are bytes if its name ends with `-bytes`.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct LimitUse {
+    /// The name of the user.
+    pub user: String,
+    /// The name of the limit.
+    pub limit: String,
+    /// The things that it counts.
+    pub description: &'static str,
+    /// The amount that the user holds.
+    pub used: u64,
+    /// The most that the user may hold now.
+    pub allowance: u64,
+    /// The size of the whole limit.
+    pub size: u64,
+}
+
+impl From<citius_client::LimitUse> for LimitUse {
+    fn from(citius_client::LimitUse { user, limit, used, allowance, size }: citius_client::LimitUse) -> Self {
+        Self { user, description: limit.parse().map_or("", SharedLimit::description), limit, used, allowance, size }
     }
 }
 
@@ -73,7 +106,7 @@ impl From<Token> for IssuedToken {
     }
 }
 
-/// The permissions that are in force at a path. They may be those of the root of its mount.
+/// The permissions that are in force at a path. They may be inherited from a directory.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Permissions {
     /// The file or directory.

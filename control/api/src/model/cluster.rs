@@ -67,7 +67,8 @@ pub struct Interface {
 
 impl From<InterfaceTraffic> for Interface {
     fn from(traffic: InterfaceTraffic) -> Self {
-        let InterfaceTraffic { interface, urls, requests, failures, read_bytes, written_bytes, reread_bytes } = traffic;
+        let InterfaceTraffic { interface, urls, requests, failures, read_bytes, written_bytes, reread_bytes, .. } =
+            traffic;
         Self { name: interface.name().to_owned(), urls, requests, failures, read_bytes, reread_bytes, written_bytes }
     }
 }

@@ -44,7 +44,9 @@ impl Health {
         let lost = workers.iter().filter(|worker| !worker.live && worker.seen_ms_ago < LOST_WORKER_MS_MAX);
         let problems: Vec<_> =
             warnings.map(|warning| Problem::of_warning(warning)).chain(lost.map(Problem::of_lost)).collect();
-        let state = match (workers.iter().any(|worker| worker.live), problems.is_empty()) {
+        // A cluster can be open on purpose.
+        let works_well = problems.iter().all(|problem| problem.message.starts_with(ClusterInfo::STILL_OPEN));
+        let state = match (workers.iter().any(|worker| worker.live), works_well) {
             (false, _) => HealthState::Unavailable,
             (true, false) => HealthState::Degraded,
             (true, true) => HealthState::Healthy,

@@ -13,7 +13,7 @@ mod mount;
 mod sample;
 mod setting;
 
-pub use access::{IssuedToken, Permissions, TokenInfo, User};
+pub use access::{IssuedToken, LimitUse, Permissions, TokenInfo, User};
 pub use cluster::{Backlog, Cluster, Device, Endpoints, Interface, Tier, Totals, Worker, WorkerTier};
 pub use file::{Block, BlockCopy, BlockPage, File, FileState, Kind, Metadata, Pin, Quota, Writer};
 pub use health::{Health, HealthState, Problem};

@@ -25,6 +25,9 @@ pub(crate) struct ChownArgs {
     /// New owner, new group after a colon, or both.
     #[arg(value_name = "OWNER:GROUP", value_parser = parse_owner)]
     pub(crate) owner: Attributes,
+    /// Accept a user or a group that the cluster does not know.
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) targets: Targets,
 }
@@ -63,7 +66,7 @@ pub(crate) struct TouchArgs {
     pub(crate) date: Option<Time>,
 }
 
-fn parse_owner(text: &str) -> Result<Attributes, String> {
+pub(super) fn parse_owner(text: &str) -> Result<Attributes, String> {
     let (owner, group) = text.split_once(':').unwrap_or((text, ""));
     let name = |name: &str| (!name.is_empty()).then(|| name.to_owned());
     let attributes = Attributes { owner: name(owner), group: name(group), ..Attributes::default() };

@@ -1,7 +1,7 @@
 //! Arguments of the commands for users, tokens and ACLs.
 
-use super::{Targets, parse_duration};
-use citius_client::{TokenId, UserRole};
+use super::{Targets, parse_duration, parse_size};
+use citius_client::{SharedLimit, TokenId, UserRole};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand};
 use std::time::Duration;
@@ -13,11 +13,12 @@ pub(crate) enum UserCommand {
   citius user add ada --groups research,ml
   citius user add prometheus --role monitor")]
     Add(UserArgs),
-    /// Change the role or the groups of a user.
+    /// Change the role, the groups or the limits of a user.
     ///
     /// The user `client` stands for the client token, which may use all files until it gets another role.
     #[command(before_help = "Examples:
   citius user set ada --groups research
+  citius user set ada --limit must-cache-bytes=100GiB --limit jobs=fair
   citius user set client --role monitor")]
     Set(UserArgs),
     /// Remove a user, and revoke all tokens of that user. Files keep the name as their owner.
@@ -26,6 +27,21 @@ pub(crate) enum UserCommand {
     Rm {
         /// Name of the user.
         name: String,
+    },
+    /// Show what a user holds of the limits that all users share.
+    ///
+    /// An eighth of each limit is reserved for superusers and administrators. A user may hold half of what the others
+    /// leave of the rest, unless `citius user set --limit` says otherwise.
+    #[command(before_help = "Examples:
+  citius user show
+  citius user show ada
+  citius user show --all")]
+    Show {
+        /// Name of the user [default: you].
+        name: Option<String>,
+        /// Show the 20 largest users of each limit.
+        #[arg(long, conflicts_with = "name")]
+        all: bool,
     },
     /// List the users.
     #[command(before_help = "Example:
@@ -47,6 +63,9 @@ pub(crate) struct UserArgs {
     /// Let the user, a service, act for others who are no superusers [default: false].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) impersonate: Option<bool>,
+    /// Amount that the user may hold of a shared limit, or `fair` for the fair share. Can be repeated.
+    #[arg(long = "limit", value_name = "NAME=AMOUNT", value_parser = parse_limit)]
+    pub(crate) limits: Vec<(SharedLimit, Option<u64>)>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -110,6 +129,9 @@ pub(crate) struct SetfaclArgs {
     /// Apply all entries to the default ACL.
     #[arg(long, short)]
     pub(crate) default: bool,
+    /// Accept users and groups that the cluster does not know.
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) targets: Targets,
 }
@@ -117,6 +139,17 @@ pub(crate) struct SetfaclArgs {
 #[allow(clippy::needless_pass_by_value, reason = "clap passes it so")]
 fn role_named(name: String) -> UserRole {
     UserRole::ALL.into_iter().find(|role| role.name() == name).expect("only these names are accepted")
+}
+
+fn parse_limit(text: &str) -> Result<(SharedLimit, Option<u64>), String> {
+    let (name, amount) = text.split_once('=').ok_or("expected NAME=AMOUNT, such as jobs=800")?;
+    let limit = name.parse::<SharedLimit>().map_err(|failure| failure.message)?;
+    let amount = match amount {
+        "fair" => None,
+        _ if limit.is_of_bytes() => Some(parse_size(amount)?),
+        _ => Some(amount.parse().map_err(|_| format!("{name} takes a count, or fair"))?),
+    };
+    Ok((limit, amount))
 }
 
 fn parse_token_id(text: &str) -> Result<TokenId, String> {

@@ -45,7 +45,8 @@ pub(crate) fn setfacl(client: &Client, global: &GlobalArgs, args: &SetfaclArgs) 
     if args.targets.recursive {
         of_file.default = AclEdit::default();
     }
-    change_all(client, global, &args.targets, |path, info| {
+    let names = if args.force { Vec::new() } else { of_directory.names() };
+    change_all(client, global, &args.targets, &names, |path, info| {
         let change = if info.kind == EntryKind::Directory { &of_directory } else { &of_file };
         Ok(AccessOperation::ChangeAcl(path.to_owned(), change.clone()).into())
     })

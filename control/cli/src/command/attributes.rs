@@ -5,14 +5,14 @@ use super::tree::visit_all;
 use crate::args::{ChmodArgs, ChownArgs, GlobalArgs, Targets, TouchArgs};
 use crate::error::CliError;
 use crate::mode::mode_of;
-use citius_client::{Attributes, Client, CreateOptions, FileInfo, Operation, Status, Time, Walk};
+use citius_client::{AclTag, Attributes, Client, CreateOptions, FileInfo, Operation, Status, Time, Walk};
 
 /// Changes that are sent together, and share an entry of the log.
 const BATCH_CHANGES_MAX: usize = 256;
 
 /// Changes modes.
 pub(crate) fn chmod(client: &Client, global: &GlobalArgs, args: &ChmodArgs) -> Result<(), CliError> {
-    change_all(client, global, &args.targets, |path, info| {
+    change_all(client, global, &args.targets, &[], |path, info| {
         let has_own = info.attributes.as_ref().is_some_and(|attributes| attributes.mode.is_some());
         let is_absolute = args.mode.apply(0, info.kind) == args.mode.apply(0o7777, info.kind);
         let before = if has_own || is_absolute { mode_of(info) } else { client.permissions(path)?.mode() };
@@ -22,7 +22,8 @@ pub(crate) fn chmod(client: &Client, global: &GlobalArgs, args: &ChmodArgs) -> R
 
 /// Changes owners and groups.
 pub(crate) fn chown(client: &Client, global: &GlobalArgs, args: &ChownArgs) -> Result<(), CliError> {
-    change_all(client, global, &args.targets, |path, _| Ok(setting(path, args.owner.clone())))
+    let names = if args.force { Vec::new() } else { args.owner.names() };
+    change_all(client, global, &args.targets, &names, |path, _| Ok(setting(path, args.owner.clone())))
 }
 
 fn setting(path: &str, attributes: Attributes) -> Operation {
@@ -55,11 +56,12 @@ pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> R
     })
 }
 
-/// Sends the operation that `change` returns for each target.
+/// Sends the operation that `change` returns for each target, if the cluster knows these users and groups.
 pub(super) fn change_all(
     client: &Client,
     global: &GlobalArgs,
     targets: &Targets,
+    names: &[AclTag],
     change: impl Fn(&str, &FileInfo) -> Result<Operation, CliError>,
 ) -> Result<(), CliError> {
     let send = |batch: &mut Vec<Operation>| {
@@ -67,6 +69,14 @@ pub(super) fn change_all(
         super::combine(results.len(), results.into_iter().map(|result| Ok(result.map(drop)?)))
     };
     super::for_each(&expand(client, global, &targets.paths, Matches::for_command(targets.recursive))?, |path| {
+        if !names.is_empty() {
+            client.check_names(path, names.to_vec()).map_err(|error| match error.status() {
+                Status::NotFound => {
+                    CliError::not_found(format!("{error}, or use --force for a name that will come later"))
+                }
+                _ => error.into(),
+            })?;
+        }
         if !targets.recursive {
             return send(&mut vec![change(path, &client.stat(path)?)?]);
         }

@@ -15,6 +15,9 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
     match command {
         MountCommand::Add(args) => {
             let (path, uri, options) = parse_add_args(args)?;
+            if args.owner.is_some() {
+                client.check_names(&path, options.permissions.names())?;
+            }
             print_mount(&mut out, global, &client.mount_add(&path, &uri, options)?.into())?;
         }
         MountCommand::Set(args) => {

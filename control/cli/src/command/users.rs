@@ -3,7 +3,8 @@
 use crate::args::{GlobalArgs, TokenCommand, UserArgs, UserCommand};
 use crate::error::CliError;
 use crate::output::{eprint_line, escape_unprintable, format_time, json_line, print_list, table};
-use citius_client::{Client, TokenInfo, User, UserRole};
+use citius_api::LimitUse;
+use citius_client::{Client, SharedLimit, TokenInfo, User, UserRole};
 use std::io::Write;
 
 pub(crate) fn user(client: &Client, global: &GlobalArgs, command: &UserCommand) -> Result<(), CliError> {
@@ -24,6 +25,9 @@ pub(crate) fn user(client: &Client, global: &GlobalArgs, command: &UserCommand) 
             Ok(client.set_user(changed(user, args))?)
         }
         UserCommand::Rm { name } => Ok(client.remove_user(name)?),
+        UserCommand::Show { all: true, .. } => print_uses(client, global, None),
+        UserCommand::Show { name: Some(name), .. } => print_uses(client, global, Some(name)),
+        UserCommand::Show { name: None, .. } => print_uses(client, global, Some(&client.whoami()?.name)),
         UserCommand::Ls => print_users(global, &client.users()?),
     }
 }
@@ -56,13 +60,41 @@ pub(crate) fn token(client: &Client, global: &GlobalArgs, command: &TokenCommand
     }
 }
 
-fn changed(user: User, UserArgs { role, groups, impersonate, .. }: &UserArgs) -> User {
+fn print_uses(client: &Client, global: &GlobalArgs, user: Option<&str>) -> Result<(), CliError> {
+    let uses = Vec::from_iter(client.limit_uses(user)?.into_iter().map(LimitUse::from));
+    if let Some(name) = user.filter(|_| uses.is_empty() && !global.json) {
+        return Ok(writeln!(
+            std::io::stdout(),
+            "{name} may use all of each limit. `citius user show --all` shows the others."
+        )?);
+    }
+    let row = |row: &LimitUse| {
+        let shown =
+            |amount: u64| row.limit.parse().map_or(amount.to_string(), |limit: SharedLimit| limit.format(amount));
+        vec![
+            row.user.clone(),
+            row.limit.clone(),
+            shown(row.used),
+            shown(row.allowance),
+            shown(row.size),
+            row.description.to_owned(),
+        ]
+    };
+    let titles = ["user", "limit", ">used", ">allowed", ">size", "counts"];
+    Ok(print_list(global, &uses, |uses| table(&titles, uses.iter().map(row)))?)
+}
+
+fn changed(mut user: User, UserArgs { role, groups, impersonate, limits, .. }: &UserArgs) -> User {
+    for (limit, amount) in limits {
+        user.limits.retain(|(name, _)| name != limit.name());
+        user.limits.extend(amount.map(|amount| (limit.name().to_owned(), amount)));
+    }
     let named = |groups: &Vec<String>| groups.iter().filter(|name| !name.is_empty()).cloned().collect();
     User {
         role: role.unwrap_or(user.role),
         can_impersonate: impersonate.unwrap_or(user.can_impersonate),
         groups: groups.as_ref().map_or(user.groups, named),
-        name: user.name,
+        ..user
     }
 }
 

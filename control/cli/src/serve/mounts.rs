@@ -6,7 +6,7 @@
 use crate::args::{MountAddArgs, MountArgs, parse_duration};
 use crate::error::CliError;
 use crate::output::eprint_line;
-use citius_client::{Client, MountInfo, MountOptions, Secret, Token};
+use citius_client::{Attributes, Client, EntryKind, MountInfo, MountOptions, Secret, Token};
 use clap::ArgMatches;
 use std::path::{Path, PathBuf};
 
@@ -208,7 +208,14 @@ pub(crate) fn parse_add_args(args: &MountAddArgs) -> Result<(String, String, Mou
                 .as_millis() as i64,
         ),
     };
-    let options = MountOptions { options: parse_options(&args.options)?, read_only: args.read_only, sync_interval_ms };
+    let mode = args.mode.as_ref().map(|mode| mode.apply(0, EntryKind::Directory));
+    let permissions = Attributes { mode, ..args.owner.clone().unwrap_or_default() };
+    let options = MountOptions {
+        options: parse_options(&args.options)?,
+        read_only: args.read_only,
+        sync_interval_ms,
+        permissions,
+    };
     Ok((args.path.clone(), absolute_uri(&args.uri)?, options))
 }
 

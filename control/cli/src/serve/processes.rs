@@ -60,7 +60,7 @@ pub(crate) fn run_local(
     run_on(&cores, async {
         let secrets = super::runners::secret_files(&settings);
         let config = MasterConfig::new(home.state(), token.clone());
-        let master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
+        let mut master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
         let worker = start_worker(
             &home,
             &token,
@@ -89,7 +89,7 @@ pub(crate) fn run_local(
             print_ready(&home, global, &master, Some(&worker), s3.as_ref(), &mounts, started);
             web::print_link(&client, &token, &mounts, true);
         }
-        let is_released = fuse::keep_until(&mut mount, wait_for_stop(&worker, &mut stop)).await;
+        let is_released = master.run_until(fuse::keep_until(&mut mount, wait_for_stop(&worker, &mut stop))).await;
         if let Some(supervisor) = mount
             && let Err(error) = fuse::unmount(supervisor, &mut stop).await
         {
@@ -104,7 +104,7 @@ pub(crate) fn run_local(
             stop_worker(global, &args.worker, worker, &mut stop).await;
         }
         if is_released {
-            stop.next().await;
+            master.run_until(stop.next()).await;
         }
         shut_down(master.shutdown()).await;
         Ok(())
@@ -141,7 +141,7 @@ pub(crate) fn run_master(
         let mut config = MasterConfig::new(home.state(), token.clone()).without_worker();
         (config.join, config.advertise) = (args.join.clone(), args.advertise.clone());
         config.is_founder = args.founder.is_some() && args.founder == args.advertise;
-        let master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
+        let mut master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
         let endpoint = master.rpc_address().to_string();
         let client = if master.ready() {
             Some(mount_all(&endpoint, &token, &mounts, &home).await?)
@@ -154,7 +154,7 @@ pub(crate) fn run_master(
             print_ready(&home, global, &master, None, None, &mounts, started);
             client.inspect(|client| web::print_link(client, &token, &mounts, false));
         }
-        stop.next().await;
+        master.run_until(stop.next()).await;
         shut_down(master.shutdown()).await;
         Ok(())
     })

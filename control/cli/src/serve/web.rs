@@ -16,10 +16,7 @@ pub(super) fn application(token: Token, settings: Vec<Setting>) -> HttpApplicati
             settings: settings.clone(),
             site_dir: std::env::var_os("CITIUS_UI_DIR").map(Into::into),
         });
-        HttpApplication {
-            router: api.router(),
-            is_authenticated: Box::new(move |request| api.is_authenticated(request)),
-        }
+        HttpApplication { router: api.router(), token_of: Box::new(move |request| api.token_of(request)) }
     }))
 }
 

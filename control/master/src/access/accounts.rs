@@ -1,21 +1,21 @@
 //! The operations on users, tokens and ACLs.
 
+use citius_oidc::Subject;
 use citius_wire::{
-    ADMIN_USER, AccessOperation, AccessOutcome, AclChange, CLIENT_USER, EntryKind, Failure, NamespacePath, Outcome,
-    Permissions, Role, Secret, SignedIn, Status, TokenId, TokenInfo, Ttl, TtlAction, User, UserRole,
+    ADMIN_USER, AccessOperation, AccessOutcome, Account, AclChange, AclTag, CLIENT_USER, EntryKind, Failure,
+    NamespacePath, Outcome, Permissions, Role, Secret, SharedLimit, SignedIn, Status, TokenId, TokenInfo, Ttl,
+    TtlAction, User, UserRole,
 };
 
 use super::Access;
 use crate::callers::Principal;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, not_found};
-use crate::state::{AccessChange, Change};
+use crate::state::{AccessChange, Change, Mount, State};
 
 /// Items in one reply; with the longest names they still fit into a frame.
 const PAGE_USERS_MAX: usize = 64;
 const PAGE_TOKENS_MAX: usize = 512;
-/// Valid tokens from which on a user gets no more by signing in, so that one user cannot take all.
-const SIGN_INS_MAX: usize = 16 << 10;
 
 impl Principal {
     fn can_see(&self, token: &TokenInfo) -> bool {
@@ -50,6 +50,10 @@ impl Access {
                     entry => matches!(entry, PathEntry::Directory { .. }),
                 };
                 AccessOutcome::Permissions(self.leader.rights(|rights| rights.permissions(&path, is_directory))?)
+            }
+            AccessOperation::CheckNames(path, names) => {
+                let path = NamespacePath::parse(path)?;
+                return self.leader.state(|state| check_names(state, &path, names)).map(|()| Outcome::Done);
             }
             _ => unreachable!("the batch executes changes elsewhere"),
         };
@@ -99,31 +103,45 @@ impl Access {
         Ok(TokenInfo { id, user, note, expires_ms })
     }
 
+    /// Adds a user or replaces the groups, as far as the settings of a provider ask for that. Returns the user if it
+    /// has changed.
+    pub(crate) async fn follow_provider(&self, subject: &Subject) -> Result<Option<User>, Failure> {
+        let known = self.leader.state(|state| state.user(&subject.user).cloned());
+        let mut user = match (&known, subject.role_if_new) {
+            (Some(known), _) if !is_built_in(&known.name) => User::clone(known),
+            (None, Some(role)) => User::new(&subject.user, role),
+            _ => return Ok(None),
+        };
+        subject.groups.iter().for_each(|groups| user.set_groups(groups));
+        let change = match known {
+            Some(known) if *known == user => return Ok(None),
+            Some(_) => AccessChange::SetUser(user.clone()),
+            None => AccessChange::AddUser(user.clone()),
+        };
+        match self.leader.propose(None, change.into()).await {
+            // The tasks of a job sign in at the same time.
+            Err(failure) if failure.status == Status::AlreadyExists => Ok(None),
+            logged => logged.map(|_| Some(user)),
+        }
+    }
+
     /// A token for a user whose identity is verified. `note` names the proof: those who show the same one share a token while it has half
     /// of `lifetime_ms` left, so most commands need no log entry to sign in.
     pub(crate) async fn sign_in(&self, user: &str, note: &str, lifetime_ms: u64) -> Result<SignedIn, Failure> {
         self.leader.check_read_lease()?;
-        if [ADMIN_USER, CLIENT_USER].contains(&user) || self.leader.state(|state| state.user(user).is_none()) {
+        let Some(known) = self.leader.state(|state| state.user(user).cloned()).filter(|_| !is_built_in(user)) else {
             let message = format!("{user:?} cannot sign in: only the users of `citius user add` can");
             return Err(Failure::new(Status::Unauthenticated, message));
-        }
+        };
         let now_ms = self.leader.now_ms();
         let left_ms = |token: &TokenInfo| token.expires_ms.map_or(0, |end_ms| end_ms - now_ms);
-        let (shared, count) = self.leader.state(|state| {
-            let own: Vec<_> = state.tokens_after(None, now_ms).filter(|token| token.user == user).collect();
-            (
-                own.iter().copied().find(|token| token.note == note && left_ms(token) > lifetime_ms / 2).cloned(),
-                own.len(),
-            )
-        });
-        let token = match shared {
+        let is_shared =
+            |token: &&TokenInfo| token.user == user && token.note == note && left_ms(token) > lifetime_ms / 2;
+        let token = match self.leader.state(|state| state.tokens_after(None, now_ms).find(is_shared).cloned()) {
             Some(token) => token,
-            None if count >= SIGN_INS_MAX => {
-                let message =
-                    format!("{user} has {count} valid tokens: wait until some expire, or use `citius token rm`");
-                return Err(Failure::new(Status::NoSpace, message));
-            }
             None => {
+                let (size, usage) = self.leader.state(|state| state.token_usage(now_ms));
+                usage.share(SharedLimit::Tokens, size, Account::of(user)).check(&known, 1)?;
                 let token = self.new_token(user.to_owned(), note.to_owned(), Some(lifetime_ms))?;
                 self.leader.propose(None, AccessChange::IssueToken(token.clone()).into()).await?;
                 token
@@ -179,4 +197,25 @@ impl Access {
             None => Ok(()),
         }
     }
+}
+
+fn is_built_in(user: &str) -> bool {
+    [ADMIN_USER, CLIENT_USER].contains(&user)
+}
+
+/// Without users, and with `permissions=folder`, the names are those of other systems. So are numbers.
+fn check_names(state: &State, path: &NamespacePath, names: &[AclTag]) -> Result<(), Failure> {
+    if state.added_users().next().is_none() || state.mount_of(path).is_some_and(Mount::has_folder_permissions) {
+        return Ok(());
+    }
+    let users = || state.added_users().chain([ADMIN_USER, CLIENT_USER].into_iter().filter_map(|name| state.user(name)));
+    let unknown = names.iter().find_map(|name| match name {
+        AclTag::User(id) | AclTag::Group(id) if id.parse::<u32>().is_ok() => None,
+        AclTag::User(name) if state.user(name).is_none() => Some(format!("there is no user {name:?}")),
+        AclTag::Group(name) if !users().any(|user| user.is_in(name)) => {
+            Some(format!("no user is in the group {name:?}"))
+        }
+        _ => None,
+    });
+    unknown.map_or(Ok(()), |unknown| Err(Failure::new(Status::NotFound, format!("{unknown}: see `citius user ls`"))))
 }

@@ -4,23 +4,24 @@ use std::sync::Arc;
 
 use citius_understore::KeptAttributes;
 use citius_wire::{
-    AccessOperation, Attributes, ClientId, Failure, FileKey, JobOperation, JobSpec, LineageOperation, NamespacePath,
-    ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Right, Rule, SEARCH, Status, TtlAction,
-    UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
+    AccessOperation, Account, Attributes, ClientId, Failure, FileKey, JobOperation, JobSpec, LineageOperation,
+    NamespacePath, ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Right, Rule, SEARCH,
+    Status, TtlAction, UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
 };
 
 use super::Access;
 use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
-use crate::state::{Action, Change, Mount, Rights, State, split};
+use crate::state::{Action, Change, Mount, Rights, State, WrittenFile, split};
 use crate::stored_attributes::Use;
 
 impl Access {
     /// Checks that a user may list a directory.
-    pub(crate) async fn authorize_listing(&self, user: &User, path: &str) -> Result<(), Failure> {
+    pub(crate) async fn authorize_listing(&self, principal: &Principal, path: &str) -> Result<(), Failure> {
         self.resolver.read_permissions(&[path], Use::Contents).await?;
         self.check_hidden_directory(path, PathUse::ReadOrRemove)?;
-        self.check_rule(user, &Rule::of_listing(path))
+        self.leader.check_current(principal)?;
+        self.check_rule(&principal.user, &Rule::of_listing(path))
     }
 
     /// Checks the paths of a rule.
@@ -39,6 +40,7 @@ impl Access {
         if self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote() {
             Box::pin(self.read_permissions_for(principal, operation)).await?;
         }
+        self.leader.check_current(principal)?;
         self.check_hidden_directories(operation)?;
         if let Operation::Job(job) = operation
             && let JobOperation::DeleteExpired(path) = &**job
@@ -50,6 +52,86 @@ impl Access {
         }
         self.check_rule(&principal.user, &operation.rule())?;
         Box::pin(self.authorize_further(principal, operation)).await
+    }
+
+    /// Checks the token and the rule of an operation again, after it may have waited. The user may have lost a right
+    /// meanwhile, or a rename may have put other files at its paths.
+    pub(crate) async fn authorize_again(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
+        self.leader.check_current(principal)?;
+        if principal.user.is_superuser() {
+            return Ok(());
+        }
+        let rule = operation.rule();
+        // The attributes of a bucket stay loaded only for some seconds.
+        self.resolver.stored.load(&Vec::from_iter(rule.paths.into_iter().flatten()), Use::Name).await?;
+        self.check_rule(&principal.user, &rule)
+    }
+
+    /// Checks that the user of a write could still begin it, now that it is to take effect. An owner may have taken
+    /// away its own rights meanwhile, as tar does.
+    pub(crate) fn check_publication(&self, file: FileKey) -> Result<(), Failure> {
+        self.leader.rights(|rights| {
+            let state = rights.state;
+            let Some(file) = state.file(file).filter(WrittenFile::is_leased) else { return Ok(()) };
+            let account = state.write_of(file).map_or(Account::CLUSTER, |write| write.client.account());
+            if account == Account::CLUSTER {
+                return Ok(());
+            }
+            let path = state.path_of(file);
+            let user = state.user_of(account).filter(|user| user.role >= UserRole::Writer);
+            let user =
+                user.ok_or_else(|| denied(format!("the user who has begun to write {path} may no longer write")))?;
+            // In such a folder the kernel checks the rights of the publication itself.
+            if self.leader.needs_folders(state, path.as_str()) {
+                return Ok(());
+            }
+            match path.parent().filter(|_| state.replaced_by(file).is_none()) {
+                Some(directory) => rights.check_rights_or_owner(user, &directory, WRITE | SEARCH),
+                None => rights.check_rights_or_owner(user, &path, WRITE),
+            }
+        })
+    }
+
+    /// Replaces the [sources](WriteTerms::sources) of a copy by the rights that keep the same users out. A new file has
+    /// been claimed. Without users, a replaced one keeps its mode, as with cp(1).
+    pub(crate) fn close_copy(
+        &self,
+        user: &User,
+        path: &NamespacePath,
+        is_new: bool,
+        mut terms: WriteTerms,
+    ) -> Result<WriteTerms, Failure> {
+        let sources = std::mem::take(&mut terms.sources);
+        let Some(source) = sources.first() else { return Ok(terms) };
+        self.leader.rights(|rights| {
+            if !is_new && !rights.state.has_added_users() {
+                return Ok(terms);
+            }
+            let target = rights.permissions(path, false)?;
+            let modes = sources.iter().filter_map(|source| target.mode_as_copy_of(source));
+            let mode = modes.reduce(|one, other| one & other);
+            let could_read = |owner: &Arc<User>| {
+                owner.name == user.name || sources.iter().all(|source| source.is_readable_by(owner))
+            };
+            let owner_gains =
+                target.owner.as_ref().and_then(|name| rights.state.user(name)).is_some_and(|owner| !could_read(owner));
+            if mode.is_none() && !owner_gains {
+                return Ok(terms);
+            }
+            if rights.check_owner(user, path).is_err() {
+                let name = &user.name;
+                return Err(denied(format!(
+                    "{path} is more open than the source, and {name} cannot close it: delete it"
+                )));
+            }
+            terms.attributes.mode = mode.or(Some(target.mode()));
+            if user.is_superuser() {
+                terms.attributes.owner =
+                    if owner_gains { source.owner.clone().or_else(|| Some(user.name.clone())) } else { target.owner };
+                terms.attributes.group = target.group;
+            }
+            Ok(terms)
+        })
     }
 
     async fn read_permissions_for(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
@@ -127,9 +209,9 @@ impl Access {
                     self.check_could_write(user, &parse(&name.path)?).await
                 }
                 ObjectOperation::Upload(name, _)
-                | ObjectOperation::Change(ObjectChange::AddPart(name, _) | ObjectChange::AbortUpload(name)) => {
-                    self.leader.state(|state| check_upload(state, principal, name))
-                }
+                | ObjectOperation::Change(
+                    ObjectChange::AddPart(name, _) | ObjectChange::AddSource(name, _) | ObjectChange::AbortUpload(name),
+                ) => self.leader.state(|state| check_upload(state, principal, name)),
                 ObjectOperation::Change(ObjectChange::SetTerms(file, terms)) => {
                     self.check_attributes_of_write(&user.name, *file, &terms.attributes)?;
                     self.leader.state(|state| match state.file(*file) {
@@ -309,7 +391,7 @@ impl Principal {
     /// Replaces the ids of clients in an operation by those of this user.
     pub(crate) fn translate(&self, operation: &mut Operation) {
         let id: &mut ClientId = match operation {
-            Operation::AbortWrites(client) => client,
+            Operation::AbortWrites(client) if !self.user.is_superuser() => client,
             Operation::CreateReserved(create) => &mut create.holder,
             Operation::Locks(file) => &mut file.holder,
             Operation::SetLocks(change) => &mut change.file.holder,

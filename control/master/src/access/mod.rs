@@ -22,6 +22,7 @@ pub(crate) mod names;
 use std::sync::Arc;
 
 use crate::leader::Leader;
+use crate::namespace::recent_mkdirs::RecentMkdirs;
 use crate::namespace::{Reader, Resolver};
 
 /// Checks rights, and manages users.
@@ -29,10 +30,16 @@ pub(crate) struct Access {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,
     reader: Arc<Reader>,
+    recent_claims: RecentMkdirs,
 }
 
 impl Access {
     pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>, reader: &Arc<Reader>) -> Arc<Self> {
-        Arc::new(Self { leader: Arc::clone(leader), resolver: Arc::clone(resolver), reader: Arc::clone(reader) })
+        Arc::new(Self {
+            leader: Arc::clone(leader),
+            resolver: Arc::clone(resolver),
+            reader: Arc::clone(reader),
+            recent_claims: RecentMkdirs::default(),
+        })
     }
 }

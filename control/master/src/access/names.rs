@@ -17,7 +17,7 @@ use crate::metadata_cache::Found;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::listing::PageSink;
 use crate::namespace::resolve::{PathEntry, not_found};
-use crate::state::{AccessChange, Command};
+use crate::state::{AccessChange, Command, State};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
@@ -55,7 +55,32 @@ impl Access {
         new: NewName<'_>,
         batch_cache: &BatchCache,
     ) -> Result<(), Failure> {
+        if user.is_superuser() && new.parents == Parents::Created && self.leader.state(State::has_added_users) {
+            Box::pin(self.clear_vanished_parents(new, batch_cache)).await?;
+        }
         if self.needs_claim(user, new.path) { Box::pin(self.log_claims(user, new, batch_cache)).await } else { Ok(()) }
+    }
+
+    /// A user's directory that another program has removed leaves its permissions behind. A superuser's new tree must
+    /// not inherit them.
+    async fn clear_vanished_parents(&self, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
+        let mut entry = new.path.clone();
+        while let Some(directory) = entry.parent().filter(|directory| *directory != new.mounted.path) {
+            if self.leader.state(|state| state.has_user_as_owner(&directory)) {
+                let checked = self.resolver.check_parent(&entry, None, batch_cache).await;
+                // Its user may have claimed it just now, and be about to make it.
+                if self.recent_claims.contains(&directory, self.leader.now_ms())
+                    || !checked.is_err_and(|failure| failure.status == Status::NotFound)
+                {
+                    break;
+                }
+                self.leader
+                    .propose(None, AccessChange::ClearPermissions(directory.to_string(), new.mounted.id).into())
+                    .await?;
+            }
+            entry = directory;
+        }
+        Ok(())
     }
 
     /// Whether a new name gets permissions, or loses those of an earlier file.
@@ -107,6 +132,9 @@ impl Access {
             let own =
                 Permissions { owner: above.owner.clone().filter(|_| !user.is_superuser()), group, ..above.clone() };
             let claim = if names.is_empty() { AccessChange::ClaimName } else { AccessChange::ClaimParent };
+            if kind == EntryKind::Directory || !names.is_empty() {
+                self.recent_claims.record(&name, self.leader.now_ms());
+            }
             // A directory that is made for its user has its own.
             if names.is_empty() || mounted.folder_permissions.is_none() {
                 commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
@@ -172,6 +200,23 @@ impl Access {
             }
         }
         Ok(())
+    }
+
+    /// Lets a path keep the permissions that it inherits, through a rename that has passed its checks. That takes a
+    /// stat and a log entry, unless both directories pass on the same.
+    pub(crate) async fn keep_permissions(
+        &self,
+        user: &User,
+        from: &NamespacePath,
+        to: &NamespacePath,
+    ) -> Result<(), Failure> {
+        if !self.leader.state(|state| state.would_inherit_otherwise(from, to)) {
+            return Ok(());
+        }
+        let entry = self.resolver.resolve_uncached(from).await?.entry;
+        let kind = if matches!(entry, PathEntry::Directory { .. }) { EntryKind::Directory } else { EntryKind::File };
+        let change = AccessChange::KeepPermissions { path: from.to_string(), kind, payer: user.account() };
+        self.leader.propose(None, change.into()).await.map(drop)
     }
 
     /// The rules of rename(2).

@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use citius_wire::{ADMIN_USER, CLIENT_USER, Callers, ClientId, Failure, Interface, Login, Role, Rule, User, UserRole};
+use citius_wire::{
+    ADMIN_USER, CLIENT_USER, Callers, ClientId, Failure, Interface, Login, Role, Rule, Status, User, UserRole,
+};
 
 use super::denied;
 use crate::state::State;
@@ -41,6 +43,12 @@ impl Peer {
     }
 
     pub(crate) fn principal(self: &Arc<Self>, state: &State, now_ms: u64) -> Result<Principal, Failure> {
+        let (user, actor) = self.users(state, now_ms)?;
+        Ok(Principal { peer: Arc::clone(self), client: self.client.in_account(user.account()), user, actor })
+    }
+
+    /// The user whose rights count, and that of the token if it is another.
+    fn users(&self, state: &State, now_ms: u64) -> Result<(Arc<User>, Option<Arc<User>>), Failure> {
         let name = match (self.role, self.login.token) {
             (Role::Administrator, _) => ADMIN_USER,
             (Role::Client, None) => CLIENT_USER,
@@ -51,9 +59,7 @@ impl Peer {
             None => (own, None),
             Some(other) => (impersonate(state, &own, other)?, Some(own)),
         };
-        let mut principal = Principal { peer: Arc::clone(self), user, actor, client: self.client };
-        principal.client = principal.own_client(self.client);
-        Ok(principal)
+        Ok((user, actor))
     }
 }
 
@@ -72,15 +78,19 @@ fn impersonate(state: &State, actor: &User, name: &str) -> Result<Arc<User>, Fai
 }
 
 impl Principal {
-    /// Clients choose their ids, which own open writes, locks and recorded replies. So each user has a range of ids, and cannot take
-    /// over the client of another. Superusers need no such fence.
-    pub(crate) fn own_client(&self, chosen: ClientId) -> ClientId {
-        if self.user.is_superuser() {
-            return chosen;
+    /// Checks that the token is still valid, and that the user has the same role and groups. Otherwise the client must
+    /// send its request again.
+    pub(crate) fn check_current(&self, state: &State, now_ms: u64) -> Result<(), Failure> {
+        if self.peer.users(state, now_ms)?.0 == self.user {
+            return Ok(());
         }
-        let mut id = ClientId([0; 16]);
-        blake3::Hasher::new().update(&chosen.0).update(self.user.name.as_bytes()).finalize_xof().fill(&mut id.0);
-        id
+        Err(Failure::new(Status::Busy, format!("the user {} has just been changed: try again", self.user.name)))
+    }
+
+    /// Clients choose their ids, which own open writes, locks and recorded replies. So each user has a range of ids, and cannot take
+    /// over the client of another.
+    pub(crate) fn own_client(&self, chosen: ClientId) -> ClientId {
+        chosen.in_account(self.client.account())
     }
 
     /// The user who owns the jobs of this caller; `None` if they have all rights.

@@ -19,6 +19,10 @@ impl<'a> Viewer<'a> {
         Self(Some(user).filter(|user| !user.is_superuser()))
     }
 
+    pub(crate) fn is_superuser(self) -> bool {
+        self.0.is_none()
+    }
+
     /// A report waits for no folder, so it hides the paths that have the permissions of one.
     pub(crate) fn sees(self, state: &State, path: &NamespacePath) -> bool {
         self.0.is_none_or(|user| Rights { state, folders: &|_, _| None }.is_visible_to(user, path.as_str()))

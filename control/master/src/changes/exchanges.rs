@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use citius_understore::current_user;
-use citius_wire::{Failure, NamespacePath, Status};
+use citius_wire::{Failure, NamespacePath, Status, User};
 
 use super::Intents;
 use crate::callers::Links;
@@ -22,7 +22,7 @@ use crate::stored_attributes::Use;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Intents {
-    pub(crate) async fn prepare_exchange(&self, paths: [&String; 2]) -> Result<Change, Failure> {
+    pub(crate) async fn prepare_exchange(&self, user: &User, paths: [&String; 2]) -> Result<Change, Failure> {
         for path in paths {
             let path = NamespacePath::parse(path)?;
             let resolved = self.resolver.resolve_uncached(&path).await?;
@@ -31,6 +31,9 @@ impl Intents {
             }
             resolved.mounted.check_writable(&path)?;
         }
+        let [one, other] = [NamespacePath::parse(paths[0])?, NamespacePath::parse(paths[1])?];
+        self.access.keep_permissions(user, &one, &other).await?;
+        self.access.keep_permissions(user, &other, &one).await?;
         Ok(Change::Exchange(Box::new(ExchangeChange::Begin(paths.map(String::clone)))))
     }
 

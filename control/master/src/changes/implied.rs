@@ -8,11 +8,8 @@
 //! mkdir or a rename of an implied directory.
 
 use std::iter::successors;
-use std::num::NonZeroUsize;
 
 use citius_wire::{Failure, IMPLIED_PROPERTY, NamespacePath, ObjectChange};
-use lru::LruCache;
-use parking_lot::Mutex;
 
 use super::Intents;
 use crate::callers::Principal;
@@ -20,30 +17,6 @@ use crate::failure;
 use crate::namespace::resolve::parse_store_path;
 use crate::state::{Change, Command};
 use crate::stores::table::Mounted;
-
-const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
-/// A put may have raced with a mkdir that began less than this long ago.
-const MKDIR_RACE_MS_MAX: u64 = 60_000;
-
-/// When each directory was last asked for by a mkdir. A put does not lock the directories that it makes, and an object
-/// store accepts a marker twice, so a put and a mkdir can both believe that they have made the same directory.
-pub(super) struct RecentMkdirs(Mutex<LruCache<NamespacePath, u64>>);
-
-impl Default for RecentMkdirs {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(RECENT_MKDIRS_MAX)))
-    }
-}
-
-impl RecentMkdirs {
-    fn record(&self, directory: &NamespacePath, now_ms: u64) {
-        self.0.lock().put(directory.clone(), now_ms);
-    }
-
-    fn contains(&self, directory: &NamespacePath, now_ms: u64) -> bool {
-        self.0.lock().peek(directory).is_some_and(|asked_ms| now_ms < asked_ms + MKDIR_RACE_MS_MAX)
-    }
-}
 
 impl Intents {
     /// Records the new directories of a request. Those of an S3 endpoint are implied, except for buckets.
@@ -98,7 +71,7 @@ impl Intents {
         self.set_implied(&directories, false).await
     }
 
-    pub(super) async fn set_implied(&self, directories: &[NamespacePath], is_implied: bool) -> Result<(), Failure> {
+    pub(crate) async fn set_implied(&self, directories: &[NamespacePath], is_implied: bool) -> Result<(), Failure> {
         let command = |directory: &NamespacePath| {
             let changes = vec![(IMPLIED_PROPERTY.to_owned(), is_implied.then(String::new))];
             let change = ObjectChange::SetProperties { path: directory.to_string(), version: None, changes };

@@ -33,9 +33,9 @@ use std::sync::Arc;
 
 use crate::access::Access;
 use crate::leader::Leader;
+use crate::namespace::recent_mkdirs::RecentMkdirs;
 use crate::namespace::{Reader, Resolver};
 use catch_up::CatchUpFailures;
-use implied::RecentMkdirs;
 
 /// Makes, deletes and renames files and directories.
 pub(crate) struct Intents {

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use citius_wire::{Interface, InterfaceTraffic, Outcome, WORKERS_MAX};
+use citius_wire::{Interface, InterfaceTraffic, Outcome, Usage, WORKERS_MAX};
 
 /// A URL that has not been reported for this long is no longer served.
 const URL_TIMEOUT_MS: u64 = 5000;
 
 pub(crate) struct Interfaces {
     totals: [InterfaceTraffic; Interface::ALL.len()],
-    /// With the time of their last report.
-    urls: BTreeMap<String, (Interface, u64)>,
+    /// With their last report, and its time.
+    urls: BTreeMap<String, (InterfaceTraffic, u64)>,
 }
 
 impl Default for Interfaces {
@@ -27,7 +27,7 @@ impl Interfaces {
         total.read_bytes = total.read_bytes.saturating_add(growth.read_bytes);
         total.written_bytes = total.written_bytes.saturating_add(growth.written_bytes);
         total.reread_bytes = total.reread_bytes.saturating_add(growth.reread_bytes);
-        self.urls.extend(growth.urls.iter().map(|url| (url.clone(), (growth.interface, now_ms))));
+        self.urls.extend(growth.urls.iter().map(|url| (url.clone(), (growth.clone(), now_ms))));
         if self.urls.len() > WORKERS_MAX {
             self.forget_silent(now_ms);
         }
@@ -37,8 +37,15 @@ impl Interfaces {
     pub(crate) fn totals(&mut self, now_ms: u64) -> Vec<InterfaceTraffic> {
         self.forget_silent(now_ms);
         let mut totals = self.totals.to_vec();
-        self.urls.iter().for_each(|(url, (interface, _))| totals[*interface as usize].urls.push(url.clone()));
+        self.urls.iter().for_each(|(url, (report, _))| totals[report.interface as usize].urls.push(url.clone()));
         totals
+    }
+
+    /// The size and the usage of the turns of each endpoint.
+    pub(crate) fn turns(&mut self, now_ms: u64) -> Vec<(u64, Usage)> {
+        self.forget_silent(now_ms);
+        let reported = self.urls.values().filter_map(|(report, _)| report.turns.clone());
+        reported.map(|(size, held)| (size, Usage::from_iter(held))).collect()
     }
 
     fn forget_silent(&mut self, now_ms: u64) {

@@ -95,9 +95,7 @@ pub(crate) fn is_in_quorum(master: &MasterHealth) -> bool {
 fn problem_of(MasterHealth { info, is_lagging, log_error }: &MasterHealth) -> Option<String> {
     let address = &info.address;
     if let Some(why) = log_error {
-        Some(format!(
-            "the log of the master at {address} has stopped: {why}; free space or repair its disk, then restart it"
-        ))
+        Some(format!("the log of the master at {address} has stopped: {why}. {}", crate::raft::STOPPED_LOG_ADVICE))
     } else if info.is_reachable == Some(false) {
         Some(format!(
             "the master at {address} does not answer; start it again, or remove it with `citius masters rm {address}`"

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use citius_wire::{
-    BacklogInfo, BreakerState, ClusterId, ClusterInfo, Failure, MountId, MountInfo, MountTraffic, NamespacePath,
-    Status, WorkerInfo,
+    Account, BacklogInfo, BreakerState, CLIENT_USER, CacheRule, ClusterId, ClusterInfo, Failure, MountId, MountInfo,
+    MountTraffic, NamespacePath, Status, Usage, WorkerInfo,
 };
 
 use super::Cluster;
@@ -18,6 +18,8 @@ use crate::writes::backlog::BacklogScope;
 
 /// Files that one status looks at for a lost one, under the lock of the state. A worker holds a share of any large set.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
+/// Mounts or keys that one warning names.
+const NAMED_MAX: usize = 8;
 
 /// The URI of a mount without its secrets.
 pub(crate) fn redacted_uri(uri: &str) -> String {
@@ -157,6 +159,9 @@ impl Cluster {
         }
         warnings.extend(self.writer_warnings(workers));
         warnings.extend(self.masters.clock_warnings());
+        if viewer.is_superuser() {
+            warnings.extend(self.leader.state(open_warnings));
+        }
         let (intents, unsettled, remains) = self
             .leader
             .state(|state| (state.intents().count(), state.unsettled().count(), state.orphaned_uploads().count()));
@@ -190,6 +195,25 @@ impl Cluster {
         warnings
     }
 
+    /// The capacity of all tiers, and the bytes that the pins of each account take of it.
+    pub(crate) fn pinned_bytes(&self) -> (u64, Usage) {
+        let registry = &self.leader.registry;
+        let used = registry.bytes_by_rule(&self.leader.current_ring());
+        let workers = self.leader.state(|state| Vec::from_iter(state.workers().filter(|worker| worker.live).cloned()));
+        let seen = workers
+            .iter()
+            .filter_map(|worker| registry.last_seen(worker.member.worker, worker.member.incarnation, Instant::now()));
+        let devices = seen.flat_map(|seen| seen.devices).map(|device| device.capacity_bytes);
+        let capacity_bytes = workers.iter().map(|worker| worker.memory_bytes).chain(devices).sum();
+        let charge = |pin: CacheRule| {
+            Some((pin.pinned_by.map_or(Account::CLUSTER, |user| user.account()), *used.get(&(pin.mount, pin.path))?))
+        };
+        (
+            capacity_bytes,
+            self.leader.state(|state| state.cache_rules().filter(|rule| rule.is_pinned).filter_map(charge).collect()),
+        )
+    }
+
     /// Counters of the metadata cache.
     pub(crate) fn cache_figures(&self) -> CacheFigures {
         self.resolver.cache.figures()
@@ -217,6 +241,7 @@ impl Cluster {
             read_only: mounted.read_only,
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
+            inherits_permissions: self.leader.state(State::inherits_permissions),
             holds_back: self.writes.can_hold_back(mounted),
             attributed_paths: self.leader.state(|state| {
                 match state.is_bucket(mounted.id) && mounted.stores_attributes() {
@@ -225,6 +250,36 @@ impl Cluster {
                 }
             }),
         }
+    }
+}
+
+/// The ways past the permissions that are left, once a cluster has users.
+fn open_warnings(state: &State) -> Vec<String> {
+    if state.added_users().next().is_none() {
+        return Vec::new();
+    }
+    let mut warnings = Vec::new();
+    if state.user(CLIENT_USER).is_some_and(|client| client.is_superuser()) {
+        warnings.push("the client token can use all files; run `citius user set client --role monitor`".to_owned());
+    }
+    let open =
+        Vec::from_iter(state.mounts().filter(|mount| state.is_without_mode(mount)).map(|mount| mount.path.as_str()));
+    if !open.is_empty() {
+        warnings
+            .push(format!("every user can use the mounts at {}; give each a mode with `citius chmod`", some_of(&open)));
+    }
+    let keys = Vec::from_iter(state.access_keys().map(|key| key.name.as_str()));
+    if !keys.is_empty() {
+        warnings
+            .push(format!("these S3 keys can use all files: {}; revoke them with `citius s3 key rm`", some_of(&keys)));
+    }
+    warnings.iter().map(|warning| [ClusterInfo::STILL_OPEN, warning].concat()).collect()
+}
+
+fn some_of(names: &[&str]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
     }
 }
 

@@ -128,6 +128,7 @@ impl Cluster {
                 .collect(),
             keys: state.keys().to_vec(),
             rules: state.cache_rules().collect(),
+            exceptional_users: state.exceptional_users(),
         })
     }
 }

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use axum::Router;
 use axum::http::request::Parts;
 
+type Authenticator = dyn Fn(&Parts) -> Option<citius_wire::Token> + Send + Sync;
+
 /// Further routes of the HTTP server. They check credentials themselves. Each request has the `IpAddr` of its sender as an extension.
 pub struct HttpApplication {
     /// The routes, without a fallback.
     pub router: Router,
-    /// Whether the routes accept the credential of a request. Its connection then counts as authenticated.
-    pub is_authenticated: Box<dyn Fn(&Parts) -> bool + Send + Sync>,
+    /// The token that a request has proven by a credential of the application, such as a session.
+    pub token_of: Box<Authenticator>,
 }
 
 /// The addresses on which a master listens.
@@ -29,7 +31,7 @@ pub struct HttpApplicationFactory(pub Arc<dyn Fn(ListenAddresses) -> HttpApplica
 
 impl Default for HttpApplicationFactory {
     fn default() -> Self {
-        Self(Arc::new(|_| HttpApplication { router: Router::new(), is_authenticated: Box::new(|_| false) }))
+        Self(Arc::new(|_| HttpApplication { router: Router::new(), token_of: Box::new(|_| None) }))
     }
 }
 

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, StatusCode, header};
-use citius_wire::{Failure, HandshakeLimiter, HandshakeSlot, Rule, Status};
+use citius_shares::{Permit, SharedPool};
+use citius_wire::{Failure, HandshakeLimiter, HandshakeSlot, Rule, SharedLimit, Status, Token};
 use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::throttle::{Streak, Tarpit, Throttle};
 use super::{AppState, guard};
@@ -25,7 +26,7 @@ pub(super) struct ConnectionLimiter {
     state: Arc<AppState>,
     router: TowerToHyperService<Router>,
     unauthenticated_slots: HandshakeLimiter<oneshot::Sender<()>>,
-    authenticated_slots: Arc<Semaphore>,
+    authenticated_slots: SharedPool,
     anonymous_requests: Throttle,
     pub(super) tarpit: Tarpit,
 }
@@ -41,14 +42,14 @@ pub(super) struct Connection {
 enum Admission {
     /// The connection is closed when a newer one needs its slot.
     Unauthenticated(#[allow(dead_code, reason = "it is held")] HandshakeSlot<oneshot::Sender<()>>),
-    Authenticated(#[allow(dead_code, reason = "it is held")] OwnedSemaphorePermit),
+    Authenticated(#[allow(dead_code, reason = "it is held")] Permit),
 }
 
 impl ConnectionLimiter {
     pub(super) fn new(state: Arc<AppState>, router: Router) -> Arc<Self> {
         Arc::new(Self {
             unauthenticated_slots: HandshakeLimiter::new(state.unauthenticated_max),
-            authenticated_slots: Arc::new(Semaphore::new(state.connections_max)),
+            authenticated_slots: SharedPool::new(SharedLimit::Connections, state.connections_max as u64),
             anonymous_requests: Throttle::new(),
             tarpit: Tarpit::new(),
             router: TowerToHyperService::new(router),
@@ -82,22 +83,19 @@ impl Connection {
         let (mut head, body) = request.into_parts();
         head.extensions.insert(self.address);
         let state = &self.limiter.state;
-        let has_credential = super::headers::token_of(&head.headers, &state.token).is_some()
-            || (state.application.is_authenticated)(&head);
-        if !has_credential {
-            self.anonymous_streak.extend(self.limiter.tarpit).await;
-            self.limiter.anonymous_requests.pass().await;
-        } else if self.try_authenticate() {
-            self.anonymous_streak.end().await;
-        } else {
-            let message = format!(
-                "this server has reached its limit of {} connections, which depends on its limit of open files: close \
-                 some, or raise its `ulimit -n`",
-                state.connections_max
-            );
+        let token =
+            super::headers::token_of(&head.headers, &state.token).or_else(|| (state.application.token_of)(&head));
+        let admitted = token.map(|token| self.try_authenticate(&token));
+        if let Some(Err(Failure { message, .. })) = admitted {
             let mut error_response = guard::error_response(StatusCode::SERVICE_UNAVAILABLE, Status::Busy, &message);
             error_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             return Ok(error_response);
+        }
+        if admitted.is_some() {
+            self.anonymous_streak.end().await;
+        } else {
+            self.anonymous_streak.extend(self.limiter.tarpit).await;
+            self.limiter.anonymous_requests.pass().await;
         }
         let response = self.limiter.router.call(Request::from_parts(head, body)).await?;
         if let Some(log) = state.audit.as_ref().filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
@@ -111,15 +109,12 @@ impl Connection {
         matches!(*self.admission.lock(), Admission::Authenticated(_))
     }
 
-    /// Moves the connection to an authenticated slot, if it has none yet. Returns whether it has one now.
-    fn try_authenticate(&self) -> bool {
-        if self.is_authenticated() {
-            return true;
+    /// Moves the connection to a slot for authenticated ones, unless it has one.
+    fn try_authenticate(&self, token: &Token) -> Result<(), Failure> {
+        if !self.is_authenticated() {
+            *self.admission.lock() =
+                Admission::Authenticated(self.limiter.authenticated_slots.try_connect(token.id())?);
         }
-        let Ok(slot) = Arc::clone(&self.limiter.authenticated_slots).try_acquire_owned() else { return false };
-        let previous = std::mem::replace(&mut *self.admission.lock(), Admission::Authenticated(slot));
-        // Dropped only after the new state is set: the eviction future then checks whether the connection is authenticated.
-        drop(previous);
-        true
+        Ok(())
     }
 }

@@ -8,7 +8,7 @@
 use std::fmt::Write;
 
 use citius_wire::{
-    BacklogInfo, DeviceUsage, InterfaceTraffic, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage,
+    BacklogInfo, DeviceUsage, InterfaceTraffic, LATENCY_BUCKETS, Latency, LimitUse, MountInfo, MountTraffic, TierUsage,
     WorkerInfo,
 };
 
@@ -59,7 +59,7 @@ pub(super) fn text(member: &Member) -> String {
     );
 
     let rpc = member.rpc.totals();
-    metrics.gauge("citius_master_rpc_connections", "Open connections", rpc.connections);
+    metrics.gauge("citius_master_rpc_connections", "Open connections", member.config.connections.used());
     metrics.counter("citius_master_rpc_accepted_total", "Connections accepted", rpc.accepted);
     metrics.counter(
         "citius_master_rpc_turned_away_total",
@@ -91,7 +91,7 @@ pub(super) fn text(member: &Member) -> String {
     );
     metrics.counter("citius_master_log_syncs_total", "Syncs of the log since the master started", log.syncs);
     let stopped = u64::from(member.raft.stopped_by().is_some());
-    metrics.gauge("citius_master_log_stopped", "1 if an error stopped the log until the master is restarted", stopped);
+    metrics.gauge("citius_master_log_stopped", "1 while a full disk or another error has stopped the log", stopped);
     metrics.gauge("citius_master_log_bytes", "Size of the log files", log.log_bytes);
     metrics.gauge("citius_master_snapshot_bytes", "Size of the last snapshot", log.snapshot_bytes);
 
@@ -104,6 +104,7 @@ pub(super) fn text(member: &Member) -> String {
     );
     if let Some(service) = service {
         of_leader(&mut metrics, &service);
+        metrics.users(&service.largest_uses());
     }
     metrics.text
 }
@@ -362,6 +363,17 @@ impl MetricsPage {
                 self.line(format_args!("{name}{{mount=\"{path}\",kind=\"{kind}\"}} {count}"));
             }
         }
+    }
+
+    fn users(&mut self, uses: &[LimitUse]) {
+        let mut series = |name, help, value: fn(&LimitUse) -> u64| {
+            self.head(name, help, "gauge");
+            for row in uses {
+                self.line(format_args!("{name}{{user=\"{}\",limit=\"{}\"}} {}", row.user, row.limit, value(row)));
+            }
+        };
+        series("citius_user_usage", "Amount that each of the 20 largest users holds of a shared limit", |row| row.used);
+        series("citius_user_allowance", "Amount that this user may hold of it now", |row| row.allowance);
     }
 
     fn latencies(&mut self, mounts: &[MountInfo]) {

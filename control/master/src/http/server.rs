@@ -116,7 +116,7 @@ async fn check_tls(request: Request, next: Next) -> Response {
 /// Reports without a token whether this master works, and what is wrong. Leaves out local paths, which failures contain.
 async fn healthy(State(state): State<Arc<AppState>>) -> Response {
     let Some(why) = state.member.raft.stopped_by() else { return "ok\n".into_response() };
-    let message = format!("the log stopped: {why}. Free space or repair the disk, then restart the master");
+    let message = format!("the log stopped: {why}. {}", crate::raft::STOPPED_LOG_ADVICE);
     guard::error_response(StatusCode::SERVICE_UNAVAILABLE, Status::LogStopped, &message)
 }
 
@@ -135,6 +135,8 @@ async fn metrics_text(State(state): State<Arc<AppState>>) -> Response {
 
 async fn accept(listener: tokio::net::TcpListener, tls: Acceptor, limiter: Arc<ConnectionLimiter>) {
     let throttle = Throttle::new();
+    // Connections end with this loop. Otherwise they would still report a stopped log after the master has gone on.
+    let mut connections = tokio::task::JoinSet::new();
     loop {
         throttle.pass().await;
         let (stream, address) = match listener.accept().await {
@@ -147,7 +149,8 @@ async fn accept(listener: tokio::net::TcpListener, tls: Acceptor, limiter: Arc<C
         };
         let (connection, evicted) = limiter.admit(address.ip());
         let serving = serve(stream, tls.clone(), connection, limiter.tarpit);
-        tokio::spawn(async move {
+        while connections.try_join_next().is_some() {}
+        connections.spawn(async move {
             tokio::select! {
                 () = serving => {}
                 () = evicted => tracing::debug!("closed an unauthenticated HTTP connection for a newer one"),

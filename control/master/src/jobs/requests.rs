@@ -150,7 +150,7 @@ impl Jobs {
         })
     }
 
-    pub(super) fn with_board<T>(&self, work: impl FnOnce(&mut TaskBoard, &State, u64) -> T) -> T {
+    pub(crate) fn with_board<T>(&self, work: impl FnOnce(&mut TaskBoard, &State, u64) -> T) -> T {
         let now_ms = self.leader.now_ms();
         self.leader.state(|state| work(&mut self.board.lock(), state, now_ms))
     }

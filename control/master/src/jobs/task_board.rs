@@ -2,10 +2,13 @@
 //!
 //! Nothing here is logged: a new leader learns it again from the next polls and reports.
 
-use citius_wire::{ClientId, JobInfo, JobKind, JobState, LineageId, Tally, TaskId, TaskOffer, WorkerId};
+use citius_wire::{
+    ClientId, JobInfo, JobKind, JobState, LineageId, SharedLimit, Tally, TaskId, TaskOffer, Usage, WORKER_TASKS_MAX,
+    WorkerId,
+};
 use hashbrown::HashMap;
 
-use crate::state::{Job, State, Task};
+use crate::state::{Job, State, Task, account_of};
 
 /// How long an offered task is kept from other workers.
 const OFFER_MS: u64 = 1000;
@@ -14,7 +17,7 @@ const SILENCE_MS_MAX: u64 = 30_000;
 /// Tasks of one job on one worker: one can list its files while the other works.
 const TASKS_PER_WORKER_MAX: u16 = 2;
 /// Commands of lineage records on one worker: half of its tasks, because a command may wait for a job of its own.
-const COMMANDS_PER_WORKER_MAX: usize = 8;
+const COMMANDS_PER_WORKER_MAX: u64 = WORKER_TASKS_MAX as u64 / 2;
 
 #[derive(Default)]
 pub(crate) struct TaskBoard {
@@ -43,12 +46,24 @@ impl TaskBoard {
             let held = job.tasks.iter().filter(|task| self.holder(task, now_ms) == Some(worker)).count();
             held < usize::from(job.spec.parallelism.clamp(1, TASKS_PER_WORKER_MAX))
         };
-        let commands = state.active_jobs().filter(|job| matches!(job.spec.kind, JobKind::Recompute(_)));
-        let commands =
-            commands.flat_map(|job| &job.tasks).filter(|task| self.holder(task, now_ms) == Some(worker)).count();
-        let may_start = |job: &Job| match job.spec.kind {
-            JobKind::Recompute(id) => commands < COMMANDS_PER_WORKER_MAX && !state.is_lineage_blocked(LineageId(id)),
-            _ => true,
+        let [tasks, commands] =
+            [SharedLimit::Tasks, SharedLimit::LineageCommands].map(|limit| self.usage(state, limit, worker, now_ms));
+        let has_share = |job: &Job, limit, (size, usage): &(u64, Usage)| {
+            state.job_owner(job.id).and_then(|owner| state.user(owner)).is_none_or(|user| {
+                let share = usage.share(limit, *size, user.account());
+                share.used < share.allowance(user)
+            })
+        };
+        let may_start = |job: &Job| {
+            has_share(job, SharedLimit::Tasks, &tasks)
+                && match job.spec.kind {
+                    JobKind::Recompute(id) => {
+                        commands.1.total() < COMMANDS_PER_WORKER_MAX
+                            && has_share(job, SharedLimit::LineageCommands, &commands)
+                            && !state.is_lineage_blocked(LineageId(id))
+                    }
+                    _ => true,
+                }
         };
         let is_due = |task: &&Task| task.due_ms <= now_ms && self.holder(task, now_ms).is_none();
         let (job, task) = state
@@ -60,6 +75,15 @@ impl TaskBoard {
             .min_by_key(|(job, _)| job.attempts().count())?;
         self.offers.insert((task.id, task.spec.retries), (worker, now_ms + OFFER_MS));
         Some(TaskOffer { owner: state.job_owner(job.id).map(str::to_owned), id: task.id, job: job.spec.clone() })
+    }
+
+    /// The size and the usage of [`SharedLimit::Tasks`] or [`SharedLimit::LineageCommands`] on a worker.
+    pub(crate) fn usage(&self, state: &State, limit: SharedLimit, worker: WorkerId, now_ms: u64) -> (u64, Usage) {
+        let is_of_all = limit == SharedLimit::Tasks;
+        let jobs = state.active_jobs().filter(|job| is_of_all || matches!(job.spec.kind, JobKind::Recompute(_)));
+        let held = jobs.flat_map(|job| &job.tasks).filter(|task| self.holder(task, now_ms) == Some(worker));
+        let size = if is_of_all { WORKER_TASKS_MAX as u64 } else { COMMANDS_PER_WORKER_MAX };
+        (size, held.map(|task| (account_of(state.job_owner(task.id.job)), 1)).collect())
     }
 
     pub(crate) fn record(&mut self, client: ClientId, tally: Tally, now_ms: u64) {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
+use citius_shares::SharedPool;
 use citius_understore::{Fence, Lease, Registry, UnderStore};
 use citius_wire::{Failure, MacKey, MountId, Right, Ring, Status, Work};
 use tokio::runtime::Handle;
@@ -22,7 +23,7 @@ use tokio::sync::Notify;
 use crate::failure;
 use crate::fault::{FaultHook, FaultPoint};
 use crate::raft::Raft;
-use crate::state::{Applied, Caller, Change, Command, Effect, Reply, State};
+use crate::state::{Applied, Caller, Change, Command, Effect, Reply, SHARES_FORMAT, State};
 use crate::state_machine::StateMachine;
 use crate::stores::table::MountTable;
 use leases::Leases;
@@ -53,6 +54,8 @@ pub(crate) struct ServiceConfig {
     pub(crate) capability_ms: u64,
     pub(crate) backlog_bytes_max: u64,
     pub(crate) cache_bytes_max: usize,
+    /// The slots of the connections of the metadata RPC.
+    pub(crate) connections: SharedPool,
     /// The URI of the folder that `HOME_ROOT` stands for.
     pub(crate) home_root: String,
     pub(crate) under_stores: Registry,
@@ -141,14 +144,15 @@ impl Leader {
 
     async fn append(&self, caller: Option<Caller>, change: Change) -> Result<Applied, Failure> {
         let _recalled = self.recall_for_changes(std::iter::once(&change)).await;
-        let command = Command { caller, change }.encode();
-        self.check_format(&command)?;
-        self.raft.propose(command).await.map_err(|error| failure::of_log(&error))?
+        let command = Command { caller, change };
+        let encoded = command.encode();
+        self.check_format(&command, &encoded)?;
+        self.raft.propose(encoded).await.map_err(|error| failure::of_log(&error))?
     }
 
     /// Refuses a command that would stop a master of an earlier release.
-    fn check_format(&self, command: &[u8]) -> Result<(), Failure> {
-        let format = Command::format_of(command);
+    fn check_format(&self, command: &Command, encoded: &[u8]) -> Result<(), Failure> {
+        let format = if command.change.needs_shares_format() { SHARES_FORMAT } else { Command::format_of(encoded) };
         if format == 1 || format <= self.state(State::log_format) {
             return Ok(());
         }
@@ -161,7 +165,9 @@ impl Leader {
         let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change)).await;
         let mut replies = Vec::with_capacity(commands.len());
         let encoded: Vec<_> = encode_all(commands).collect();
-        if let Err(failure) = encoded.iter().try_for_each(|command| self.check_format(command)) {
+        if let Err(failure) =
+            commands.iter().zip(&encoded).try_for_each(|(command, bytes)| self.check_format(command, bytes))
+        {
             return vec![Err(failure); commands.len()];
         }
         let mut commands = encoded.into_iter().peekable();

@@ -75,6 +75,15 @@ impl Leader {
         self.state(|state| peer.principal(state, now_ms))
     }
 
+    /// See [`Principal::check_current`].
+    pub(crate) fn check_current(&self, principal: &Principal) -> Result<(), Failure> {
+        if principal.peer.is_admin() {
+            return Ok(());
+        }
+        let now_ms = self.now_ms();
+        self.state(|state| principal.check_current(state, now_ms))
+    }
+
     /// Checks the rights of a user on a path, as it came from a client.
     pub(crate) fn check_rights(&self, user: &User, path: &str, wanted: u8) -> Result<(), Failure> {
         if user.is_superuser() {

@@ -34,7 +34,7 @@ impl Mounts {
             return answer;
         }
         match operation {
-            Operation::MountAdd { uri, options, read_only, sync_interval_ms, .. } => {
+            Operation::MountAdd { uri, options, read_only, sync_interval_ms, permissions, .. } => {
                 self.check_unmounted(&path)?;
                 self.check_no_file(&path).await?;
                 self.settings.check_mount_keeps_settings(&path)?;
@@ -43,8 +43,8 @@ impl Mounts {
                     open_checked(self.leader.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
                 self.check_outside_home(&uri).await?;
                 let _no_new_jobs = self.check_no_job(&path, "mount").await?;
-                let reply =
-                    self.leader.propose_mount(caller, Change::MountAdd { path: path.to_string(), spec }, store).await?;
+                let change = Change::MountAdd { path: path.to_string(), spec, permissions };
+                let reply = self.leader.propose_mount(caller, change, store).await?;
                 // The listing of its parent shows the rights of its root. The first request in it reports a failure.
                 drop(self.resolver.stored.load(&[path.as_str()], Use::Name).await);
                 Ok(reply)

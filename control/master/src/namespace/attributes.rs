@@ -56,7 +56,12 @@ impl Reader {
             let is_there = |name: &str| {
                 walk.get(format!("{directory}/{name}").trim_start_matches('/')).is_some_and(|it| it.inode.is_some())
             };
-            entries.retain(|info| info.is_mount || is_there(&info.path));
+            let leads_to_mount = |name: &str| {
+                mounted
+                    .namespace_path(&join(directory, name))
+                    .is_ok_and(|path| self.leader.state(|state| state.mounts().any(|mount| mount.path.is_under(&path))))
+            };
+            entries.retain(|info| is_there(&info.path) || leads_to_mount(&info.path));
         }
         self.leader.state(|state| {
             for info in entries {

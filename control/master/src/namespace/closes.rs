@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use citius_wire::{CLOSE_NOTICE, ClientId, Failure, NamespacePath, Outcome, Status};
+use citius_wire::{CLOSE_NOTICE, ClientId, Failure, NamespacePath, Outcome, SharedLimit, Status, Usage};
 use parking_lot::RwLock;
 
 use super::Reader;
@@ -24,6 +24,13 @@ impl ClosingFiles {
         let files = self.0.read();
         let announcements = files.get(path.as_str()).into_iter().flatten();
         announcements.filter(|(_, until_ms)| now_ms < **until_ms).map(|(client, _)| *client).collect()
+    }
+
+    /// The size and the usage of [`SharedLimit::Closes`].
+    pub(crate) fn usage(&self, now_ms: u64) -> (u64, Usage) {
+        let files = self.0.read();
+        let held = files.values().flatten().filter(|(_, until_ms)| now_ms < **until_ms);
+        (CLOSING_FILES_MAX as u64, held.map(|(client, _)| (client.account(), 1)).collect())
     }
 
     fn set(&self, path: &NamespacePath, client: ClientId, until_ms: u64, now_ms: u64) -> Result<(), Failure> {
@@ -55,6 +62,13 @@ impl Reader {
         // No lease is granted while the guard lives, so no client can cache an open that precedes the announcement.
         let _recalled = if is_closing { Some(self.leader.recall_for_path(path).await) } else { None };
         let now_ms = self.leader.now_ms();
+        if is_closing
+            && let Some(user) = self.leader.state(|state| state.user_of(client.account()).cloned())
+            && !self.closing.closers(path, now_ms).contains(&client)
+        {
+            let (size, usage) = self.closing.usage(now_ms);
+            usage.share(SharedLimit::Closes, size, client.account()).check(&user, 1)?;
+        }
         let until_ms = if is_closing { now_ms + CLOSE_NOTICE.as_millis() as u64 } else { now_ms };
         self.closing.set(path, client, until_ms, now_ms).map(|()| Outcome::Done)
     }

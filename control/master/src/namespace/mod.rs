@@ -16,6 +16,8 @@
 //! | `waits`, `pending_intents` | why an operation takes long; intents that wait for their under-store |
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
+//! | `recent_mkdirs` | the directories that a request may still be making |
+//! | `last_directory` | spares the next file of a directory the check of the way to it |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | adds owner, mode and times to these replies |
 //! | `directory_times` | times for the directories that have none |
@@ -28,12 +30,14 @@ mod attributes;
 pub(crate) mod batch_cache;
 mod closes;
 mod directory_times;
+pub(crate) mod last_directory;
 pub(crate) mod listing;
 mod outputs;
 pub(crate) mod overlap;
 pub(crate) mod pending_intents;
 mod pipelined_stats;
 pub(crate) mod reading;
+pub(crate) mod recent_mkdirs;
 pub(crate) mod renamed;
 pub(crate) mod resolve;
 pub(crate) mod revalidation;
@@ -96,7 +100,7 @@ pub(crate) struct Reader {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,
     renamed: RenamedFiles,
-    closing: ClosingFiles,
+    pub(crate) closing: ClosingFiles,
     pub(crate) output_readers: OutputReaders,
 }
 

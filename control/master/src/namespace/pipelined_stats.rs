@@ -1,9 +1,12 @@
 //! Stats that arrive together, each in a frame of its own. They share one check of the lease and one read lock.
-//! While it is held the state cannot change, so files below one directory also share their walk from the root, and the check of their rights.
+//! While it is held the state cannot change, so files below one directory also share their walk from the root.
 
-use citius_wire::{Encoder, FrameBuffer, MountId, NamespacePath, SingleStat, User, UserRole};
+use citius_wire::{
+    Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,
+};
 
 use super::Reader;
+use super::last_directory::LastDirectory;
 use super::reading::{Cached, found_info};
 use super::resolve::not_found;
 use crate::callers::may_be_guarded;
@@ -26,7 +29,8 @@ struct StoreDirectory {
 impl StoreDirectory {
     /// The highest such directory above a path.
     fn above(path: &str, resolution: &Resolution<'_>) -> Option<Self> {
-        let Resolution { mount, store_path, overlay: Overlay::None, known_bytes, .. } = *resolution else {
+        let Resolution { mount, store_path, overlay: Overlay::None, is_changing: false, known_bytes, .. } = *resolution
+        else {
             return None;
         };
         let slash = (known_bytes + 1..path.len()).find(|at| path.as_bytes()[*at] == b'/')?;
@@ -45,6 +49,7 @@ impl Reader {
     pub(crate) fn answer_stats(
         &self,
         user: &User,
+        last: &mut LastDirectory,
         requests: &mut FrameBuffer,
         replies: &mut Vec<u8>,
         encoder: &mut Encoder,
@@ -54,8 +59,8 @@ impl Reader {
             return 0;
         }
         let mut path = NamespacePath::root();
-        let mut last_directory = None::<StoreDirectory>;
-        let mut reachable = String::new();
+        let mut in_store = None::<StoreDirectory>;
+        let mut loaded = String::new();
         self.leader.state(|state| {
             let mut answer = |stat: SingleStat<'_>| {
                 let text = stat.path();
@@ -67,43 +72,52 @@ impl Reader {
                 {
                     return None;
                 }
-                if (!user.is_superuser() || self.leader.stores.has_remote())
+                if self.leader.stores.has_remote()
                     && let directory = &text[..=text.rfind('/')?]
-                    && directory != reachable
+                    && directory != loaded
                 {
                     self.resolver.stored.is_loaded(state, text, now_ms).then_some(())?;
-                    self.leader.rights_in(state, |rights| rights.check_rights(user, &path, 0)).ok()?;
-                    directory.clone_into(&mut reachable);
+                    directory.clone_into(&mut loaded);
                 }
-                if let Some(StoreDirectory { ref prefix, mount, interval, store_path_start }) = last_directory
-                    && text.starts_with(prefix)
-                {
-                    return self.resolver.cache.read_fresh(
-                        mount,
-                        &text[store_path_start..],
-                        interval,
-                        now_ms,
-                        |found| {
-                            match found_info(mount, found) {
-                                Some(info) if info.own.link.is_some() => return None,
-                                Some(mut info) => {
-                                    self.add_attributes(state, &text[store_path_start..], &mut info);
+                let directory =
+                    if user.is_superuser() { None } else { Some(last.enter(&self.leader, state, user, text)?) };
+                if !in_store.as_ref().is_some_and(|above| text.starts_with(&above.prefix)) {
+                    let resolution = state.resolve(&path).ok()?;
+                    in_store = StoreDirectory::above(text, &resolution);
+                    if in_store.is_none() {
+                        match self.cached_info(state, &path, &resolution, now_ms) {
+                            Ok(Cached::Info(info)) if info.own.link.is_none() => stat.reply(encoder, replies, info),
+                            Ok(_) => return None,
+                            Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
+                        }
+                        return Some(());
+                    }
+                }
+                let &StoreDirectory { mount, interval, store_path_start, .. } = in_store.as_ref()?;
+                let store_path = &text[store_path_start..];
+                self.resolver.cache.read_fresh(mount, store_path, interval, now_ms, |found| {
+                    match found_info(mount, found) {
+                        Some(info) if info.own.link.is_some() => return None,
+                        Some(mut info) => {
+                            let inheriting = directory.filter(|directory| {
+                                info.kind == EntryKind::File && directory.inherits_all(state, text)
+                            });
+                            match inheriting.map(|directory| &mut directory.attributes) {
+                                Some(Some((own_mode, attributes))) if *own_mode == info.own.mode => {
+                                    stat.reply_directly(replies, &info, attributes)
+                                }
+                                kept => {
+                                    self.add_attributes(state, store_path, &mut info);
+                                    kept.into_iter()
+                                        .for_each(|kept| *kept = Some(info.own.mode).zip(StatAttributes::of(&info)));
                                     stat.reply(encoder, replies, info);
                                 }
-                                None => stat.reply_with(encoder, replies, Err(not_found(&path))),
                             }
-                            Some(())
-                        },
-                    )?;
-                }
-                let resolution = state.resolve(&path).ok()?;
-                match self.cached_info(state, &path, &resolution, now_ms) {
-                    Ok(Cached::Info(info)) if info.own.link.is_none() => stat.reply(encoder, replies, info),
-                    Ok(_) => return None,
-                    Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
-                }
-                last_directory = StoreDirectory::above(text, &resolution);
-                Some(())
+                        }
+                        None => stat.reply_with(encoder, replies, Err(not_found(&path))),
+                    }
+                    Some(())
+                })?
             };
             (0..STATS_PER_LOCK_MAX).map_while(|_| requests.take_stat(&mut answer)).count() as u64
         })

@@ -3,6 +3,8 @@
 //!
 //! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the reply.
 
+use std::cell::RefCell;
+
 use citius_understore::LocalStat;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
@@ -11,6 +13,7 @@ use citius_wire::{
 };
 
 use super::Reader;
+use super::last_directory::LastDirectory;
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_answer};
 use crate::callers::{Links, Principal, check_followed, may_be_guarded};
@@ -39,6 +42,7 @@ impl Reader {
     pub(crate) fn try_answer(
         &self,
         principal: &Principal,
+        last: &mut LastDirectory,
         may_open: bool,
         batch: &ArchivedBatch,
         now_ms: u64,
@@ -60,7 +64,7 @@ impl Reader {
                 })
         };
         let is_decided = |result: &Result<Outcome, Failure>| match result {
-            Ok(Outcome::Opened(opened)) if !user.is_superuser() => {
+            Ok(Outcome::Opened(opened)) if !user.is_superuser() && self.leader.stores.has_remote() => {
                 !self.leader.state(|state| self.resolver.stored.may_lack_rights_of(state, (&opened.info).into()))
             }
             _ => true,
@@ -72,11 +76,13 @@ impl Reader {
                     && NamespacePath::parse(path).ok().and_then(lease).is_some_and(|lease| lease.client != client)
             })
         };
+        let last = RefCell::new(last);
         let is_allowed = |path: &str, wanted| {
             !must_wait(path)
                 && !must_recall(path)
                 && !may_be_guarded(path)
-                && self.leader.check_rights(user, path, wanted).is_ok()
+                && (user.is_superuser()
+                    || self.leader.state(|state| last.borrow_mut().allows(&self.leader, state, user, path, wanted)))
         };
         // Before and after, because a rename may put another file there meanwhile.
         let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {
@@ -86,7 +92,9 @@ impl Reader {
         };
         for operation in batch.operations.iter() {
             let result = match operation {
-                ArchivedOperation::Stat { path } if is_allowed(path, 0) => self.try_stat(path.as_str(), now_ms),
+                ArchivedOperation::Stat { path } if is_allowed(path, 0) => {
+                    self.try_stat(path.as_str(), now_ms).filter(|_| user.is_superuser() || is_allowed(path, 0))
+                }
                 ArchivedOperation::Open { path, stale } if stale.is_none() => open(path, Self::try_open),
                 ArchivedOperation::OpenIfCached(path) => {
                     open(path, |this, path, now_ms| Some(this.open_if_cached(path, now_ms)))

@@ -28,7 +28,7 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
-use crate::state::{Caller, Change, Command, IntentId, Reply};
+use crate::state::{AccessChange, Caller, Change, Command, IntentId, Reply};
 use crate::writes::Writes;
 use crate::writes::writing::CreateOptions;
 
@@ -287,6 +287,11 @@ impl Service {
                         self.writes.completed.record(*file);
                         self.outcome(group[i].principal, reply)
                     }
+                    (Ok(reply), Command { change: Change::Access(change), .. })
+                        if let AccessChange::RevokeToken(id) = **change =>
+                    {
+                        self.writes.abort_writes_of_token(id).await.and(self.outcome(group[i].principal, reply))
+                    }
                     (Ok(reply), _) => self.outcome(group[i].principal, reply),
                     (Err(failure), _) => Err(failure),
                 },
@@ -410,22 +415,17 @@ impl Service {
                 self.intents.prepare_delete(path, *recursive, Links::of(principal), reliance).await
             }
             Operation::Rename { from, to, overwrite } => {
-                let from = NamespacePath::parse(from)?;
-                let to = NamespacePath::parse(to)?;
-                let rename = self
-                    .intents
-                    .prepare_rename(&from, &to, *overwrite, Links::of(principal), reliance, batch_cache)
-                    .await?;
-                self.access.check_move_of_link(&principal.user, &rename)?;
-                // A caller who sees symbolic links can have two names of one file only by a hard link.
-                if Links::of(principal) == Links::Followed {
-                    self.resolver.check_rename_of_link(&from, &to, &rename)?;
-                }
-                self.settings.check_rename_keeps_settings(&from, &to).map(|()| rename)
+                self.prepare_rename(principal, [from, to], *overwrite, reliance, batch_cache).await
             }
             Operation::Link(from, to) => Box::pin(self.intents.prepare_link(from, to, batch_cache)).await,
-            Operation::Exchange(one, other) => Box::pin(self.intents.prepare_exchange([one, other])).await,
+            Operation::Exchange(one, other) => {
+                Box::pin(self.intents.prepare_exchange(&principal.user, [one, other])).await
+            }
             Operation::SetAttributes { path: _, attributes } => {
+                if attributes.owner.is_some() || attributes.group.is_some() {
+                    // The log could not tell these from the owner and the group that a put has given it.
+                    self.intents.set_implied(std::slice::from_ref(&lock_requests[0].path), false).await?;
+                }
                 self.settings.prepare_set_attributes(&lock_requests[0].path, attributes, reliance).await
             }
             Operation::SetExtendedAttribute(change) => {
@@ -453,12 +453,34 @@ impl Service {
             Operation::Object(operation) => Box::pin(self.intents.prepare_object(principal, operation)).await,
             other => self.writes.prepare_file(other),
         }?;
+        self.access.authorize_again(principal, &item.operation).await?;
         self.masters.check_no_former_requests(&prepared)?;
         self.writes.check_marker_order(item.caller, &prepared)?;
         Ok(Some(match (prepared, item.holder) {
             (Change::Create(create), Some(holder)) => Change::CreateReserved { create: Box::new(create), holder },
             (prepared, _) => self.intents.defer_if_possible(prepared, item.deferrable.is_some()),
         }))
+    }
+
+    async fn prepare_rename(
+        &self,
+        principal: &Principal,
+        [from, to]: [&str; 2],
+        overwrite: bool,
+        reliance: Reliance,
+        batch_cache: &BatchCache,
+    ) -> Result<Change, Failure> {
+        let from = NamespacePath::parse(from)?;
+        let to = NamespacePath::parse(to)?;
+        let links = Links::of(principal);
+        let rename = self.intents.prepare_rename(&from, &to, overwrite, links, reliance, batch_cache).await?;
+        self.access.check_move_of_link(&principal.user, &rename)?;
+        // A caller who sees symbolic links can have two names of one file only by a hard link.
+        if links == Links::Followed {
+            self.resolver.check_rename_of_link(&from, &to, &rename)?;
+        }
+        self.settings.check_rename_keeps_settings(&from, &to)?;
+        self.access.keep_permissions(&principal.user, &from, &to).await.map(|()| rename)
     }
 
     /// Executes an operation on the backlog, or ends a publication. All of them can be repeated, so none needs its caller's session.

@@ -6,6 +6,7 @@
 //! | `batch` | batches, executed in groups that share one log entry |
 //! | `create_many` | a shortcut for batches that create many files in one directory |
 //! | `reads` | read-only operations |
+//! | `usage` | the use that users make of the shared limits |
 //! | `outcomes` | the replies of the log, as clients get them |
 
 mod batch;
@@ -13,3 +14,4 @@ mod create_many;
 mod description;
 mod outcomes;
 mod reads;
+mod usage;

@@ -1,6 +1,6 @@
 //! Hands each read-only operation to the part of the service that answers it.
 
-use citius_wire::{Failure, NamespacePath, ObjectOperation, Operation, Outcome};
+use citius_wire::{AccessOperation, Failure, NamespacePath, ObjectOperation, Operation, Outcome};
 
 use crate::callers::{Links, Principal, Viewer};
 use crate::service::Service;
@@ -18,7 +18,10 @@ impl Service {
     ) -> Result<Outcome, Failure> {
         self.access.authorize(principal, operation).await?;
         self.refresh_before_open(operation).await?;
-        let outcome = Links::of(principal).show(self.read(principal, caller, operation).await?)?;
+        let result = self.read(principal, caller, operation).await;
+        // Even `NotFound` tells something.
+        self.access.authorize_again(principal, operation).await?;
+        let outcome = Links::of(principal).show(result?)?;
         match &outcome {
             _ if principal.user.is_superuser() => return Ok(outcome),
             Outcome::Opened(opened) => self.access.check_opened(&principal.user, opened).await?,
@@ -97,6 +100,9 @@ impl Service {
             Operation::Masters(operation) => Box::pin(self.masters.execute_masters_operation(operation)).await,
             Operation::Workers(operation) => Box::pin(self.writes.operate_workers(operation)).await,
             Operation::Lineage(operation) => self.jobs.read_lineage(principal.restricted_name(), operation),
+            Operation::Access(operation) if let AccessOperation::Usage(user) = &**operation => {
+                self.answer_usage(principal, user.as_deref())
+            }
             Operation::Access(operation) => Box::pin(self.access.read_access(principal, operation)).await,
             Operation::Object(operation) => match &**operation {
                 ObjectOperation::MetadataOfWrite { id, is_copy } => self.writes.metadata_of_write(*id, *is_copy),

@@ -13,27 +13,31 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use citius_shares::Permit;
 use citius_wire::{
-    Authenticated, Batch, BatchReply, Encoder, Failure, Flags, FrameBuffer, FrameError, HEADER_BYTES_MAX, Head,
-    Heartbeat, Hello, Kind, List, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Rule, ServerHandshake,
-    Status, Target,
+    Account, Authenticated, Batch, BatchReply, Encoder, Failure, Flags, FrameBuffer, FrameError, HEADER_BYTES_MAX,
+    Head, Heartbeat, Hello, Kind, List, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Rule,
+    ServerHandshake, Status, Target, UserRole,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::deferred::{DeferredRequest, ReplyFrame};
-use super::server::{ConnectionSlot, HelloSlot, HelloTerms, Shared, Stream};
+use super::server::{HelloSlot, HelloTerms, Shared, Stream};
 use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
     follower, sign_in,
 };
 use crate::callers::{Links, Peer, Principal};
 use crate::member::{Member, transport};
+use crate::namespace::last_directory::LastDirectory;
 use crate::service::Service;
 
 /// The longest frame that a master accepts: its requests have no payload.
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
+/// The pacer counts requests before they are parsed, by this length.
+const REQUEST_BYTES_USUAL: usize = 256;
 /// A receive buffer that has grown beyond this size is replaced once it is empty.
 const BUFFER_BYTES_MAX: usize = 4 * READ_BYTES;
 /// The first size of a receive buffer. Most of a cluster's connections are idle, or send one short request at a time.
@@ -90,7 +94,10 @@ async fn serve_as_leader(
     let mut idle_timer = IdleTimer::new(shared.idle_timeout);
     let mut longest_frame = 0;
     loop {
-        let next_step = dispatcher.answer(&mut buffer, &mut longest_frame);
+        let count = buffer.buffered().min(READ_BYTES).div_ceil(REQUEST_BYTES_USUAL) as u32;
+        let account = dispatcher.account();
+        let next_step =
+            shared.pacer.run(account, count, async { dispatcher.answer(&mut buffer, &mut longest_frame) }).await;
         if !dispatcher.out.is_empty() {
             timeout(WRITE_TIMEOUT, stream.write_all(&dispatcher.out)).await??;
             dispatcher.out.clear();
@@ -132,7 +139,7 @@ async fn serve_as_leader(
 }
 
 enum Admitted {
-    Client(Arc<Peer>, ConnectionSlot),
+    Client(Arc<Peer>, Permit),
     /// It takes no slot: clients must not be able to cut masters off from each other.
     Master,
     /// This master has retired; the welcome confirms it.
@@ -226,7 +233,7 @@ async fn check_user(
     });
     let checked = authenticated.and_then(|client| {
         match service.filter(|_| client.hello.target == Target::Master).map(|it| (it, it.leader.principal_of(&peer))) {
-            Some((service, Ok(principal))) => service.writes.client_addresses.record(principal.client, address),
+            Some((service, Ok(principal))) => service.writes.client_addresses.record(principal.client, &peer),
             // A handshake cannot fail with `PermissionDenied`.
             Some((_, Err(refusal))) => return Err(Failure { status: Status::Unauthenticated, ..refusal }),
             None => {}
@@ -266,16 +273,27 @@ fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, F
     }
 }
 
-fn take_connection_slot(peer: &Peer, shared: &Shared) -> Result<ConnectionSlot, Failure> {
-    let reserved = if peer.is_admin() { 0 } else { shared.connections_max / super::RESERVED_CONNECTIONS_PART };
-    let limit = shared.connections_max - reserved;
-    ConnectionSlot::take(&shared.counters, limit).ok_or_else(|| {
+fn take_connection_slot(peer: &Arc<Peer>, shared: &Shared) -> Result<Permit, Failure> {
+    let slots = &shared.member.config.connections;
+    let unreserved = citius_wire::unreserved(slots.size());
+    // A follower may not know the newest users.
+    let principal = shared.member.service().and_then(|service| service.leader.principal_of(peer).ok());
+    let is_administrator =
+        principal.as_ref().map_or(peer.is_admin(), |principal| principal.user.role == UserRole::Administrator);
+    let slot = match principal {
+        Some(Principal { user, .. }) if !user.is_superuser() => slots.try_take(&user, 1),
+        _ if !is_administrator && slots.used() >= unreserved => {
+            let message = format!(
+                "this master has reached its limit of {unreserved} connections, which depends on its limit of open \
+                 files: close some, or raise its `ulimit -n`"
+            );
+            Err(Failure::new(Status::Busy, message))
+        }
+        Some(_) => slots.try_connect(None),
+        None => slots.try_connect(peer.login.token),
+    };
+    slot.inspect_err(|_| {
         shared.counters.rejected.fetch_add(1, Relaxed);
-        let message = format!(
-            "this master has reached its limit of {limit} connections, which depends on its limit of open files: \
-             close some, or raise its `ulimit -n`"
-        );
-        Failure::new(Status::Busy, message)
     })
 }
 
@@ -321,6 +339,7 @@ struct Dispatcher<'a> {
     peer: Arc<Peer>,
     /// As of the frames that were read last.
     principal: Result<Principal, Failure>,
+    last_directory: LastDirectory,
     shared: &'a Arc<Shared>,
     service: Arc<Service>,
     replies: mpsc::Sender<ReplyFrame>,
@@ -337,6 +356,7 @@ impl<'a> Dispatcher<'a> {
     fn new(peer: Arc<Peer>, shared: &'a Arc<Shared>, service: Arc<Service>, replies: mpsc::Sender<ReplyFrame>) -> Self {
         Self {
             principal: service.leader.principal_of(&peer),
+            last_directory: LastDirectory::default(),
             peer,
             shared,
             service,
@@ -348,14 +368,28 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
+    fn account(&self) -> Account {
+        self.principal.as_ref().map_or(Account::CLUSTER, |principal| principal.client.account())
+    }
+
     /// Answers the buffered frames, as far as the limits allow.
     fn answer(&mut self, buffer: &mut FrameBuffer, longest_frame: &mut usize) -> NextStep {
         let now_ms = self.service.leader.now_ms();
-        if !self.peer.is_admin() && buffer.buffered() > 0 {
+        let is_current =
+            |principal: &Principal| self.service.leader.state(|state| principal.check_current(state, now_ms)).is_ok();
+        if !self.peer.is_admin() && buffer.buffered() > 0 && !self.principal.as_ref().is_ok_and(is_current) {
             self.principal = self.service.leader.principal_of(&self.peer);
+            self.last_directory = LastDirectory::default();
         }
         let answer_stats = |it: &Principal| {
-            self.service.reader.answer_stats(&it.user, buffer, &mut self.out, &mut self.encoder, now_ms)
+            self.service.reader.answer_stats(
+                &it.user,
+                &mut self.last_directory,
+                buffer,
+                &mut self.out,
+                &mut self.encoder,
+                now_ms,
+            )
         };
         let mut requests =
             self.principal.iter().find(|principal| Links::of(principal) == Links::Followed).map_or(0, answer_stats);
@@ -421,7 +455,7 @@ impl<'a> Dispatcher<'a> {
                 let list = head.read::<List>()?;
                 let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)));
                 if let Some(principal) = admitted {
-                    self.defer(request_id, DeferredRequest::List(principal, list, self.shared.audit.clone()));
+                    self.defer(request_id, DeferredRequest::List(principal, list));
                 }
             }
             Kind::Register => self.defer(request_id, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
@@ -449,14 +483,13 @@ impl<'a> Dispatcher<'a> {
         // The archive lacks added fields, so only the general way sees them.
         let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
         if head.prelude.flags.has(Flags::ADDED)
-            || !self
-                .principal
-                .as_ref()
-                .is_ok_and(|it| self.service.reader.try_answer(it, may_open, batch, now_ms, &mut self.results))
+            || !self.principal.as_ref().is_ok_and(|it| {
+                self.service.reader.try_answer(it, &mut self.last_directory, may_open, batch, now_ms, &mut self.results)
+            })
         {
             let batch = head.read::<Batch>()?;
             if let Some(principal) = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule)) {
-                self.defer(request_id, DeferredRequest::Batch(principal, batch, self.shared.audit.clone()));
+                self.defer(request_id, DeferredRequest::Batch(principal, batch));
             }
             return Ok(());
         }
@@ -485,9 +518,8 @@ impl<'a> Dispatcher<'a> {
         self.deferred += 1;
         self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
         // Waking another thread and being woken by it would cost a tenth of such a batch.
-        let is_quick =
-            matches!(&request, DeferredRequest::Batch(_, batch, _) if self.service.is_quick(&batch.operations));
-        let task = request.run(request_id, Arc::clone(&self.service), self.replies.clone());
+        let is_quick = matches!(&request, DeferredRequest::Batch(_, batch) if self.service.is_quick(&batch.operations));
+        let task = request.run(request_id, Arc::clone(&self.service), Arc::clone(self.shared), self.replies.clone());
         if is_quick {
             tokio::spawn(task);
         } else {

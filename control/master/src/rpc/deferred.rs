@@ -2,14 +2,19 @@
 //! the connection.
 
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 
-use citius_wire::{Batch, Encoder, Failure, Flags, Heartbeat, Kind, List, ListPage, Register, Request, Rule, Status};
+use citius_wire::{
+    Account, Batch, Encoder, Failure, Flags, Heartbeat, Kind, List, ListPage, Operation, Register, Request, Rule,
+    Status,
+};
 use futures::FutureExt;
 use tokio::sync::mpsc;
 
-use super::slow;
+use super::{Shared, slow};
 use crate::AuditLog;
+use crate::access::Access;
 use crate::callers::{Links, Parts, Principal};
 use crate::namespace::listing::PageSink;
 use crate::service::Service;
@@ -24,8 +29,8 @@ pub(super) struct ReplyFrame {
 
 /// A request that was deferred.
 pub(super) enum DeferredRequest {
-    Batch(Principal, Batch, Option<Arc<AuditLog>>),
-    List(Principal, List, Option<Arc<AuditLog>>),
+    Batch(Principal, Batch),
+    List(Principal, List),
     Register(Box<Register>),
     Heartbeat(Box<Heartbeat>),
 }
@@ -40,11 +45,31 @@ impl DeferredRequest {
         }
     }
 
+    /// The account, and the number of operations to pace. Others may be waiting for the poll of a client.
+    fn load(&self) -> (Account, u32) {
+        match self {
+            Self::Batch(principal, batch) => {
+                let paced = batch.operations.iter().filter(|operation| !matches!(operation, Operation::PollRecalls(_)));
+                (principal.client.account(), paced.count() as u32)
+            }
+            Self::List(principal, _) => (principal.client.account(), 1),
+            Self::Register(_) | Self::Heartbeat(_) => (Account::CLUSTER, 1),
+        }
+    }
+
     /// Executes the request and sends the reply, or a failure if it panics. The request is completed even if the client
     /// disconnects.
-    pub(super) async fn run(self, request_id: u64, service: Arc<Service>, replies: mpsc::Sender<ReplyFrame>) {
+    pub(super) async fn run(
+        self,
+        request_id: u64,
+        service: Arc<Service>,
+        shared: Arc<Shared>,
+        replies: mpsc::Sender<ReplyFrame>,
+    ) {
         let kind = self.kind();
-        let executed = AssertUnwindSafe(self.execute(request_id, &service, &replies)).catch_unwind().await;
+        let (account, count) = self.load();
+        let execution = pin!(self.execute(request_id, &service, shared.audit.as_deref(), &replies));
+        let executed = AssertUnwindSafe(shared.pacer.run(account, count, execution)).catch_unwind().await;
         let frame = executed.unwrap_or_else(|_| {
             let message = "the master failed because of a bug; its log has the details";
             let mut frame = Vec::new();
@@ -55,11 +80,17 @@ impl DeferredRequest {
     }
 
     /// Returns the last frame of the reply.
-    async fn execute(self, request_id: u64, service: &Arc<Service>, replies: &mpsc::Sender<ReplyFrame>) -> Vec<u8> {
+    async fn execute(
+        self,
+        request_id: u64,
+        service: &Arc<Service>,
+        audit: Option<&AuditLog>,
+        replies: &mpsc::Sender<ReplyFrame>,
+    ) -> Vec<u8> {
         match self {
-            Self::Batch(principal, batch, audit) => {
+            Self::Batch(principal, batch) => {
                 let _timer = slow::time_batch(&batch);
-                let draft = audit.as_deref().and_then(|log| draft_of(log, &principal, &batch));
+                let draft = audit.and_then(|log| draft_of(log, &principal, &batch));
                 let reply = service.batch(&principal, batch).await;
                 if let Some(draft) = draft {
                     draft.finish(|number| reply.as_ref().map_or_else(Some, |it| it.results[number].as_ref().err()));
@@ -68,17 +99,24 @@ impl DeferredRequest {
             }
             Self::Register(register) => encode::<Register>(request_id, &service.cluster.register(*register).await),
             Self::Heartbeat(heartbeat) => encode::<Heartbeat>(request_id, &service.cluster.heartbeat(*heartbeat).await),
-            Self::List(principal, list, audit) => {
+            Self::List(principal, list) => {
                 let _timer = slow::time("list", &list.path, 0);
-                let mut pages = Pages { request_id, replies, encoder: Encoder::default() };
                 let path = list.path.clone();
+                let mut pages = Pages {
+                    request_id,
+                    replies,
+                    encoder: Encoder::default(),
+                    access: &service.access,
+                    principal: &principal,
+                    path: &path,
+                };
                 let listed = async {
                     service.write_leases.recall(principal.client, &path, Reach::Path).await?;
-                    service.access.authorize_listing(&principal.user, &path).await?;
+                    service.access.authorize_listing(&principal, &path).await?;
                     let last =
                         service.reader.list(list, Parts::of(&principal), Links::of(&principal), &mut pages).await;
                     // Again, because a rename may have put another directory there meanwhile.
-                    service.access.authorize_listing(&principal.user, &path).await.and(last)
+                    service.access.authorize_listing(&principal, &path).await.and(last)
                 };
                 let last = listed.await;
                 if let (Some(log), Err(failure)) = (audit, &last) {
@@ -95,7 +133,7 @@ fn draft_of<'a>(log: &'a AuditLog, principal: &Principal, batch: &Batch) -> Opti
     let mut draft = None;
     for (number, operation) in batch.operations.iter().enumerate() {
         let rule = operation.rule();
-        if log.wants(&rule) || !principal.user.is_superuser() {
+        if log.wants(&rule) || !principal.user.is_superuser() || matches!(operation, Operation::PublishIntent { .. }) {
             draft.get_or_insert_with(|| log.draft(&principal.peer, Some(principal))).add(
                 number,
                 &rule,
@@ -112,15 +150,19 @@ fn encode<R: Request>(request_id: u64, reply: &Result<R::Reply, Failure>) -> Vec
     frame
 }
 
-/// Sends the pages of a listing. It waits while the client reads slowly.
+/// Sends the pages of a listing. It waits while the client reads slowly, so it checks the rights for each.
 struct Pages<'a> {
     request_id: u64,
     replies: &'a mpsc::Sender<ReplyFrame>,
     encoder: Encoder,
+    access: &'a Access,
+    principal: &'a Principal,
+    path: &'a str,
 }
 
 impl PageSink for Pages<'_> {
     async fn page(&mut self, page: ListPage) -> Result<(), Failure> {
+        self.access.authorize_listing(self.principal, self.path).await?;
         let mut frame = Vec::new();
         let flags = Flags::REPLY.with(Flags::MORE);
         self.encoder.encode(&mut frame, Kind::List, flags, self.request_id, &page, 0);

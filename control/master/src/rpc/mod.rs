@@ -41,8 +41,6 @@ pub(crate) const REPLY_BYTES_TARGET: usize = 256 << 10;
 pub(crate) const DEFERRED_REQUESTS_MAX: usize = 64;
 /// Queued frames of deferred replies per connection. This bound makes a listing wait for a slow reader.
 pub(crate) const REPLY_FRAMES_QUEUED_MAX: usize = 4;
-/// One connection in this many is kept for workers and administrators, so that no job can lock them out.
-const RESERVED_CONNECTIONS_PART: usize = 8;
 /// Largest number of RPC threads.
 pub(crate) const THREADS_MAX: usize = 4;
 

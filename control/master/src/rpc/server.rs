@@ -3,10 +3,11 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use citius_shares::Pacer;
 use citius_wire::{HandshakeLimiter, HandshakeSlot, Protection, Token};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -34,7 +35,6 @@ impl Stream for citius_rpc::Stream<tokio::net::TcpStream> {
 /// The counters of all connections.
 #[derive(Debug, Default)]
 pub(crate) struct RpcCounters {
-    pub(crate) connections: AtomicUsize,
     pub(crate) accepted: AtomicU64,
     pub(crate) rejected: AtomicU64,
     pub(crate) unauthenticated: AtomicU64,
@@ -46,8 +46,6 @@ pub(crate) struct RpcCounters {
 /// A snapshot of the counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RpcTotals {
-    /// Open connections.
-    pub(crate) connections: u64,
     /// Connections accepted.
     pub(crate) accepted: u64,
     /// Connections rejected because the limit was reached.
@@ -66,7 +64,6 @@ impl RpcCounters {
     /// Reads the counters.
     pub(crate) fn totals(&self) -> RpcTotals {
         RpcTotals {
-            connections: self.connections.load(Relaxed) as u64,
             accepted: self.accepted.load(Relaxed),
             rejected: self.rejected.load(Relaxed),
             unauthenticated: self.unauthenticated.load(Relaxed),
@@ -86,8 +83,7 @@ pub(crate) struct Shared {
     pub(crate) providers: Vec<crate::Provider>,
     pub(crate) refusals: super::Refusals,
     pub(crate) counters: Arc<RpcCounters>,
-    /// Limit of authenticated connections. Beyond it, new ones get `Busy` and are closed.
-    pub(crate) connections_max: usize,
+    pub(crate) pacer: Pacer,
     /// Limit of connections in their handshake. Beyond it, the oldest is closed for each new one.
     pub(crate) unauthenticated_max: usize,
     /// How long a connection may be idle.
@@ -203,22 +199,5 @@ impl HelloSlot {
         let (evict, evicted) = oneshot::channel();
         let terms = HelloTerms { protection: Protection::Plain, time_left: HELLO_TIMEOUT };
         Self { slot: slots.enter(evict), evicted, terms }
-    }
-}
-
-/// Counts one authenticated connection against the limit until it is dropped.
-pub(super) struct ConnectionSlot(Arc<RpcCounters>);
-
-impl ConnectionSlot {
-    /// Takes one of `max` slots, if one is free.
-    pub(super) fn take(counters: &Arc<RpcCounters>, max: usize) -> Option<Self> {
-        let more = |count| (count < max).then_some(count + 1);
-        counters.connections.fetch_update(Relaxed, Relaxed, more).ok().map(|_| Self(Arc::clone(counters)))
-    }
-}
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Relaxed);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use citius_oidc::{Refusal, Subject};
 use citius_wire::{
     Encoder, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, ID_TOKEN_BYTES_MAX, Kind, Role, Rule, SignIn, SignedIn,
-    Status,
+    Status, User,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
@@ -25,6 +25,8 @@ const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 struct Details {
     subject: Option<String>,
     reason: Option<&'static str>,
+    /// The user, if the sign-in has added or changed it.
+    changed: Option<User>,
 }
 
 pub(super) async fn serve(
@@ -36,10 +38,18 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let (request_id, request) = timeout(HELLO_TIMEOUT, receive(stream, buffer)).await??;
     let mut details = Details::default();
+    let unreported = match request {
+        SignIn::Unreported(count) if peer.role == Role::Administrator => Some(count),
+        _ => None,
+    };
     let reply = answer(request, peer.role, shared, service, &mut details).await;
-    if let Some(log) = &shared.audit {
+    if let (Some(log), Some(count)) = (&shared.audit, unreported) {
+        log.count_lost(count);
+    } else if let Some(log) = &shared.audit {
         let draft = log.draft(peer, None).with("subject", details.subject.as_deref()).with("reason", details.reason);
-        draft.finish_one(&Rule::of_sign_in(), reply.as_ref().err());
+        draft
+            .of_sign_in(details.subject.as_deref().filter(|_| reply.is_ok()), details.changed.as_ref())
+            .finish_one(&Rule::of_sign_in(), reply.as_ref().err());
     }
     // A verified identity without a user is no guess. Its delay would hold up the others on the socket of its worker.
     if reply.as_ref().is_err_and(|failure| *failure == Failure::invalid_token()) {
@@ -75,7 +85,7 @@ async fn answer(
     service: &Service,
     details: &mut Details,
 ) -> Result<SignedIn, Failure> {
-    let (Subject { user, lifetime }, note) = match request {
+    let (subject, note) = match request {
         SignIn::IdToken(text) => match citius_oidc::verify(&shared.providers, text.expose()).await {
             Ok(subject) => (subject, format!("ID token {}", &blake3::hash(text.expose().as_bytes()).to_hex()[..24])),
             Err(Refusal::Invalid(reason)) => {
@@ -88,9 +98,11 @@ async fn answer(
             }
         },
         SignIn::Account { name, host } if role == Role::Administrator => {
-            (Subject { user: name, lifetime: ACCOUNT_LIFETIME }, format!("account on {host}"))
+            (Subject::new(name, ACCOUNT_LIFETIME), format!("account on {host}"))
         }
-        SignIn::Account { .. } | SignIn::Rejected => return Err(Failure::invalid_token()),
+        SignIn::Account { .. } | SignIn::Rejected | SignIn::Unreported(_) => return Err(Failure::invalid_token()),
     };
-    service.access.sign_in(details.subject.insert(user), &note, lifetime.min(LIFETIME_MAX).as_millis() as u64).await
+    details.subject = Some(subject.user.clone());
+    details.changed = service.access.follow_provider(&subject).await?;
+    service.access.sign_in(&subject.user, &note, subject.lifetime.min(LIFETIME_MAX).as_millis() as u64).await
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use citius_understore::KeptAttributes;
 use citius_wire::{
-    Access, BacklogInfo, ExitCode, Failure, FileKey, NamespacePath, Outcome, PersistJob, PersistOrders, PersistReport,
-    Right, SUCCESS_MARKER, Status, WorkerId,
+    Access, Account, BacklogInfo, ExitCode, Failure, FairShare, FileKey, MountId, NamespacePath, Outcome, PersistJob,
+    PersistOrders, PersistReport, Right, SUCCESS_MARKER, SharedLimit, Status, Usage, WorkerId,
 };
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ use crate::state::{Change, Command, Overlay, Reply, State, WorkerIncarnation, Wr
 use crate::stores::table::Mounted;
 
 /// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
-pub(super) const BACKLOG_FILES_MAX: usize = 100_000;
+pub(crate) const BACKLOG_FILES_MAX: usize = 100_000;
 /// How long the question of a worker for urgent files is held.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The workers of further files hear of them with their next heartbeat.
@@ -288,6 +288,48 @@ impl Writes {
         Err(Failure::new(Status::Busy, message))
     }
 
+    /// The same while its payer has no room there. The oldest files of that user are then no longer held back.
+    pub(super) fn check_backlog_share(&self, path: &NamespacePath, payer: Account) -> Result<(), Failure> {
+        if payer == Account::CLUSTER {
+            return Ok(());
+        }
+        let mut plan = self.persisting.plan.lock();
+        self.leader.state(|state| {
+            let Some((user, mount)) = state.user_of(payer).zip(state.mount_of(path)) else { return Ok(()) };
+            self.backlog_shares(state, mount.id, payer).iter().try_for_each(|share| share.check(user, 1)).inspect_err(
+                |_| {
+                    let own = state
+                        .backlog()
+                        .of_mount(mount.id)
+                        .filter_map(|key| state.file(key))
+                        .filter(|file| file.account == payer);
+                    self.hasten_files(&mut plan, state, &Vec::from_iter(own.take(WAKING_FILES_MAX)));
+                },
+            )
+        })
+    }
+
+    /// The shares of an account in the files and the bytes of a mount's backlog.
+    ///
+    /// The length of a file is known only at its close, so one file can exceed any share. Other users must not wait
+    /// for that one, so no user counts against them with more than three quarters of the limit.
+    fn backlog_shares(&self, state: &State, mount: MountId, account: Account) -> [FairShare; 2] {
+        let empty = Default::default();
+        let [files, bytes] = state.backlog().usage_of(mount).unwrap_or(&empty);
+        let share = |usage: &Usage, limit, size: u64| {
+            let others = usage.users().filter(|(other, _)| *other != account);
+            let excess = others.map(|(_, used)| used.saturating_sub(size / 4 * 3));
+            FairShare {
+                used_by_all: excess.fold(usage.total(), u64::wrapping_sub),
+                ..usage.share(limit, size, account)
+            }
+        };
+        [
+            share(files, SharedLimit::BacklogFiles, BACKLOG_FILES_MAX as u64),
+            share(bytes, SharedLimit::BacklogBytes, self.leader.config.backlog_bytes_max),
+        ]
+    }
+
     /// Notes a new `async-through` writer of a path, and returns whether it should give way.
     pub(super) fn is_upload_overdue(&self, path: &NamespacePath) -> bool {
         let pending = self.leader.state(|state| match state.resolve(path).ok()?.overlay {
@@ -310,7 +352,8 @@ impl Writes {
     pub(crate) fn full_backlog(&self, state: &State, mount: &crate::state::Mount) -> Option<String> {
         let (files, bytes) = state.backlog().size_of(mount.id);
         let path = &mount.path;
-        (files > 0 && (files >= BACKLOG_FILES_MAX || bytes >= self.leader.config.backlog_bytes_max)).then(|| {
+        let shares = self.backlog_shares(state, mount.id, Account::CLUSTER);
+        (files > 0 && shares.iter().any(|share| share.used_by_all >= share.size)).then(|| {
             format!("the backlog of {path} is full, with {bytes} bytes in {files} files that wait to be persisted")
         })
     }

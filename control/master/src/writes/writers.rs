@@ -4,11 +4,14 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 
-use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Outcome, WRITERS_LISTED_MAX, WriterInfo, is_part_name};
+use citius_wire::{
+    ClientId, Failure, FileKey, NamespacePath, Outcome, TokenId, WRITERS_LISTED_MAX, WriterInfo, is_part_name,
+};
 use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Writes;
+use crate::callers::Peer;
 use crate::state::{AbortReason, Change, Command};
 
 const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
@@ -36,8 +39,8 @@ impl CompletedWrites {
     }
 }
 
-/// The addresses of the clients that have connected most recently. They are not logged.
-pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, IpAddr>>);
+/// The addresses and tokens of the clients that have connected most recently. They are not logged.
+pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, (IpAddr, Option<TokenId>)>>);
 
 impl Default for ClientAddresses {
     fn default() -> Self {
@@ -46,12 +49,12 @@ impl Default for ClientAddresses {
 }
 
 impl ClientAddresses {
-    pub(crate) fn record(&self, client: ClientId, address: IpAddr) {
-        self.0.lock().put(client, address);
+    pub(crate) fn record(&self, client: ClientId, peer: &Peer) {
+        self.0.lock().put(client, (peer.address, peer.login.token));
     }
 
     pub(crate) fn get(&self, client: ClientId) -> Option<IpAddr> {
-        self.0.lock().get(&client).copied()
+        self.0.lock().get(&client).map(|(address, _)| *address)
     }
 }
 
@@ -63,7 +66,20 @@ impl Writes {
             dead.truncate(DEAD_CLIENTS_MAX - 1);
             dead.push_front(client);
         }
-        self.abort_current_writes_of(client).await
+        self.abort_current_writes_of(&[client]).await
+    }
+
+    /// Aborts the writes of the clients that use a revoked token. Workers would still publish them.
+    pub(crate) async fn abort_writes_of_token(&self, revoked: TokenId) -> Result<Outcome, Failure> {
+        let clients = Vec::from_iter(
+            self.client_addresses
+                .0
+                .lock()
+                .iter()
+                .filter(|(_, (_, token))| *token == Some(revoked))
+                .map(|(client, _)| *client),
+        );
+        self.abort_current_writes_of(&clients).await
     }
 
     /// Aborts the files that a batch has created, if its client has died. If this fails, their leases end them.
@@ -71,14 +87,16 @@ impl Writes {
     pub(crate) async fn abort_late_creates(&self, client: ClientId, results: &[Result<Outcome, Failure>]) {
         let has_created = results.iter().any(|result| matches!(result, Ok(Outcome::Created(_))));
         if has_created && self.dead_clients.0.lock().contains(&client) {
-            drop(Box::pin(self.abort_current_writes_of(client)).await);
+            drop(Box::pin(self.abort_current_writes_of(&[client])).await);
         }
     }
 
     /// Files that are being published already are left to their workers.
-    async fn abort_current_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
+    async fn abort_current_writes_of(&self, clients: &[ClientId]) -> Result<Outcome, Failure> {
         let commands: Vec<_> = self.leader.state(|state| {
-            let own = state.being_written().filter(|file| state.write_of(*file).is_some_and(|it| it.client == client));
+            let own = state
+                .being_written()
+                .filter(|file| state.write_of(*file).is_some_and(|write| clients.contains(&write.client)));
             let abort = |file| {
                 // Its successor takes a reserved name again.
                 let reason = if state.has_reserved_name(file) { AbortReason::Restarted } else { AbortReason::Writer };

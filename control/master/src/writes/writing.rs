@@ -4,7 +4,7 @@ use citius_understore::{Bucket, VersionToken};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
     ADMIN_USER, Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, ObjectOperation,
-    Operation, Origin, Outcome, Place, Right, Status, User, WriteTerms, WriteType,
+    Operation, Origin, Outcome, Place, Right, SharedLimit, Status, User, WriteTerms, WriteType,
 };
 
 use super::Writes;
@@ -66,7 +66,14 @@ impl Writes {
             let message = format!("{path}: blocks of {block_bytes} bytes are not whole pages of 2 MiB up to 1 GiB");
             return Err(Failure::new(Status::InvalidArgument, message));
         }
+        let payer = self.leader.state(|state| {
+            // The log checks these too, but the claim of the name would outlast its refusal.
+            let payer = state.payer_of_file(path.as_str(), principal.client);
+            state.check_share_of(payer, SharedLimit::UnpersistedFiles, 1)?;
+            state.check_share_of(payer, SharedLimit::Writes, 1).map(|()| payer)
+        })?;
         if options.write_type == WriteType::AsyncThrough {
+            self.check_backlog_share(path, payer)?;
             self.check_backlog_room(path)?;
         }
         // First, because the rights and the writer of another file at this path do not matter.
@@ -81,6 +88,11 @@ impl Writes {
         {
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
         }
+        let is_new = matches!(resolved.entry, PathEntry::Missing);
+        let terms = options
+            .terms
+            .map(|terms| self.access.close_copy(&principal.user, path, is_new, terms.clone()))
+            .transpose()?;
         let create = Create {
             path: path.as_str().to_owned(),
             mount: resolved.mounted.id,
@@ -91,7 +103,7 @@ impl Writes {
             overwrite: options.overwrite,
             replaces,
             lease_ms: self.leader.config.lease_ms,
-            terms: options.terms.cloned().map(Box::new),
+            terms: terms.map(Box::new),
         };
         if principal.is_s3_endpoint() && resolved.mounted.is_remote() {
             self.endpoint_writes.0.lock().put(create.file, ());
@@ -228,6 +240,9 @@ impl Writes {
             && let Some(mounted) = self.leader.stores.get(mount).filter(|mounted| path.is_under(&mounted.path))
         {
             self.resolver.note_refused_file(&mounted, &path);
+        }
+        if let Operation::Complete { file, .. } | Operation::PublishIntent { file, .. } = operation {
+            self.access.check_publication(*file)?;
         }
         Ok(match operation.clone() {
             Operation::Renew { file } => Change::Renew { file, lease_ms: self.leader.config.lease_ms },

@@ -30,7 +30,10 @@ fn rules_survive_a_crash_and_sum_the_use_of_live_workers() {
     let mount = client.stat("/to").unwrap().mount;
     for worker in [1, 2, 4] {
         let rules = register(&mut client, worker, 1).view.rules;
-        assert_eq!(rules, [CacheRule { mount, path: "to".into(), is_pinned: true, quota_bytes: Some(100) }]);
+        assert_eq!(
+            rules,
+            [CacheRule { mount, path: "to".into(), is_pinned: true, quota_bytes: Some(100), pinned_by: None }]
+        );
         let cache =
             CacheUsage { devices: vec![], rules: vec![RuleUsage { mount, path: "to".into(), used_bytes: worker }] };
         client.ask(&Heartbeat { cache, ..heartbeat(worker, 1) }).unwrap();

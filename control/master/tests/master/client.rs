@@ -198,7 +198,8 @@ impl Client {
     pub(crate) fn mount(&mut self, path: &str, uri: &str, sync_interval_ms: Option<i64>) -> Result<(), Failure> {
         let path = path.to_owned();
         let uri = uri.to_owned();
-        let operation = Operation::MountAdd { path, uri, options: vec![], read_only: false, sync_interval_ms };
+        let operation =
+            Operation::MountAdd { path, uri, options: vec![], read_only: false, sync_interval_ms, permissions: None };
         self.one(operation).map(|outcome| assert!(matches!(outcome, Outcome::Mount(_)), "{outcome:?}"))
     }
 

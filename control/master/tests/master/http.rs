@@ -134,7 +134,7 @@ fn the_last_response_of_a_connection_is_complete() {
     const BYTES: usize = 32 << 20;
     let application = |_| HttpApplication {
         router: axum::Router::new().route("/large", axum::routing::post(async || "x".repeat(BYTES))),
-        is_authenticated: Box::new(|_| false),
+        token_of: Box::new(|_| None),
     };
     let rig =
         Rig::with(move |config| config.http_application = HttpApplicationFactory(std::sync::Arc::new(application)));

@@ -8,7 +8,14 @@ use std::fs;
 use std::sync::{Arc, Mutex};
 
 fn add(path: &str, uri: &str, read_only: bool) -> Operation {
-    Operation::MountAdd { path: path.into(), uri: uri.into(), options: vec![], read_only, sync_interval_ms: None }
+    Operation::MountAdd {
+        path: path.into(),
+        uri: uri.into(),
+        options: vec![],
+        read_only,
+        sync_interval_ms: None,
+        permissions: None,
+    }
 }
 
 #[test]
@@ -33,6 +40,7 @@ fn invalid_mounts_are_refused_with_the_store_error() {
         options: vec![("a".into(), "1".into()), ("a".into(), "2".into())],
         read_only: false,
         sync_interval_ms: None,
+        permissions: None,
     };
     assert_eq!(status(client.one(twice)), Status::InvalidArgument);
     let mut odd = add("/m", "memory://odd", false);

@@ -43,6 +43,7 @@ fn secrets_appear_in_no_output() {
         options: vec![(option.into(), SECRET.into())],
         read_only: false,
         sync_interval_ms: None,
+        permissions: None,
     };
     let mut outputs = Vec::new();
     let good = mount("/m", format!("memory://user:{SECRET}@secrets"), "aws_secret_access_key");

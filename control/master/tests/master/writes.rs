@@ -206,6 +206,7 @@ fn retry_returns_the_recorded_results() {
             options: vec![],
             read_only: false,
             sync_interval_ms: None,
+            permissions: None,
         },
     ];
     let first = client.batch_at(100, operations.clone());

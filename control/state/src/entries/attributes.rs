@@ -6,14 +6,15 @@ use crate::command::Reply;
 use crate::permissions::{ACL_NAMES, RESERVED_ATTRIBUTE_PREFIX, TTL_OWNER};
 use crate::write::claimed_failure;
 use citius_wire::{
-    Acl, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE, Status, Time,
+    Account, Acl, Added, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE,
+    SharedLimit, Status, Time,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// Limit for paths with attributes. They take more than 1 GB then.
-const ATTRIBUTED_PATHS_MAX: usize = if cfg!(test) { 8 } else { 1 << 22 };
+pub(crate) const ATTRIBUTED_PATHS_MAX: usize = if cfg!(test) { 8 } else { 1 << 22 };
 /// Limit for the extended attributes of all paths.
-const ALL_EXTENDED_BYTES_MAX: usize = if cfg!(test) { 2 * EXTENDED_BYTES_MAX } else { 256 << 20 };
+pub(crate) const ALL_EXTENDED_BYTES_MAX: usize = if cfg!(test) { 2 * EXTENDED_BYTES_MAX } else { 256 << 20 };
 
 /// The attributes of one path.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub(crate) struct AttributeEntry {
     /// Whether the mode and the ACLs have been set on the file itself. Snapshots have it as a field of its own.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) is_mode_on_file: bool,
+    #[rkyv(with = Added<65>)]
+    pub(super) account: Account,
 }
 
 /// The parts that most entries lack.
@@ -57,7 +60,7 @@ impl AttributeEntry {
         self.attributes.is_empty() && self.details.extended.is_empty()
     }
 
-    pub(super) fn extended(&self) -> &[(String, Vec<u8>)] {
+    pub(crate) fn extended(&self) -> &[(String, Vec<u8>)] {
         &self.details.extended
     }
 
@@ -199,7 +202,7 @@ impl State {
     pub(super) fn check_room_for<'a>(&self, entries: impl Iterator<Item = &'a StoredEntry>) -> Result<(), Failure> {
         let (paths, bytes) = entries.fold((0, 0), |(paths, bytes), entry| (paths + 1, bytes + entry.extended_bytes()));
         if self.attributed_paths() + paths <= ATTRIBUTED_PATHS_MAX
-            && self.entries.indexes().extended_bytes + bytes <= ALL_EXTENDED_BYTES_MAX
+            && self.entries.indexes().extended_bytes() + bytes <= ALL_EXTENDED_BYTES_MAX
         {
             return Ok(());
         }
@@ -224,7 +227,8 @@ impl State {
 
     /// Checks that the master's own extended attributes of a path can have this many bytes.
     pub(crate) fn check_room_for_extended(&self, path: &NamespacePath, bytes: usize) -> Result<(), Failure> {
-        if bytes == 0 || self.entries.indexes().extended_bytes + bytes <= ALL_EXTENDED_BYTES_MAX {
+        self.check_share(SharedLimit::XattrBytes, bytes)?;
+        if bytes == 0 || self.entries.indexes().extended_bytes() + bytes <= ALL_EXTENDED_BYTES_MAX {
             return Ok(());
         }
         let text = format!(
@@ -244,6 +248,7 @@ impl State {
         let path = NamespacePath::parse(path)?;
         change.check()?;
         let store_path = self.check_attributes_of(&path, mount)?;
+        let change = &self.with_inherited_owners(mount, store_path, change.clone());
         let is_written = self.namespace.find(&path).is_some_and(|inode| self.namespace.links(inode).writer.is_some());
         if change.has_rights() {
             self.overrule_waiting_rights(&path);
@@ -304,8 +309,10 @@ impl State {
         let store_path = self.check_attributes_of(&path, mount)?;
         let mut details =
             self.entries.attributes(mount, store_path).map(|entry| entry.details.clone()).unwrap_or_default();
-        let room = ALL_EXTENDED_BYTES_MAX.saturating_sub(self.entries.indexes().extended_bytes - details.bytes());
+        let room = ALL_EXTENDED_BYTES_MAX.saturating_sub(self.entries.indexes().extended_bytes() - details.bytes());
+        let bytes_before = details.bytes();
         details.set(&change.name, change.value.clone());
+        self.check_share(SharedLimit::XattrBytes, details.bytes().saturating_sub(bytes_before))?;
         if details.bytes() > room.min(EXTENDED_BYTES_MAX) {
             let text = format!(
                 "no room for this extended attribute of {path}: a path may have {EXTENDED_BYTES_MAX} bytes of them, and all \
@@ -339,7 +346,9 @@ impl State {
     }
 
     pub(crate) fn check_room_for_attributes(&self, mount: MountId, path: &NamespacePath) -> Result<(), Failure> {
-        if self.may_have_attributes(mount, self.store_path(mount, path)) {
+        let store_path = self.store_path(mount, path);
+        self.check_share(SharedLimit::Attributes, self.entries.attributes(mount, store_path).is_none().into())?;
+        if self.may_have_attributes(mount, store_path) {
             return Ok(());
         }
         let text = format!(

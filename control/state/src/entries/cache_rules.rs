@@ -6,7 +6,8 @@ use crate::State;
 use crate::command::{Effect, Reply};
 use crate::write::claimed_failure;
 use citius_wire::{
-    CACHE_RULES_MAX, CacheRule, Failure, MountId, NamespacePath, PATH_BYTES_MAX, Status, is_at_or_below,
+    Account, Added, CACHE_RULES_MAX, CacheRule, Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status,
+    User, is_at_or_below,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -15,16 +16,20 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub(crate) struct Rule {
     is_pinned: bool,
     quota_bytes: Option<u64>,
+    /// The account that is charged for the pin.
+    #[rkyv(with = Added<66>)]
+    pub(crate) account: Account,
 }
 
 impl State {
     /// All pins and quotas, sorted by mount and path.
     pub fn cache_rules(&self) -> impl Iterator<Item = CacheRule> {
-        self.rules().map(|(mount, path, Rule { is_pinned, quota_bytes })| CacheRule {
+        self.rules().map(|(mount, path, Rule { is_pinned, quota_bytes, account })| CacheRule {
             mount,
             path: path.to_owned(),
             is_pinned,
             quota_bytes,
+            pinned_by: self.user_of(account).map(|user| Box::new(User::clone(user))),
         })
     }
 
@@ -43,10 +48,16 @@ impl State {
         let (mount, rule) = self.rule_at(&path)?;
         if is_pinned {
             self.check_new_rule(&path, rule)?;
+            self.check_share(SharedLimit::Pins, (!rule.is_pinned).into())?;
         } else if !rule.is_pinned {
             return Err(self.not_pinned_failure(mount, &path));
         }
-        Ok(self.set_rule(mount, &path, Rule { is_pinned, ..rule }, effects))
+        let account = match (rule.is_pinned, is_pinned) {
+            (_, false) => Account::CLUSTER,
+            (true, true) => rule.account,
+            (false, true) => self.entries.payer,
+        };
+        Ok(self.set_rule(mount, &path, Rule { is_pinned, account, ..rule }, effects))
     }
 
     pub(crate) fn set_quota(

@@ -38,7 +38,7 @@ mod table;
 mod terms;
 mod ttls;
 
-pub(crate) use attributes::{AttributeEntry, Details};
+pub(crate) use attributes::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX, AttributeEntry, Details};
 pub(crate) use cache_rules::Rule;
 pub use on_files::{SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
@@ -219,6 +219,17 @@ impl State {
     pub(crate) fn has_private_at_or_below(&self, top: &NamespacePath) -> bool {
         self.locate_in_mount(top)
             .is_ok_and(|(mount, top)| self.entries.tree(mount.id, top).any(|(path, _)| self.is_private(mount.id, path)))
+    }
+
+    /// Whether the log knows anything of a path.
+    pub fn has_entry(&self, mount: MountId, store_path: &str) -> bool {
+        self.entries.get(mount, store_path).is_some()
+    }
+
+    /// Whether it knows anything of a path below a directory, which is given with its slash.
+    pub fn has_entries_below(&self, mount: MountId, prefix: &str) -> bool {
+        let next = self.entries.by_mount.get(&mount).and_then(|entries| entries.iter_after(prefix).next());
+        next.is_some_and(|(path, _)| path.starts_with(prefix))
     }
 
     /// The entry of a path, if it has one.

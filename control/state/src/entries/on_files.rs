@@ -95,12 +95,12 @@ fn is_set_as(own: u32, mode: u32, kind: EntryKind) -> bool {
     [mode, mode | needed].iter().any(|set| (own ^ set) & compared == 0)
 }
 
-/// A path without a mode shows that of a root that keeps users out. But programs pass on what they see, so a private
-/// path stays private, and a program keeps its x. `None` if that makes no difference.
-fn mode_below_root(root: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> {
+/// A path without a mode shows that of a directory that keeps users out. But programs pass on what they see, so a
+/// private path stays private, and a program keeps its x. `None` if that makes no difference.
+fn mode_below(directory: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> {
     let inherited = match kind {
-        EntryKind::Directory => root.unwrap_or(USUAL_DIRECTORY_MODE),
-        EntryKind::File => root.map_or(USUAL_FILE_MODE, |mode| mode & 0o666),
+        EntryKind::Directory => directory.unwrap_or(USUAL_DIRECTORY_MODE),
+        EntryKind::File => directory.map_or(USUAL_FILE_MODE, |mode| mode & 0o666),
     };
     let with_x = inherited | own & (inherited & 0o444) >> 2;
     let shown = if lacks_rights(own) { with_x & (own | !0o077) } else { with_x };
@@ -168,9 +168,15 @@ impl State {
         };
         match mode_at(store_path) {
             Some((mode, is_on_file)) => (is_on_file && !is_set_as(own, mode, kind)).then_some(own),
-            None if self.has_public_root(mount) => Some(own),
-            None if store_path.is_empty() => None,
-            None => mode_below_root(mode_at("").map(|(mode, _)| mode), own, kind),
+            None => match self.in_force(mount, store_path) {
+                inherited
+                    if self.has_public_root(mount) && inherited.source().is_none_or(AttributeEntry::is_public) =>
+                {
+                    Some(own)
+                }
+                _ if store_path.is_empty() => None,
+                inherited => mode_below(inherited.shown_mode(true), own, kind),
+            },
         }
     }
 

@@ -7,13 +7,15 @@ use super::Entry;
 use crate::State;
 use crate::files::WrittenFile;
 use crate::objects::{BYTES_MAX, weight};
-use citius_wire::{Expected, Failure, FileKey, IMPLIED_PROPERTY, MountId, NamespacePath, Properties};
+use citius_wire::{Account, Added, Expected, Failure, FileKey, IMPLIED_PROPERTY, MountId, NamespacePath, Properties};
 use rkyv::{Archive, Deserialize, Serialize};
 
 #[derive(Archive, Serialize, Deserialize, Clone)]
 pub(crate) struct PropertyEntry {
     subject: Subject,
     properties: Properties,
+    #[rkyv(with = Added<68>)]
+    pub(super) account: Account,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq)]
@@ -31,12 +33,12 @@ impl Subject {
 }
 
 impl PropertyEntry {
-    fn of(subject: Subject, properties: Properties) -> Option<Box<Self>> {
-        (!properties.is_empty()).then(|| Box::new(Self { subject, properties }))
+    fn of(subject: Subject, properties: Properties, account: Account) -> Option<Box<Self>> {
+        (!properties.is_empty()).then(|| Box::new(Self { subject, properties, account }))
     }
 
-    pub(super) fn of_version(version: FileKey, properties: Properties) -> Option<Box<Self>> {
-        Self::of(Subject::Version(version), properties)
+    pub(super) fn of_version(version: FileKey, properties: Properties, account: Account) -> Option<Box<Self>> {
+        Self::of(Subject::Version(version), properties, account)
     }
 
     /// Its estimated memory at a path.
@@ -54,7 +56,7 @@ impl PropertyEntry {
 impl State {
     /// The properties of a version of a file, or of a directory if that is `None`. `modified_ms` is its time in the under-store, or 0.
     pub fn properties(&self, path: &NamespacePath, version: Option<FileKey>, modified_ms: u64) -> &[(String, String)] {
-        let has_any = self.entries.indexes().property_bytes > 0 || self.objects.has_terms();
+        let has_any = self.entries.indexes().property_bytes() > 0 || self.objects.has_terms();
         let Some(Ok(found)) = has_any.then(|| self.resolve(path)) else { return &[] };
         // The under-store shows a new version before the log knows of it.
         if let Some(file) = found.writer.filter(|file| file.is_unsettled() && self.replaced_by(*file) != version) {
@@ -90,7 +92,8 @@ impl State {
     /// Whether a directory is implied, and no user has set anything on it that would end with it.
     pub fn may_prune(&self, path: &NamespacePath) -> bool {
         matches!(self.properties(path, None, 0), [(name, _)] if name == IMPLIED_PROPERTY)
-            && matches!(self.entry_at(path), Some(Entry { attributes: None, rule: None, ttl: None, .. }))
+            && matches!(self.entry_at(path), Some(Entry { rule: None, ttl: None, .. }))
+            && self.has_only_initial_permissions(path)
     }
 
     /// Keeps the time and the properties of a file that has been persisted as `version`.
@@ -128,7 +131,7 @@ impl State {
         if changes.iter().any(|(_, value)| value.is_some()) {
             self.check_room_for_properties(&properties)?;
         }
-        let properties = PropertyEntry::of(Subject::of(version), properties);
+        let properties = PropertyEntry::of(Subject::of(version), properties, self.entries.payer);
         self.entries.change(mount, self.store_path(mount, &path), |entry| entry.properties = properties);
         Ok(())
     }

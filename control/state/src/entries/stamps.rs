@@ -180,9 +180,10 @@ impl State {
         let stamped_ms = stamp.map(|stamp| stamp.modified_ms);
         let modified_ms = stamped_ms.unwrap_or(object.stored_ms);
         let stored_ms = self.remote_time_ms(mount, now_ms);
+        let payer = self.entries.payer;
         self.entries.change(mount, store_path, |entry| {
             entry.stamp = None;
-            entry.properties = PropertyEntry::of_version(object.key, properties);
+            entry.properties = PropertyEntry::of_version(object.key, properties, payer);
             let Some(attributes) = &mut entry.attributes else { return };
             match stamped_ms.and(attributes.attributes.modified).or(attributes.modified(object.stored_ms)) {
                 Some(_) => attributes.date_content(modified_ms, stored_ms),

@@ -8,7 +8,7 @@
 use super::stored::Bucket;
 use super::{AttributeEntry, Entry, Extent, Rule, StoredEntry, TtlEntry};
 use crate::cow::CowMap;
-use citius_wire::{MountId, NAME_BYTES_MAX, StableId};
+use citius_wire::{Account, MountId, NAME_BYTES_MAX, StableId, Usage};
 use std::collections::BTreeMap;
 
 /// A mount, and a path relative to it.
@@ -20,6 +20,8 @@ pub(crate) struct Entries {
     pub(super) by_mount: BTreeMap<MountId, CowMap<Entry>>,
     pub(super) last_id: StableId,
     pub(super) buckets: BTreeMap<MountId, Bucket>,
+    /// The account that pays for the command which is being applied. Between commands it is the cluster's.
+    pub(crate) payer: Account,
     indexes: Indexes,
 }
 
@@ -34,25 +36,55 @@ pub(crate) struct Indexes {
     pub(crate) attributed_paths: BTreeMap<MountId, usize>,
     /// The same for paths with attributes or a stamp.
     pub(crate) described_paths: BTreeMap<MountId, usize>,
-    pub(crate) extended_bytes: usize,
-    pub(crate) property_bytes: usize,
+    pub(crate) usage: EntryUsage,
+}
+
+/// The fields of each account.
+#[derive(Default, PartialEq)]
+pub(crate) struct EntryUsage {
+    pub(crate) attributes: Usage,
+    pub(crate) extended_bytes: Usage,
+    pub(crate) property_bytes: Usage,
+    pub(crate) ttls: Usage,
+}
+
+impl EntryUsage {
+    fn count(&mut self, path: &str, entry: &Entry, change: fn(&mut Usage, Account, u64)) {
+        if let Some(attributes) = &entry.attributes {
+            change(&mut self.attributes, attributes.account, 1);
+            change(&mut self.extended_bytes, attributes.account, attributes.details.bytes() as u64);
+        }
+        if let Some(properties) = &entry.properties {
+            change(&mut self.property_bytes, properties.account, properties.weight(path) as u64);
+        }
+        if let Some(ttl) = &entry.ttl {
+            change(&mut self.ttls, ttl.account, 1);
+        }
+    }
 }
 
 impl Indexes {
+    pub(crate) fn extended_bytes(&self) -> usize {
+        self.usage.extended_bytes.total() as usize
+    }
+
+    pub(crate) fn property_bytes(&self) -> usize {
+        self.usage.property_bytes.total() as usize
+    }
+
     fn add(&mut self, mount: MountId, path: &str, entry: &Entry) {
         let key = || (mount, path.to_owned());
         self.ids.extend(entry.id.map(|id| (id, key())));
         self.rules.extend(entry.rule.as_deref().map(|rule| (key(), *rule)));
         self.ttls.extend(entry.ttl.as_deref().map(|ttl| (key(), *ttl)));
         self.conflicts.extend(entry.conflict.clone().map(|name| (key(), name)));
-        if let Some(attributes) = &entry.attributes {
+        if entry.attributes.is_some() {
             *self.attributed_paths.entry(mount).or_default() += 1;
-            self.extended_bytes += attributes.details.bytes();
         }
         if entry.is_described() {
             *self.described_paths.entry(mount).or_default() += 1;
         }
-        self.property_bytes += entry.properties.as_ref().map_or(0, |properties| properties.weight(path));
+        self.usage.count(path, entry, Usage::add);
     }
 
     fn remove(&mut self, mount: MountId, path: &str, entry: &Entry) {
@@ -65,14 +97,13 @@ impl Indexes {
             self.ttls.remove(&key);
             self.conflicts.remove(&key);
         }
-        if let Some(attributes) = &entry.attributes {
+        if entry.attributes.is_some() {
             count_down(&mut self.attributed_paths, mount);
-            self.extended_bytes -= attributes.details.bytes();
         }
         if entry.is_described() {
             count_down(&mut self.described_paths, mount);
         }
-        self.property_bytes -= entry.properties.as_ref().map_or(0, |properties| properties.weight(path));
+        self.usage.count(path, entry, Usage::remove);
     }
 }
 
@@ -162,7 +193,10 @@ impl Entries {
     pub(super) fn set_stored(&mut self, mount: MountId, path: &str, stored: Option<&StoredEntry>) {
         self.change_in_log(mount, path, |entry| {
             let mut attributes = Box::new(stored.map(AttributeEntry::of_stored).unwrap_or_default());
-            entry.attributes.iter().for_each(|earlier| attributes.inherit_ttl_owner(earlier));
+            if let Some(earlier) = &entry.attributes {
+                attributes.inherit_ttl_owner(earlier);
+                attributes.account = earlier.account;
+            }
             entry.attributes = Some(attributes);
             entry.stamp = stored.and_then(|stored| stored.stamp.clone()).map(Box::new);
         });
@@ -195,9 +229,17 @@ impl Entries {
         });
     }
 
-    /// Changes the attributes of a path, or empty ones.
+    /// Changes the attributes of a path, or empty ones. The payer takes them over if they are new or grow.
     pub(crate) fn change_attributes(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut AttributeEntry)) {
-        self.change(mount, path, |entry| change(entry.attributes.get_or_insert_default()));
+        let payer = self.payer;
+        self.change(mount, path, |entry| {
+            let bytes_before = entry.attributes.as_ref().map(|attributes| attributes.details.bytes());
+            let attributes = entry.attributes.get_or_insert_default();
+            change(attributes);
+            if Some(attributes.details.bytes()) > bytes_before {
+                attributes.account = payer;
+            }
+        });
     }
 
     /// Adds the entry of a path that has none.

@@ -157,8 +157,7 @@ impl State {
         }
         let path = self.path_of(file);
         let store_path = self.store_path(file.mount, &path);
-        let mode_at = |store_path| self.entries.attributes(file.mount, store_path)?.attributes.mode;
-        let old_mode = mode_at(store_path).or_else(|| mode_at("")).unwrap_or(ALL_RIGHTS);
+        let old_mode = self.in_force(file.mount, store_path).shown_mode(true).unwrap_or(ALL_RIGHTS);
         rights.mode = rights.mode.map(|mode| mode & old_mode & ALL_RIGHTS);
         self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
     }
@@ -176,13 +175,16 @@ impl State {
 
     /// Returns the attributes that wait for the content. An abort takes the rights back.
     fn give_rights_to_new_file(&mut self, file: WrittenFile, mut attributes: Attributes) -> Attributes {
-        if attributes.has_rights() && self.replaced_by(file).is_none() {
-            let path = self.path_of(file);
-            let rights = attributes.take_rights();
-            self.entries.change_attributes(file.mount, self.store_path(file.mount, &path), |entry| {
-                entry.set_for_next_content(&rights);
-            });
+        if !attributes.has_rights() {
+            return attributes;
         }
+        let path = self.path_of(file);
+        let store_path = self.store_path(file.mount, &path);
+        if self.replaced_by(file).is_some() {
+            return self.with_inherited_owners(file.mount, store_path, attributes);
+        }
+        let rights = attributes.take_rights();
+        self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
         attributes
     }
 
@@ -208,7 +210,7 @@ impl State {
         self.entries.change(file.mount, store_path, |entry| {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
             entry.stamp = None;
-            entry.properties = PropertyEntry::of_version(version, terms.properties);
+            entry.properties = PropertyEntry::of_version(version, terms.properties, file.account);
         });
         self.set_initial_attributes(file.mount, store_path, &terms.attributes, modified_ms, now_ms);
         if let Some((id, digest)) = terms.completes {

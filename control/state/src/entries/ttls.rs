@@ -7,8 +7,11 @@ use super::table::MountPath;
 use crate::command::Effect;
 use crate::jobs::Job;
 use crate::write::claimed_failure;
-use crate::{State, not_initialized};
-use citius_wire::{Failure, JobId, JobKind, JobSpec, JobState, NamespacePath, Status, Ttl, TtlAction, TtlInfo};
+use crate::{State, account_of, not_initialized};
+use citius_wire::{
+    Account, Added, Failure, JobId, JobKind, JobSpec, JobState, NamespacePath, SharedLimit, Status, Ttl, TtlAction,
+    TtlInfo,
+};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -28,6 +31,8 @@ pub(crate) struct TtlEntry {
     action: TtlAction,
     /// The job that is acting on it.
     job: Option<JobId>,
+    #[rkyv(with = Added<67>)]
+    pub(super) account: Account,
 }
 
 impl TtlEntry {
@@ -99,6 +104,7 @@ impl State {
         if self.find_changeable(&path)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some()) {
             return Err(claimed_failure(&path));
         }
+        self.check_share(SharedLimit::Ttls, (!self.all_ttls().contains_key(&key)).into())?;
         if self.ttl_count() >= TTLS_MAX && !self.all_ttls().contains_key(&key) {
             let text = format!(
                 "cannot set a TTL for {path}: {TTLS_MAX} paths have one, which is the limit; set TTLs on directories instead \
@@ -106,7 +112,8 @@ impl State {
             );
             return Err(Failure::new(Status::NoSpace, text));
         }
-        self.replace_ttl(&key, Some(TtlEntry { expires_ms: now_ms.saturating_add(duration_ms), action, job: None }));
+        let expires_ms = now_ms.saturating_add(duration_ms);
+        self.replace_ttl(&key, Some(TtlEntry { expires_ms, action, job: None, account: self.entries.payer }));
         Ok(())
     }
 
@@ -132,17 +139,18 @@ impl State {
         let state = job.state();
         if let JobKind::Expire(action) = job.spec.kind {
             let is_retried = action == TtlAction::Delete && state == JobState::Failed;
-            let retry = is_retried.then_some(TtlEntry { expires_ms: now_ms + RETRY_PAUSE_MS, action, job: None });
             let own = self.all_ttls().iter().filter(|(_, entry)| entry.job == Some(job.id));
-            for key in own.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            for (key, entry) in own.map(|(key, entry)| (key.clone(), *entry)).collect::<Vec<_>>() {
+                let retry = is_retried.then_some(TtlEntry { expires_ms: now_ms + RETRY_PAUSE_MS, job: None, ..entry });
                 self.replace_ttl(&key, retry);
             }
         }
         let Some(ttl) = job.spec.ttl else { return };
+        let payer = account_of(self.submitter(job.id));
         // After a failure, what is at a target may not be the job's own.
         if state == JobState::Succeeded || (ttl.action == TtlAction::Free && job.tally.files > 0) {
             for path in if job.spec.targets.is_empty() { &job.spec.paths } else { &job.spec.targets } {
-                if let Err(failure) = self.set_ttl(path, Some(ttl), now_ms) {
+                if let Err(failure) = self.paid_by(payer, |state| state.set_ttl(path, Some(ttl), now_ms)) {
                     job.tally.fail(failure);
                 }
             }

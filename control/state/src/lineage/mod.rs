@@ -21,7 +21,7 @@ pub use table::LINEAGE_RECORDS_MAX;
 pub(crate) use table::{Record, Records};
 
 use crate::{Effect, Reply, State, WrittenFile};
-use citius_wire::{Failure, FileKey, LineageId, LineageSpec, NamespacePath, RunReport, Status, WriteType};
+use citius_wire::{Failure, FileKey, LineageId, LineageSpec, NamespacePath, RunReport, SharedLimit, Status, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
 use table::{is_in_run_directory, overlap};
@@ -64,7 +64,10 @@ impl State {
                 self.checkpoint(*id, now_ms);
                 self.lineage.remove(*id);
             }
-            LineageChange::Recompute(id) => self.request_recovery(*id)?,
+            LineageChange::Recompute(id) => {
+                self.check_share(SharedLimit::Jobs, 1)?;
+                self.request_recovery(*id)?;
+            }
             LineageChange::Report(id, run, report) => self.report_run(*id, *run, report, now_ms, effects)?,
             LineageChange::Advance { wanted, checkpoints } => {
                 for id in wanted {
@@ -80,8 +83,10 @@ impl State {
     }
 
     fn add_record(&mut self, spec: LineageSpec) -> Result<LineageId, Failure> {
+        self.check_share(SharedLimit::LineageRecords, 1)?;
+        self.check_share(SharedLimit::Jobs, 1)?;
         if self.lineage.by_id.len() >= LINEAGE_RECORDS_MAX {
-            let idle = self.lineage.iter().find(|it| it.files.is_empty() && !it.is_wanted && it.job.is_none());
+            let idle = self.lineage.iter().find(|record| record.is_idle());
             let Some(id) = idle.map(|record| record.id) else {
                 let text = format!(
                     "{LINEAGE_RECORDS_MAX} lineage records are running or have unpersisted outputs, which is the limit: \

@@ -38,6 +38,11 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Whether a new record may take its place.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.files.is_empty() && !self.is_wanted && self.job.is_none()
+    }
+
     /// Its approximate size in a message, without its files.
     pub(super) fn message_bytes(&self) -> usize {
         const FIXED_BYTES: usize = 16 << 10;

@@ -12,7 +12,9 @@ use super::State;
 use super::command::{Caller, Effect, Reply};
 use super::cow::CowMap;
 use super::entries::{EntryLoader, Field, PropertyEntry};
-use citius_wire::{AccessKey, Failure, FileKey, ObjectChange, Part, Properties, Status, Upload, WriteTerms};
+use citius_wire::{
+    AccessKey, Account, Failure, FileKey, ObjectChange, Part, Properties, SharedLimit, Status, Upload, WriteTerms,
+};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +38,17 @@ pub(super) struct Objects {
     parts: Table<Part>,
     /// By name.
     keys: BTreeMap<String, AccessKey>,
+    /// By the ids of the uploads of users, until they are forgotten.
+    pub(super) charges: BTreeMap<[u8; 16], Charge>,
+}
+
+/// The cost of an upload to its user.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Charge {
+    pub(super) account: Account,
+    /// Its memory, with that of its parts.
+    pub(super) bytes: u64,
+    pub(super) is_open: bool,
 }
 
 /// An entry of a table, in a snapshot.
@@ -165,7 +178,7 @@ impl Objects {
 impl State {
     /// The memory of properties, terms, uploads and parts.
     pub(super) fn object_bytes(&self) -> usize {
-        self.objects.bytes() + self.entries.indexes().property_bytes
+        self.objects.bytes() + self.entries.indexes().property_bytes()
     }
 
     /// Checks that an entry with these properties may be added.
@@ -176,6 +189,7 @@ impl State {
             );
             return Err(Failure::new(Status::InvalidArgument, text));
         }
+        self.check_share(SharedLimit::MetadataBytes, weight("", properties))?;
         if self.object_bytes() + properties.bytes() > BYTES_MAX {
             let text = format!(
                 "the masters hold {BYTES_MAX} bytes of metadata, tags and uploads, which is the limit: delete objects"
@@ -199,6 +213,7 @@ impl State {
             ObjectChange::AddPart(name, part) => self.add_part(name, part, now_ms)?,
             ObjectChange::AbortUpload(name) => self.abort_upload(name, now_ms, effects)?,
             ObjectChange::ForgetUpload(name) => self.objects.forget_upload(name),
+            ObjectChange::AddSource(name, source) => self.add_source(name, source)?,
             ObjectChange::AddKey(key) => self.objects.add_key(key)?,
             ObjectChange::RemoveKey(name) => self.objects.remove_key(name)?,
         }
@@ -206,6 +221,7 @@ impl State {
     }
 
     pub(super) fn validate_objects(&self) {
+        assert_eq!(self.objects.charges, self.charges_of_uploads());
         assert_eq!(self.objects.bytes(), self.objects.records().map(|record| record.bytes()).sum::<usize>());
         let mut written = self.objects.terms.entries.iter().map(|(key, _)| self.file(FileKey::from_hex(key)?));
         assert!(written.all(|file| file.is_some_and(|file| !file.is_complete())), "terms end with their write");

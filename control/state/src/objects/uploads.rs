@@ -1,22 +1,26 @@
 //! Multipart uploads. An upload is completed in the step that publishes its file, and is remembered for a while, so that a client
 //! which has missed the answer can repeat the completion.
 
-use super::{Objects, Weighed};
+use super::{Charge, Objects, Weighed, weight};
 use crate::State;
 use crate::command::Effect;
 use crate::files::{AbortReason, WrittenFile};
 use citius_wire::{
-    Failure, NamespacePath, PART_NUMBER_MAX, Part, Properties, Status, UPLOADS_LISTED_MAX, Upload, UploadId,
-    UploadName, UploadPhase,
+    Account, Failure, NamespacePath, PART_NUMBER_MAX, Part, Permissions, Properties, SharedLimit, Status,
+    UPLOADS_LISTED_MAX, Upload, UploadId, UploadName, UploadPhase,
 };
+use std::collections::BTreeMap;
 
 /// How long an upload is remembered after its end.
 const ENDED_MS_MAX: u64 = 15 * 60_000;
 const CHECKSUM_BYTES_MAX: usize = 64;
+/// With more sources than this, or with one of more bytes, only its owner can read the file of an upload.
+const SOURCES_MAX: usize = 4;
+const SOURCE_BYTES_MAX: usize = 5 << 10;
 
 impl Weighed for Upload {
     fn bytes(&self) -> usize {
-        self.name.path.len() + self.directory.len() + self.properties.bytes()
+        self.name.path.len() + self.directory.len() + self.properties.bytes() + self.sources.len() * SOURCE_BYTES_MAX
     }
 }
 
@@ -32,7 +36,10 @@ fn key_of(name: &UploadName) -> String {
 }
 
 fn listed<'a>(uploads: impl Iterator<Item = &'a Upload>) -> Vec<Upload> {
-    uploads.take(UPLOADS_LISTED_MAX).map(|upload| Upload { properties: Vec::new(), ..upload.clone() }).collect()
+    uploads
+        .take(UPLOADS_LISTED_MAX)
+        .map(|upload| Upload { properties: Vec::new(), sources: Vec::new(), ..upload.clone() })
+        .collect()
 }
 
 impl Objects {
@@ -47,14 +54,18 @@ impl Objects {
         let Some(mut upload) = self.uploads.remove(&key_of(name)) else { return };
         if phase != UploadPhase::Open {
             upload.properties = Vec::new();
+            upload.sources = Vec::new();
+            if let Some(charge) = self.charges.get_mut(&name.id.0) {
+                *charge = Charge { bytes: weight(&key_of(name), &upload) as u64, is_open: false, ..*charge };
+            }
             self.parts.remove_tree(&name.id.to_string());
         }
         self.uploads.insert(key_of(name), Upload { phase, changed_ms: now_ms, ..upload });
     }
 
     pub(super) fn forget_upload(&mut self, name: &UploadName) {
-        if self.check_open(name).is_err() {
-            self.uploads.remove(&key_of(name));
+        if self.check_open(name).is_err() && self.uploads.remove(&key_of(name)).is_some() {
+            self.charges.remove(&name.id.0);
         }
     }
 }
@@ -116,9 +127,43 @@ impl State {
         }
         self.objects.check_open(name)?;
         self.check_room_for_properties(&Vec::new())?;
-        self.objects.parts.insert(format!("{}/{:05}", name.id, part.number), part.clone());
+        let key = format!("{}/{:05}", name.id, part.number);
+        if let Some(Charge { bytes, .. }) = self.objects.charges.get_mut(&name.id.0) {
+            *bytes += weight("", part) as u64;
+            *bytes -= self.objects.parts.entries.get(&key).map_or(0, |replaced| weight("", replaced)) as u64;
+        }
+        self.objects.parts.insert(key, part.clone());
         self.objects.set_phase(name, UploadPhase::Open, now_ms);
         Ok(())
+    }
+
+    pub(super) fn add_source(&mut self, name: &UploadName, source: &Permissions) -> Result<(), Failure> {
+        self.objects.check_open(name)?;
+        let mut upload = self.objects.uploads.remove(&key_of(name)).expect("it is open");
+        if !upload.sources.contains(source) {
+            upload.sources.push(source.clone());
+        }
+        let names = source.owner.iter().chain(&source.group).map(String::len);
+        let bytes: usize = names.chain([&source.access, &source.default].map(|acl| acl.to_string().len())).sum();
+        if upload.sources.len() > SOURCES_MAX || bytes > SOURCE_BYTES_MAX {
+            upload.sources = vec![Permissions::closed()];
+        }
+        self.objects.uploads.insert(key_of(name), upload);
+        self.objects.charges.extend(self.charge_of(name));
+        Ok(())
+    }
+
+    /// The value of [`Objects::charges`], which a snapshot does not store.
+    pub(crate) fn charges_of_uploads(&self) -> BTreeMap<[u8; 16], Charge> {
+        self.objects.uploads.entries.iter().filter_map(|(_, upload)| self.charge_of(&upload.name)).collect()
+    }
+
+    pub(crate) fn charge_of(&self, name: &UploadName) -> Option<([u8; 16], Charge)> {
+        let account = Account::of(self.upload_owner(name)?);
+        let upload = self.upload(name)?;
+        let bytes =
+            weight(&key_of(name), upload) + self.parts_of(name).iter().map(|part| weight("", part)).sum::<usize>();
+        Some((name.id.0, Charge { account, bytes: bytes as u64, is_open: upload.phase == UploadPhase::Open }))
     }
 
     pub(crate) fn begin_upload(
@@ -131,6 +176,7 @@ impl State {
         let mount = self.resolve(&path)?.mount;
         self.find_writable(&path, mount.id)?;
         self.check_room_for_properties(properties)?;
+        self.check_share(SharedLimit::Uploads, 1)?;
         if path.as_str() != name.path || self.upload(name).is_some() {
             return Err(Failure::new(Status::InvalidArgument, "an upload needs a normalized path and a new id"));
         }
@@ -141,6 +187,7 @@ impl State {
             began_ms: self.time_of_day_ms(now_ms),
             changed_ms: now_ms,
             phase: UploadPhase::Open,
+            sources: Vec::new(),
         };
         self.objects.uploads.insert(key_of(name), upload);
         Ok(())

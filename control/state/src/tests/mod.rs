@@ -85,7 +85,7 @@ fn init() -> Change {
 }
 
 fn mount_add(path: &str) -> Change {
-    Change::MountAdd { path: path.to_owned(), spec: spec("s3://bucket") }
+    Change::MountAdd { path: path.to_owned(), spec: spec("s3://bucket"), permissions: None }
 }
 
 fn mount_set(path: &str, region: &str) -> Change {

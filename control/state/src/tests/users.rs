@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::AccessChange;
-use citius_wire::{Acl, JobKind, JobSpec, Permissions, READ, TokenId, TokenInfo, User, UserRole};
+use citius_wire::{
+    Account, Acl, JobKind, JobSpec, ObjectChange, Part, Permissions, READ, SharedLimit, TokenId, TokenInfo, Ttl,
+    TtlAction, UploadId, UploadName, User, UserRole,
+};
 
 fn token(number: u8, expires_ms: Option<u64>) -> Change {
     AccessChange::IssueToken(TokenInfo {
@@ -50,4 +53,66 @@ fn users_and_tokens_are_limited_and_expired_tokens_make_room() {
     assert_eq!(added[3..], [None, Some(Status::NoSpace), Some(Status::AlreadyExists)]);
     assert_eq!([1, 2, 3, 4, 5].map(|number| status(token(number, Some(10)), 9))[3..], [None, Some(Status::NoSpace)]);
     assert_eq!(status(token(5, None), 10), None);
+}
+
+/// The clients of two users who may each have one intent.
+fn with_two_users(format: u32) -> (Fixture, [ClientId; 2]) {
+    let mut fixture = Fixture::new();
+    fixture.done(Change::SetLogFormat(format));
+    let clients = ["ada", "bo"].map(|name| {
+        let user = User { limits: vec![("name-changes".into(), 1)], ..User::new(name, UserRole::Writer) };
+        fixture.done(AccessChange::AddUser(user).into());
+        ALICE.in_account(Account::of(name))
+    });
+    (fixture, clients)
+}
+
+/// Until all masters know shares, nobody is refused: an older one would go on, and get another state.
+#[test]
+fn intents_are_shared() {
+    for (format, refusal) in [(crate::SHARES_FORMAT, Some(Status::Busy)), (crate::SHARES_FORMAT - 1, None)] {
+        let (mut fixture, [ada, bo]) = with_two_users(format);
+        let results = [(ada, "/a"), (ada, "/b"), (bo, "/c"), (ALICE, "/d")]
+            .map(|(client, path)| fixture.by(client, mkdir(path, false)).err().map(|failure| failure.status));
+        assert_eq!(results, [None, refusal, None, None]);
+    }
+}
+
+#[test]
+fn charges_survive_a_rename_and_a_snapshot_and_end_with_their_files() {
+    let (mut fixture, [ada, _]) = with_two_users(crate::SHARES_FORMAT);
+    let upload = UploadName { path: "/u".into(), id: UploadId([1; 16]) };
+    let part = Part { number: 1, attempt: upload.id, length: 1, digest: [0; 8], modified_ms: 0, checksum: Vec::new() };
+    for change in [
+        Change::Create(create(key(1), "/d/f", WriteType::MustCache)),
+        Change::Complete { file: key(1), length: 7, attributes: None },
+        chmod("/d/f", 0o600),
+        pin("/d/f", true),
+        crate::JobChange::SetTtl("/d/f".into(), Some(Ttl { duration_ms: 9, action: TtlAction::Free })).into(),
+        AccessChange::BeginUpload("ada".into(), upload.clone(), Vec::new()).into(),
+        Change::Object(ObjectChange::AddPart(upload.clone(), part).into()),
+    ] {
+        fixture.by(ada, change).unwrap();
+    }
+    fixture
+        .by(
+            BOB,
+            Change::Create(create(key(2), &format!("/.citius-upload-{0}-{0}", upload.id), WriteType::AsyncThrough)),
+        )
+        .unwrap();
+    let (intent, _) = fixture.begun(rename("/d", "/e", false));
+    fixture.finish(intent, Ok(()));
+    fixture.restart();
+    let used = |state: &State| {
+        use SharedLimit::*;
+        [MustCacheBytes, UnpersistedFiles, Writes, Attributes, Pins, Ttls, Uploads]
+            .map(|limit| state.usage(limit).unwrap().1.of(ada.account()))
+    };
+    assert_eq!(used(&fixture.state), [7, 2, 1, 1, 1, 1, 1]);
+    let (intent, _) = fixture.begun(delete("/e", true));
+    fixture.finish(intent, Ok(()));
+    fixture.done(Change::Object(ObjectChange::AbortUpload(upload).into()));
+    assert_eq!(used(&fixture.state), [0, 1, 1, 0, 0, 0, 0]);
+    let (_, metadata) = fixture.state.usage(SharedLimit::MetadataBytes).unwrap();
+    assert_eq!(metadata.of(ada.account()), metadata.total(), "an ended upload is remembered at its user's expense");
 }

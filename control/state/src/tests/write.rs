@@ -46,7 +46,11 @@ fn invalid_creates_are_refused() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/d/f");
     fixture.done(Change::Create(create(key(2), "/busy", WriteType::MustCache)));
-    fixture.done(Change::MountAdd { path: "/ro".to_owned(), spec: MountSpec { read_only: true, ..spec("s3://b") } });
+    fixture.done(Change::MountAdd {
+        path: "/ro".to_owned(),
+        spec: MountSpec { read_only: true, ..spec("s3://b") },
+        permissions: None,
+    });
     let base = |path: &str| create(key(9), path, WriteType::MustCache);
     let token_too_long = vec![0; TOKEN_BYTES_MAX + 1];
     for (create, status) in [

@@ -44,7 +44,7 @@ export function changeUser(user) {
     title: `Change ${user.name}`,
     action: "Save",
     body: html`<${UserFields} user=${user} />`,
-    submit: (fields) => put("/users", userOf({ ...fields, name: user.name })),
+    submit: (fields) => put("/users", { ...userOf({ ...fields, name: user.name }), limits: user.limits }),
   });
 }
 

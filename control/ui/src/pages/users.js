@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { Badge, Button, Empty, IconButton, PageHeader, Pending, Time } from "../components/elements.js";
 import { Table } from "../components/table.js";
-import { NONE, plural, visible } from "../format.js";
+import { NONE, bytes, count, plural, visible } from "../format.js";
 import { hasRole, useRole, useUser } from "../identity.js";
 import { useLiveQuery } from "../store.js";
 import { html } from "../vendor/preact.js";
@@ -58,6 +58,32 @@ const TOKEN_COLUMNS = [
   },
 ];
 
+const amount = (value, use) => (use.limit.endsWith("-bytes") ? bytes(value) : count(value));
+
+const USAGE_COLUMNS = [
+  {
+    title: "Limit",
+    value: (use) => use.limit,
+    show: (name, use) => html`<code>${name}</code><small>${use.description}</small>`,
+  },
+  { title: "Held by", value: (use) => use.user },
+  { title: "Used", class: "number", value: (use) => use.used, show: amount },
+  { title: "Allowed", class: "number", value: (use) => use.allowance, show: amount },
+  { title: "Size", class: "number", value: (use) => use.size, show: amount },
+];
+
+// Administrators see the largest users of each limit.
+function Usage() {
+  const { name } = useUser();
+  const user = useRole("administrator") ? undefined : name;
+  const { data } = useLiveQuery(
+    async (signal) => (name ? get("/usage", user ? { user } : {}, signal) : []),
+    [name, user],
+  );
+  const rows = data?.filter((use) => use.used > 0) ?? [];
+  return rows.length > 0 && html`<${Table} title="Shared limits" columns=${USAGE_COLUMNS} rows=${rows} />`;
+}
+
 const NO_TOKENS = html`<${Empty} icon="KeyRound" title="No tokens yet">An administrator makes them for each user.<//>`;
 
 function List({ route, noun, ...table }) {
@@ -82,4 +108,5 @@ function OwnUser() {
 
 export const Users = () => html`
   <${useRole("administrator") ? AllUsers : OwnUser} />
-  <${List} route="/tokens" noun="token" columns=${TOKEN_COLUMNS} empty=${NO_TOKENS} />`;
+  <${List} route="/tokens" noun="token" columns=${TOKEN_COLUMNS} empty=${NO_TOKENS} />
+  <${Usage} />`;

@@ -5,6 +5,7 @@ use super::buffer::{Buffer, is_aligned};
 use super::folder::{DiskError, Folder};
 use crate::block_format::Footer;
 use crate::index::{sectors_of, verify_sectors};
+use citius_understore::DiskClaim;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, FileKey};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -115,6 +116,7 @@ impl<'a> FileWriter<'a> {
     /// Verifies and writes bytes that the file does not have yet. Only the last sector of a block is copied, and a packed block that is not aligned.
     pub(super) fn write(&mut self, offset: u32, bytes: &[u8], crcs: &[u32]) -> Result<(), DiskError> {
         verify(bytes, crcs)?;
+        let _claim = DiskClaim::take(&self.file, bytes.len() as u64)?;
         let (sectors, tail) = bytes.split_at(bytes.len() / SECTOR_BYTES * SECTOR_BYTES);
         if !sectors.is_empty() {
             let copy = (!is_aligned(sectors)).then(|| Buffer::padded(sectors));

@@ -35,7 +35,7 @@ pub(crate) enum DiskError {
 impl From<io::Error> for DiskError {
     fn from(error: io::Error) -> Self {
         match error.raw_os_error() {
-            Some(libc::ENOSPC | libc::EDQUOT) => Self::Full,
+            _ if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Self::Full,
             Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EAGAIN | libc::EINTR | libc::ECANCELED) | None => {
                 Self::Busy(error)
             }

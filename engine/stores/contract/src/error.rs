@@ -288,6 +288,14 @@ pub enum Error {
         /// The path.
         path: String,
     },
+    /// The disk of a folder has only its reserve left; see [`DiskClaim`](crate::DiskClaim).
+    #[error("{path}: {reason}")]
+    DiskReserved {
+        /// The path.
+        path: String,
+        /// The reserve, the use of the disk, and what to do.
+        reason: String,
+    },
     /// The file is larger than the store allows.
     #[error(
         "{path}: is too large: this under-store stores at most {bytes_max} bytes per file; split the file, or write it to another mount"
@@ -460,7 +468,7 @@ impl Error {
             Self::Conflict { .. } => Status::Conflict,
             Self::Expired { .. } | Self::StagedLost { .. } => Status::Aborted,
             Self::ReadOnly { .. } => Status::ReadOnly,
-            Self::NoSpace { .. } => Status::NoSpace,
+            Self::NoSpace { .. } | Self::DiskReserved { .. } => Status::NoSpace,
             Self::Busy { .. } => Status::Busy,
             Self::TimedOut { .. } | Self::Unresponsive { .. } => Status::TimedOut,
             Self::Unreachable { .. } | Self::Throttled { .. } | Self::Cancelled { .. } => Status::Unavailable,

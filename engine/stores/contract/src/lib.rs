@@ -19,6 +19,7 @@
 //! | `registry.rs` | [`Registry`]: opens the store of a URI |
 //! | `alias.rs`, `spelling.rs` | other programs' names for options; suggestions for misspelt names |
 //! | `local/` | `file:`, a folder |
+//! | `disk_claim.rs` | [`DiskClaim`]: folders, journals and tiers leave room for the log of a master |
 //! | `mounted.rs` | `nfs://`, `glusterfs://`, `cephfs://`: finds the folder where this machine has mounted them |
 //! | `read_only.rs` | wraps a store and refuses changes |
 //! | `bridge.rs` | [`Bridge`]: fetches for threads that must not block |
@@ -34,6 +35,7 @@ pub mod alias;
 mod bridge;
 mod bucket;
 mod diagnose;
+mod disk_claim;
 mod error;
 mod fence;
 mod local;
@@ -57,6 +59,7 @@ pub use bucket::{
 };
 pub use citius_wire::{AttributeChange, Attributes, SUCCESS_MARKER, Secret, Status};
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
+pub use disk_claim::DiskClaim;
 pub use error::{Advice, Error, Result, Source};
 pub use fence::{Fence, Lease, catch_up_time, report_progress};
 pub use local::{CallTimeouts, Folder, LocalDirectory, LocalStore, LocalVersion, Stability};

@@ -4,7 +4,8 @@
 //! only when the old credentials have expired.
 //!
 //! Each kind of credentials has a [`CredentialSource`]. `credentials.rs` has the one for the tokens of Google and
-//! Azure; citius-object-stores has those for Alibaba (`s3/ram.rs`), Amazon (`s3/role.rs`) and Swift (`swift/login.rs`).
+//! Azure; citius-object-stores has those for Alibaba (`s3/alibaba_role.rs`), Amazon (`s3/aws_keys/`) and Swift
+//! (`swift/login.rs`).
 
 use std::{fmt, sync::Arc, time::Duration};
 

@@ -53,5 +53,5 @@ fn options(pairs: &[(&str, &str)]) -> std::collections::BTreeMap<String, citius_
 /// Request signatures, for test servers that check them.
 pub mod signature {
     pub use crate::azure::SharedKey;
-    pub use crate::s3::v4::{AWS4, AccessKeys, GOOG4, OSS4, Scheme, Scope};
+    pub use crate::s3::v4::{AWS4, AccessKeys, GOOG4, OSS4, Scheme, Scope, aws4};
 }

@@ -430,8 +430,15 @@ fn view() -> ClusterView {
         read_only: true,
         generation: 4,
     };
-    let rules = vec![CacheRule { mount: MountId(1), path: "a b".into(), is_pinned: true, quota_bytes: Some(1 << 40) }];
-    ClusterView { version: 5, ring: ring(), mounts: vec![mount], keys: vec![key(), MacKey([1; 32])], rules }
+    let rules = vec![CacheRule {
+        mount: MountId(1),
+        path: "a b".into(),
+        is_pinned: true,
+        quota_bytes: Some(1 << 40),
+        pinned_by: None,
+    }];
+    let keys = vec![key(), MacKey([1; 32])];
+    ClusterView { version: 5, ring: ring(), mounts: vec![mount], keys, rules, exceptional_users: Vec::new() }
 }
 
 fn cache_usage() -> CacheUsage {
@@ -484,6 +491,7 @@ fn mount_info() -> MountInfo {
         traffic: Box::new(traffic()),
         attributed_paths: 0,
         holds_back: false,
+        inherits_permissions: false,
     }
 }
 
@@ -619,6 +627,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             options: vec![("aws_region".into(), "x".into())],
             read_only: false,
             sync_interval_ms: Some(-1),
+            permissions: None,
         },
         Operation::MountRemove { path: "/data".into() },
         Operation::MountList,

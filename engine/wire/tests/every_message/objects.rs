@@ -59,8 +59,15 @@ pub(super) fn samples(s: &mut Samples) {
     let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
     s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
     let phase = UploadPhase::Completed(version, [3; 16]);
-    let upload =
-        Upload { name: name(), directory: "/".into(), properties: properties(), began_ms: 1, changed_ms: 2, phase };
+    let upload = Upload {
+        name: name(),
+        directory: "/".into(),
+        properties: properties(),
+        began_ms: 1,
+        changed_ms: 2,
+        phase,
+        sources: Vec::new(),
+    };
     let outcomes = [
         ObjectOutcome::Properties(properties()),
         ObjectOutcome::Upload(upload.clone(), vec![part]),

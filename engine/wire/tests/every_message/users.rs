@@ -13,8 +13,30 @@ pub(super) fn samples(s: &mut Samples) {
     s.ask("hello.sign_in", &Hello { login, target: Target::SignIn, ..hello() }, &[]);
     s.ask("sign_in", &SignIn::IdToken("a.b.c".into()), &[]);
     s.ask("sign_in.account", &SignIn::Account { name: "ada".into(), host: "node1".into() }, &[]);
+    shares(s);
     s.ask("sign_in.rejected", &SignIn::Rejected, &[]);
     s.answer::<SignIn>("sign_in", Ok(SignedIn { token: "digits".into(), lifetime_ms: 7, masters: "m:1".into() }), &[]);
+}
+
+fn shares(s: &mut Samples) {
+    let upload = UploadName { path: "/a".into(), id: UploadId([3; 16]) };
+    let operations = vec![
+        AccessOperation::Usage(Some("ada".into())).into(),
+        AccessOperation::CheckNames("/a".into(), vec![AclTag::User("bo".into())]).into(),
+        AccessOperation::SetUser(User { limits: vec![("jobs".into(), 7)], ..User::new("ada", UserRole::Writer) })
+            .into(),
+        Operation::Object(
+            ObjectOperation::Change(ObjectChange::AddSource(upload, Permissions::closed().into())).into(),
+        ),
+    ];
+    s.ask("batch.shares", &Batch { first: Serial(1), operations }, &[]);
+    let uses = vec![LimitUse { user: "ada".into(), limit: "jobs".into(), used: 1, allowance: 2, size: 3 }];
+    s.answer::<Batch>(
+        "batch.shares",
+        Ok(BatchReply { results: vec![Ok(Outcome::Access(AccessOutcome::Usage(uses).into()))] }),
+        &[],
+    );
+    s.ask("sign_in.unreported", &SignIn::Unreported(7), &[]);
 }
 
 fn login() -> Login {

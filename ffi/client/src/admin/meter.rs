@@ -3,7 +3,7 @@
 use crate::client::AsyncClient;
 use crate::mapped::mapping::Touch;
 use crate::mapped::view::ReadBytes;
-use citius_wire::{Interface, InterfaceTraffic, Operation};
+use citius_wire::{Interface, InterfaceTraffic, Operation, Usage};
 use core::time::Duration;
 use parking_lot::Mutex;
 
@@ -47,6 +47,11 @@ impl TrafficMeter {
         self.0.lock().written_bytes += bytes as u64;
     }
 
+    /// Lets the next report tell who holds the turns of an endpoint, of which there are `size`.
+    pub fn note_turns(&self, size: u64, usage: &Usage) {
+        self.0.lock().turns = Some((size, usage.users().collect()));
+    }
+
     /// Reports once. The counts are lost if no leader answers, as they are when it changes.
     pub async fn report(&self, client: &AsyncClient) {
         let growth = {
@@ -61,8 +66,14 @@ impl TrafficMeter {
 
     /// Reports every second, and never returns.
     pub async fn keep_reporting(&self, client: &AsyncClient) {
+        self.keep_reporting_after(client, || ()).await
+    }
+
+    /// The same, and calls `prepare` before each report.
+    pub async fn keep_reporting_after(&self, client: &AsyncClient, prepare: impl Fn()) {
         loop {
             client.config().runtime.sleep(REPORT_INTERVAL).await;
+            prepare();
             self.report(client).await;
         }
     }

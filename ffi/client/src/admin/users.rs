@@ -3,7 +3,9 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::namespace::parse_path;
-use citius_wire::{AccessOperation, AccessOutcome, AclChange, Outcome, Permissions, Token, TokenId, TokenInfo, User};
+use citius_wire::{
+    AccessOperation, AccessOutcome, AclChange, AclTag, LimitUse, Outcome, Permissions, Token, TokenId, TokenInfo, User,
+};
 use core::time::Duration;
 
 impl AsyncClient {
@@ -96,7 +98,7 @@ impl AsyncClient {
         self.operate_access(AccessOperation::RevokeToken(id)).await.map(drop)
     }
 
-    /// The owner, group and ACLs that are in force at a path, which may be those of its mount.
+    /// The owner, group and ACLs that are in force at a path, which may be inherited.
     ///
     /// # Errors
     /// `NotFound`; `PermissionDenied` if the caller cannot reach it.
@@ -113,6 +115,26 @@ impl AsyncClient {
     /// `NotFound`; `PermissionDenied` unless the caller owns it; as [`Permissions::change`].
     pub async fn change_acl(&self, path: &str, change: AclChange) -> Result<(), Error> {
         self.operate_access(AccessOperation::ChangeAcl(parse_path(path)?.into_string(), change)).await.map(drop)
+    }
+
+    /// The use that a user makes of each shared limit; without a name, that of the largest users of each. Superusers
+    /// have no shares.
+    ///
+    /// # Errors
+    /// `NotFound`; `PermissionDenied` if it concerns others, and the caller is no administrator.
+    pub async fn limit_uses(&self, user: Option<&str>) -> Result<Vec<LimitUse>, Error> {
+        match self.operate_access(AccessOperation::Usage(user.map(str::to_owned))).await? {
+            Some(AccessOutcome::Usage(uses)) => Ok(uses),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Checks users and groups that a person has typed, before they get rights on a path.
+    ///
+    /// # Errors
+    /// `NotFound` if the cluster has users, and one of the names means none of them.
+    pub async fn check_names(&self, path: &str, names: Vec<AclTag>) -> Result<(), Error> {
+        self.operate_access(AccessOperation::CheckNames(parse_path(path)?.into_string(), names)).await.map(drop)
     }
 
     async fn operate_access(&self, operation: AccessOperation) -> Result<Option<AccessOutcome>, Error> {

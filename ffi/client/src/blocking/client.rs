@@ -91,7 +91,10 @@ impl Client {
         async fn lineage_remove(id: LineageId) -> ();
         async fn lineage_report(id: LineageId, run: u32, report: RunReport) -> ();
 
+        async fn extended_attributes(path: &str) -> Vec<(String, Vec<u8>)>;
         async fn whoami() -> crate::User;
+        async fn limit_uses(user: Option<&str>) -> Vec<crate::LimitUse>;
+        async fn check_names(path: &str, names: Vec<crate::AclTag>) -> ();
         async fn users() -> Vec<crate::User>;
         async fn add_user(user: crate::User) -> ();
         async fn set_user(user: crate::User) -> ();

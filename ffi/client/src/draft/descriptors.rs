@@ -14,6 +14,11 @@ impl Draft {
         Self::new(file, CreateOptions { write_type, ..CreateOptions::default() }, space, Owner::Mount(holder))
     }
 
+    /// Counts the draft against the share of another user from now on.
+    pub fn switch_space(&mut self, space: SpoolSpace) {
+        self.spool.switch_space(space);
+    }
+
     /// Creates a file that must not exist. No other client can create it, whatever fails before it is published.
     pub async fn create_exclusively(&mut self) -> Result<(), Error> {
         self.take_path(false).await

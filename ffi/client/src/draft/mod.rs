@@ -19,6 +19,7 @@
 //! | `descriptors` | the further calls that a mount needs for POSIX descriptors |
 //! | `write_back` | a new file that is published after its close |
 //! | `spool`, `spool_file`, `saved` | the written bytes; their file; a draft as the next process finds it |
+//! | `spool_usage` | the shares of users and volumes in a spool |
 //!
 //! Invariants:
 //! - After a change has failed or was cancelled, nothing is published.
@@ -38,6 +39,7 @@ mod publishing;
 mod saved;
 mod spool;
 mod spool_file;
+mod spool_usage;
 mod state;
 mod streaming;
 mod tracked;
@@ -293,7 +295,7 @@ impl Draft {
             let mut chunk = vec![0; (appended.end - offset).min(CHUNK_BYTES) as usize];
             let target = self.state.kept() + (offset - appended.start);
             let moved =
-                old_spool.overlay(offset, &mut chunk).and_then(|()| self.spool.write(target, &chunk, Need::OnlyCopy));
+                old_spool.overlay(offset, &mut chunk).and_then(|()| self.spool.write(target, &chunk, Need::Moved));
             // Another attempt would publish the file without the rest.
             moved.map_err(|error| self.fail(error))?;
         }

@@ -1,9 +1,11 @@
 //! The bytes of a draft that differ from its published version: a sparse file, in memory while it is short and not saved.
 
-use super::spool_file::{DraftFolder, Loaded, SpoolFile};
+use super::spool_file::{DraftFolder, Loaded, SpoolFile, descriptors_max};
+use super::spool_usage::{Holder, Usage};
 use crate::{Error, Status};
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use parking_lot::Mutex;
 use rangemap::RangeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,18 +21,26 @@ const MEMORY_BYTES_MAX: u64 = 128 << 20;
 pub struct SpoolSpace {
     shared: Arc<Space>,
     saved: Option<Arc<DraftFolder>>,
+    holder: Holder,
 }
 
 struct Space {
     folder: PathBuf,
     bytes_max: u64,
-    bytes: AtomicU64,
+    bytes: Mutex<Usage>,
+    /// The spools with a file, each of which takes a descriptor.
+    files: Mutex<Usage>,
+    /// Memory needs no shares, because a spool that gets none uses a file.
     memory_bytes: AtomicU64,
 }
 
 impl Space {
-    fn spare_bytes_max(&self) -> u64 {
-        self.bytes_max / 4 * 3
+    fn bytes_max_for(&self, need: Need) -> u64 {
+        match need {
+            Need::OnlyCopy => self.bytes_max,
+            Need::SpareCopy => self.bytes_max / 4 * 3,
+            Need::Moved => u64::MAX,
+        }
     }
 }
 
@@ -41,6 +51,8 @@ pub(super) enum Need {
     OnlyCopy,
     /// They can be streamed to the cluster instead. Such bytes leave a quarter of the space to the others.
     SpareCopy,
+    /// They had room at another offset, and keep it even if the share of their holder has shrunk since.
+    Moved,
 }
 
 impl SpoolSpace {
@@ -48,7 +60,9 @@ impl SpoolSpace {
     pub fn new(folder: PathBuf, bytes_max: Option<u64>) -> Self {
         let half_of_free = || rustix::fs::statvfs(&folder).map_or(0, |space| space.f_bavail * space.f_frsize / 2);
         let bytes_max = bytes_max.unwrap_or_else(half_of_free);
-        Self { shared: Arc::new(Space { folder, bytes_max, bytes: 0.into(), memory_bytes: 0.into() }), saved: None }
+        let space =
+            Space { folder, bytes_max, bytes: Mutex::default(), files: Mutex::default(), memory_bytes: 0.into() };
+        Self { shared: Arc::new(space), saved: None, holder: Holder::Administrator }
     }
 
     /// Space in the folder that `TMPDIR` names.
@@ -67,12 +81,24 @@ impl SpoolSpace {
     /// If the folder is missing and cannot be created, or belongs to another user.
     pub fn saving_in(&self, folder: &Path) -> io::Result<Self> {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.display()));
-        Ok(Self { shared: Arc::clone(&self.shared), saved: Some(Arc::new(DraftFolder::open(folder).map_err(named)?)) })
+        Ok(Self { saved: Some(Arc::new(DraftFolder::open(folder).map_err(named)?)), ..self.clone() })
+    }
+
+    /// The share of one user of a mount. Root has all the room of the mount.
+    #[must_use]
+    pub fn for_user(&self, uid: u32) -> Self {
+        if uid == 0 { self.clone() } else { Self { holder: Holder::User(uid), ..self.clone() } }
+    }
+
+    /// The share of one volume of a node. All mounts of the same path have it in common.
+    #[must_use]
+    pub fn for_volume(&self, path: &str) -> Self {
+        Self { holder: Holder::Volume(path.into()), ..self.clone() }
     }
 
     /// Whether a draft could keep a spare copy of this many further bytes.
     pub fn has_spare_room(&self, bytes: u64) -> bool {
-        self.shared.bytes.load(Relaxed) + bytes <= self.shared.spare_bytes_max()
+        self.has_room(bytes, Need::SpareCopy)
     }
 
     /// The numbers of the saved drafts.
@@ -83,6 +109,29 @@ impl SpoolSpace {
     /// Removes the file of a saved draft.
     pub fn remove_saved(&self, number: u64) {
         self.saved.iter().for_each(|folder| folder.remove(number));
+    }
+
+    fn has_room(&self, bytes: u64, need: Need) -> bool {
+        self.shared.bytes.lock().has_room(&self.holder, bytes, self.shared.bytes_max_for(need))
+    }
+
+    fn release_bytes(&self, bytes: u64) {
+        self.shared.bytes.lock().remove(&self.holder, bytes);
+    }
+
+    /// Refuses a further file to a user or a volume that has its share of the descriptors.
+    fn check_descriptors(&self) -> io::Result<()> {
+        if self.holder == Holder::Administrator {
+            return Ok(());
+        }
+        let limit = descriptors_max();
+        let files = self.shared.files.lock();
+        if files.has_room(&self.holder, 1, limit) {
+            return Ok(());
+        }
+        let usage = files.describe(&self.holder, limit);
+        let text = format!("it may have {limit} files open ({usage}): close files, or raise `ulimit -n` for the mount");
+        Err(io::Error::new(io::ErrorKind::QuotaExceeded, text))
     }
 }
 
@@ -105,8 +154,17 @@ impl Spool {
     pub(super) fn load(space: &SpoolSpace, number: u64) -> Option<(Self, Vec<u8>)> {
         let Loaded { file, ranges, state } = SpoolFile::load(space.saved.as_ref()?, number).ok()?;
         let bytes = total(&ranges);
-        space.shared.bytes.fetch_add(bytes, Relaxed);
-        Some((Self { space: space.clone(), ranges, bytes, memory: Vec::new(), file: Some(file) }, state))
+        let spool = Self { space: space.clone(), ranges, bytes, memory: Vec::new(), file: Some(file) };
+        spool.count_with(Usage::add);
+        Some((spool, state))
+    }
+
+    /// Moves to another share of the same room, even if that passes its limit.
+    pub(super) fn switch_space(&mut self, space: SpoolSpace) {
+        assert!(Arc::ptr_eq(&self.space.shared, &space.shared), "a spool stays in its folder");
+        self.count_with(Usage::remove);
+        self.space = space;
+        self.count_with(Usage::add);
     }
 
     /// Stores the state of its draft, and returns the number of its file. Once that fails, or without a state, this file is never saved again.
@@ -116,6 +174,7 @@ impl Spool {
             return None;
         };
         if self.file.is_none() {
+            self.space.check_descriptors().ok()?;
             self.move_to(SpoolFile::named(self.space.saved.as_ref()?).ok()?).ok()?;
         }
         self.file.as_mut()?.save(state, self.ranges.last().map_or(0, |range| range.end))
@@ -126,7 +185,7 @@ impl Spool {
     }
 
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        self.space.shared.bytes.load(Relaxed) + bytes <= self.space.shared.bytes_max
+        self.space.has_room(bytes, Need::OnlyCopy)
     }
 
     /// The parts of a range that it lacks.
@@ -148,12 +207,13 @@ impl Spool {
         if range.is_empty() {
             return Ok(());
         }
-        let (added, space) = (self.ranges.gaps(&range).map(|gap| gap.end - gap.start).sum(), &self.space.shared);
-        if !take(&space.bytes, added, if need == Need::OnlyCopy { space.bytes_max } else { space.spare_bytes_max() }) {
+        let added = self.ranges.gaps(&range).map(|gap| gap.end - gap.start).sum();
+        let SpoolSpace { shared, holder, .. } = &self.space;
+        if !shared.bytes.lock().try_add(holder, added, shared.bytes_max_for(need)) {
             return Err(self.full());
         }
-        if let Err(error) = self.store(range.clone(), bytes) {
-            self.space.shared.bytes.fetch_sub(added, Relaxed);
+        if let Err(error) = self.store(range.clone(), bytes, need) {
+            self.space.release_bytes(added);
             return Err(self.failed(&error));
         }
         if let Some(file) = self.file.as_mut().filter(|_| added > 0) {
@@ -185,7 +245,7 @@ impl Spool {
         }
         self.ranges.remove(length..u64::MAX);
         let left = total(&self.ranges);
-        self.space.shared.bytes.fetch_sub(core::mem::replace(&mut self.bytes, left) - left, Relaxed);
+        self.space.release_bytes(core::mem::replace(&mut self.bytes, left) - left);
         self.file.as_mut().map_or(Ok(()), |file| file.truncate(length)).map_err(|error| self.failed(&error))
     }
 
@@ -195,21 +255,30 @@ impl Spool {
 
     /// Becomes empty. The result can still be read, but no longer counts against the limit.
     pub(super) fn take(&mut self) -> Self {
-        self.space.shared.bytes.fetch_sub(core::mem::take(&mut self.bytes), Relaxed);
+        self.space.release_bytes(core::mem::take(&mut self.bytes));
         core::mem::replace(self, Self::new(self.space.clone()))
     }
 
     /// The error for a call that needs more room.
     pub(super) fn full(&self) -> Error {
-        let Space { folder, bytes_max, .. } = &*self.space.shared;
+        let Space { folder, bytes_max, bytes, .. } = &*self.space.shared;
+        let usage = bytes.lock().describe(&self.space.holder, *bytes_max);
         let text = format!(
-            "the file does not fit into the spool of {bytes_max} bytes in {folder:?}, so it can only be written in order: \
-             give the spool more room, by --spool-size and --spool-dir for a mount and by TMPDIR otherwise"
+            "the file does not fit into the spool of {bytes_max} bytes in {folder:?} ({usage}), so it can only be \
+             written in order: give the spool more room, by --spool-size and --spool-dir for a mount and by TMPDIR \
+             otherwise"
         );
         Error::new(Status::NoSpace, text)
     }
 
-    fn store(&mut self, range: Range<u64>, bytes: &[u8]) -> io::Result<()> {
+    /// Adds its bytes and its file to the usage of its holder, or removes them.
+    fn count_with(&self, change: fn(&mut Usage, &Holder, u64)) {
+        let SpoolSpace { shared, holder, .. } = &self.space;
+        change(&mut shared.bytes.lock(), holder, self.bytes);
+        change(&mut shared.files.lock(), holder, self.file.is_some().into());
+    }
+
+    fn store(&mut self, range: Range<u64>, bytes: &[u8], need: Need) -> io::Result<()> {
         if let Some(file) = &self.file {
             return file.write(bytes, range.start);
         }
@@ -218,6 +287,9 @@ impl Spool {
             self.memory.extend_from_slice(&vec![0; growth as usize]);
             self.memory[range.start as usize..range.end as usize].copy_from_slice(bytes);
             return Ok(());
+        }
+        if need != Need::Moved {
+            self.space.check_descriptors()?;
         }
         let named = self.space.saved.as_ref().and_then(|folder| SpoolFile::named(folder).ok());
         let file = named.map_or_else(|| SpoolFile::unnamed(&space.folder), Ok)?;
@@ -228,6 +300,7 @@ impl Spool {
         file.write(&self.memory, 0)?;
         self.ranges.iter().for_each(|range| file.add_range(range.clone()));
         self.space.shared.memory_bytes.fetch_sub(core::mem::take(&mut self.memory).len() as u64, Relaxed);
+        self.space.shared.files.lock().add(&self.space.holder, 1);
         Ok(self.file.insert(file))
     }
 
@@ -240,7 +313,7 @@ impl Spool {
 
 impl Drop for Spool {
     fn drop(&mut self) {
-        self.space.shared.bytes.fetch_sub(self.bytes, Relaxed);
+        self.count_with(Usage::remove);
         self.space.shared.memory_bytes.fetch_sub(self.memory.len() as u64, Relaxed);
     }
 }
@@ -296,7 +369,7 @@ mod tests {
             }
             space.remove_saved(number);
         }
-        assert_eq!((space.saved(), space.shared.bytes.load(Relaxed)), (vec![], 0));
+        assert!(space.saved().is_empty() && space.has_room(space.shared.bytes_max, Need::OnlyCopy));
     }
 
     #[test]
@@ -318,6 +391,26 @@ mod tests {
         assert_eq!(space.saved(), [number]);
         std::fs::write(folder.path().join(number.to_string()), [0xff; 4096]).unwrap();
         assert!(Spool::load(&space, number).is_none());
+    }
+
+    #[test]
+    fn each_user_gets_half_of_what_is_left_and_root_gets_the_reserve() {
+        let space = SpoolSpace::new(std::env::temp_dir(), Some(64));
+        let mut spools = [1, 1, 2, 3, 4, 5, 6, 7, 0].map(|uid| {
+            let mut spool = Spool::new(space.for_user(uid));
+            while spool.write(spool.bytes(), &[1], Need::OnlyCopy).is_ok() {}
+            spool
+        });
+        assert_eq!(spools.each_ref().map(Spool::bytes), [28, 0, 14, 7, 3, 2, 1, 0, 9]);
+
+        // The first user is now beyond its share, and can still overwrite and move its bytes.
+        spools[0].write(0, &[2; 28], Need::OnlyCopy).unwrap();
+        spools[0].clear();
+        spools[0].write(100, &[2; 28], Need::Moved).unwrap();
+        spools[0].switch_space(space.for_user(8));
+        assert!(spools[1].full().to_string().contains("(uid 1 uses 0 and may use 0, uid 8 uses 28, uid 2 uses 14,"));
+        drop(spools);
+        assert!(space.has_room(64, Need::OnlyCopy));
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl SpoolFile {
             logged: 0,
             unlogged: Vec::new(),
         };
-        if getrlimit(Resource::Nofile).current.is_some_and(|limit| file.as_raw_fd() as u64 > limit / 2) {
+        if file.as_raw_fd() as u64 > descriptors_max() {
             return Err(rustix::io::Errno::MFILE.into());
         }
         Ok(Self { file, name: Some(name) })
@@ -204,6 +204,11 @@ impl Drop for Name {
             self.folder.remove(self.number);
         }
     }
+}
+
+/// The descriptors that the files of spools may take: half of those of the process.
+pub(super) fn descriptors_max() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 2
 }
 
 fn encode(entry: Range<u64>) -> [u8; ENTRY_BYTES] {

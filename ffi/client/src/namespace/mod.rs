@@ -35,6 +35,8 @@ pub struct MountOptions {
     /// How long the master uses cached metadata of the under-store, in milliseconds: 0 to check on each access, -1 to
     /// never check again, `None` for the default of the URI's scheme.
     pub sync_interval_ms: Option<i64>,
+    /// The owner, group and mode that its root has from its first moment. Without a mode it is open to every user.
+    pub permissions: Attributes,
 }
 
 impl core::fmt::Debug for MountOptions {
@@ -43,6 +45,7 @@ impl core::fmt::Debug for MountOptions {
         f.debug_struct("MountOptions")
             .field("options", &names)
             .field("read_only", &self.read_only)
+            .field("permissions", &self.permissions)
             .finish_non_exhaustive()
     }
 }
@@ -153,6 +156,7 @@ impl AsyncClient {
             options: options.options,
             read_only: options.read_only,
             sync_interval_ms: options.sync_interval_ms,
+            permissions: options.permissions.has_rights().then(|| Box::new(options.permissions)),
         };
         match self.execute(operation, &path).await? {
             Outcome::Mount(mount) => Ok(*mount),

@@ -4,7 +4,7 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::file::AsyncFile;
 use crate::write::writer::{AsyncWriter, CreateOptions, Written};
-use citius_wire::{AclChange, Attributes, FileKey, Status, WriteTerms};
+use citius_wire::{Acl, AclChange, Attributes, FileKey, Permissions, Status, WriteTerms};
 
 /// Bytes of each read.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -30,6 +30,8 @@ impl<'a> CopyTarget<'a> {
 
 impl AsyncClient {
     /// Copies a file: by [`AsyncClient::copy_in_store`] if its under-store can, and else by [`AsyncClient::copy_by_reading`].
+    ///
+    /// The copy is open to nobody who cannot read the source.
     ///
     /// `on_progress` is told the number of bytes so far, which stays 0 while the under-store copies. Returning `false` cancels
     /// the copy.
@@ -58,7 +60,8 @@ impl AsyncClient {
         attributes: &Attributes,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        self.copy_to(from, CopyTarget::new(to, options, &attributes.clone().into()), on_progress).await
+        self.copy_to(from, CopyTarget::new(to, options, &self.terms_of_copy(from, attributes).await?), on_progress)
+            .await
     }
 
     /// As [`AsyncClient::copy_to`], but the bytes and the metadata pass through this program. For a cached file that
@@ -102,9 +105,32 @@ impl AsyncClient {
         attributes: &Attributes,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        let terms = attributes.clone().into();
+        let terms = self.terms_of_copy(from, attributes).await?;
         let target = CopyTarget::new(to, options, &terms);
         write_copy(self.create_target(target).await?, from, on_progress).await
+    }
+
+    /// The [sources](WriteTerms::sources) of a copy of a file: none if everybody may read it. Only a file with an ACL
+    /// takes a request.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::permissions`].
+    pub async fn sources_of_copy(&self, from: &AsyncFile) -> Result<Vec<Permissions>, Error> {
+        let info = &from.0.current().info;
+        let permissions = match info.attributes.as_deref().cloned() {
+            _ if info.has_acl => Box::pin(self.permissions(from.path().as_str())).await?,
+            Some(Attributes { owner, group, mode: Some(mode), .. }) => {
+                Permissions { owner, group, access: Acl::of_mode(mode), ..Permissions::closed() }
+            }
+            _ => return Ok(Vec::new()),
+        };
+        Ok(Vec::from_iter((!permissions.is_public()).then_some(permissions)))
+    }
+
+    /// A caller who names a mode has decided who may read the copy.
+    pub(crate) async fn terms_of_copy(&self, from: &AsyncFile, attributes: &Attributes) -> Result<WriteTerms, Error> {
+        let sources = if attributes.mode.is_some() { Vec::new() } else { self.sources_of_copy(from).await? };
+        Ok(WriteTerms { sources, ..attributes.clone().into() })
     }
 
     pub(crate) async fn create_target(&self, target: CopyTarget<'_>) -> Result<AsyncWriter, Error> {

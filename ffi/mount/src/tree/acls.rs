@@ -115,7 +115,7 @@ impl Vfs {
                     Some(group).filter(|group| !is_inherited && user.is_in(group) && group != user.primary_group());
                 (attributes.owner, attributes.group) = (None, group);
             }
-            // Otherwise it would have those of the root of its mount, where other users may write.
+            // Otherwise it would have those of its directory, where other users may write.
             None if may_inherit => {
                 (attributes.owner, attributes.group) = (Some(config.users.name(metadata.uid)), Some(group));
                 attributes.mode.get_or_insert(metadata.mode & PERMISSIONS);
@@ -125,7 +125,7 @@ impl Vfs {
         Ok((metadata, attributes))
     }
 
-    /// Whether a path without permissions of its own gets some from the mount of its under-store. Its directory keeps
+    /// Whether a path without permissions of its own gets some in a directory that has them. That directory keeps
     /// the answer for as long as attributes.
     async fn mount_has_permissions(&self, directory: NodeId, path: &str) -> Result<bool> {
         let known = self.nodes.lock().get(directory)?.mount_has_permissions;
@@ -133,15 +133,10 @@ impl Vfs {
             return Ok(answer);
         }
         let asked = self.now();
-        let above = self
-            .client()
-            .mounts()
-            .await?
-            .into_iter()
-            .map(|mount| mount.path)
-            .filter(|root| Path::new(path).starts_with(root));
-        let root = above.max_by_key(String::len).ok_or(Errno::NOENT)?;
-        let answer = self.client().stat(&root).await?.attributes.as_deref().is_some_and(Attributes::has_rights);
+        let above = self.client().mounts().await?.into_iter().filter(|mount| Path::new(path).starts_with(&mount.path));
+        let mount = above.max_by_key(|mount| mount.path.len()).ok_or(Errno::NOENT)?;
+        let answer = mount.inherits_permissions
+            || self.client().stat(&mount.path).await?.attributes.as_deref().is_some_and(Attributes::has_rights);
         self.nodes.lock().update(directory, |node| node.mount_has_permissions = Some((answer, asked))).map(|()| answer)
     }
 

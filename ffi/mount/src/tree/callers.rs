@@ -215,6 +215,9 @@ impl Editor<'_> {
         let vfs = self.vfs;
         if let Some(open) = self.open.as_mut().filter(|open| vfs.config.acts_for_callers && !open.is_private()) {
             open.tracked_mut().switch_client(vfs.client());
+            if let Some(draft) = open.draft_mut() {
+                draft.switch_space(vfs.config.spool.for_user(vfs.caller.uid));
+            }
             vfs.nodes.lock().update(self.id, |Node { record, .. }| {
                 record.has_several_users |= record.handles > 0 && record.file_uid != vfs.caller.uid;
                 record.file_uid = vfs.caller.uid;

@@ -70,10 +70,12 @@ impl Editor<'_> {
 
     /// The draft of the open file. A file that was only read gets one.
     pub(super) fn draft(&mut self) -> Result<&mut Draft> {
-        *self.open = match self.open.take() {
-            Some(OpenFile::Reading(file)) => Some(OpenFile::Drafting(Box::new(self.vfs.new_draft(file)))),
-            other => other,
-        };
+        if matches!(*self.open, Some(OpenFile::Reading(_))) {
+            let uid = self.record()?.file_uid;
+            if let Some(OpenFile::Reading(file)) = self.open.take() {
+                *self.open = Some(OpenFile::Drafting(Box::new(self.vfs.new_draft(file, uid))));
+            }
+        }
         self.opened()?.draft_mut().ok_or_else(super::passthrough::refusal_of_change)
     }
 

@@ -125,10 +125,7 @@ impl Vfs {
         }
         file.adopt()?;
         if !file.write_unannounced(write.bytes, write.offset).await? {
-            if !self.config.spool.has_spare_room(write.bytes.len() as u64) {
-                // Closed files must not take the room of open ones.
-                Box::pin(self.wait_for_queue()).await.map_err(|error| file.fail_draft(error))?;
-            }
+            file.wait_for_room(write.bytes.len() as u64).await?;
             file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
         }
         let cached_from = file.opened()?.appended_from().filter(|_| !handle.is_direct());
@@ -166,7 +163,7 @@ impl Vfs {
 
     /// The draft of a file that does not exist yet.
     pub(super) fn new_file(&self, path: &str) -> Box<Draft> {
-        Box::new(self.new_draft(TrackedFile::new(self.client(), path)))
+        Box::new(self.new_draft(TrackedFile::new(self.client(), path), self.caller.uid))
     }
 
     pub(super) fn insert_new(&self, new: &NewNode<'_>, metadata: Metadata) -> Result<NodeId> {

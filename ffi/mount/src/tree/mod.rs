@@ -275,8 +275,9 @@ impl Vfs {
         CreateOptions { write_type: self.config.write_type, ..CreateOptions::default() }
     }
 
-    fn new_draft(&self, file: TrackedFile) -> Draft {
-        let mut draft = Draft::of_mount(file, self.config.write_type, self.config.spool.clone(), self.holder);
+    /// A draft that counts against the share of `uid` in the spool.
+    fn new_draft(&self, file: TrackedFile, uid: u32) -> Draft {
+        let mut draft = Draft::of_mount(file, self.config.write_type, self.config.spool.for_user(uid), self.holder);
         if self.holds_back() {
             draft.hold_back_temporary();
         }

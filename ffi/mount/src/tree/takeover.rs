@@ -49,7 +49,7 @@ struct Published {
 impl Node {
     /// Takes the draft that its record names, if that can be read.
     pub(super) fn inherit_draft(&mut self, space: &SpoolSpace) -> Option<()> {
-        let saved = SavedDraft::load(space, self.record.saved_as?)?;
+        let saved = SavedDraft::load(&space.for_user(self.record.file_uid), self.record.saved_as?)?;
         let note = rkyv::from_bytes::<Note, rancor::Failure>(saved.note()).ok()?;
         self.record.metadata = Metadata { length: saved.length(), ..note.metadata };
         (self.written_by, self.authors) = (note.written_by, note.authors.into_iter().collect());

@@ -398,6 +398,15 @@ impl Editor<'_> {
         announced.map(|()| false).map_err(|error| self.fail_draft(error))
     }
 
+    /// Sends the queue if the spool is short of room, because closed files must not take the room of open ones.
+    pub(super) async fn wait_for_room(&mut self, bytes: u64) -> Result<()> {
+        let vfs = self.vfs;
+        if !vfs.config.writes_back || vfs.config.spool.has_spare_room(bytes) {
+            return Ok(());
+        }
+        Box::pin(vfs.wait_for_queue()).await.map_err(|error| self.fail_draft(error))
+    }
+
     /// Makes an error of the queue final for the draft.
     pub(super) fn fail_draft(&mut self, error: Error) -> Error {
         if let Some(draft) = self.draft_if_any() {

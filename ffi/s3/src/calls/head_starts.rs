@@ -75,6 +75,7 @@ impl Calls {
         self.head_starts.uploads.lock().remove(&upload)?.send(Event::Completion(sender)).ok()?;
         let HeadStart { mut writer, parts } = reply.await.ok()?;
         let fits = chosen.iter().take(parts.len()).map(|part| &part.attempt).eq(&parts)
+            && target.terms.sources.is_empty()
             && (target.options.overwrite || writer.is_new_file());
         if fits && writer.set_terms(target.terms.clone()).await.is_ok() && self.make_directory_of(target).await.is_ok()
         {

@@ -20,11 +20,13 @@ mod settings;
 mod uploads;
 mod writes;
 
-use crate::access::UserClient;
+use crate::callers::Caller;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECES_MAX;
 use crate::objects::MetadataCache;
 use citius_client::{AsyncClient, TrafficMeter};
+use citius_shares::Pacer;
+use citius_wire::Account;
 use head_starts::HeadStarts;
 use http::StatusCode;
 use s3s::{S3Request, S3Response, S3Result, dto};
@@ -43,10 +45,12 @@ pub(crate) struct Calls {
     pieces: Arc<Semaphore>,
     metadata: Arc<MetadataCache>,
     head_starts: Arc<HeadStarts>,
+    pacer: Arc<Pacer>,
+    account: Account,
 }
 
 impl Calls {
-    pub(crate) fn new(client: AsyncClient, meter: TrafficMeter) -> Self {
+    pub(crate) fn new(client: AsyncClient, threads: usize, meter: TrafficMeter) -> Self {
         Self {
             parts: client.clone(),
             client,
@@ -54,13 +58,15 @@ impl Calls {
             pieces: Arc::new(Semaphore::new(PIECES_MAX)),
             metadata: Arc::default(),
             head_starts: Arc::default(),
+            pacer: Arc::new(Pacer::new(threads)),
+            account: Account::CLUSTER,
         }
     }
 
     /// These calls with the rights of the user who has signed a request.
     fn of<T>(&self, request: &S3Request<T>) -> Cow<'_, Self> {
-        match request.extensions.get::<UserClient>() {
-            Some(UserClient(client)) => Cow::Owned(Self { client: client.clone(), ..self.clone() }),
+        match request.extensions.get::<Arc<Caller>>() {
+            Some(caller) => Cow::Owned(Self { client: caller.client.clone(), account: caller.account, ..self.clone() }),
             None => Cow::Borrowed(self),
         }
     }
@@ -69,7 +75,7 @@ impl Calls {
 /// The calls of an endpoint without HTTP, signatures and threads, with the rights of `client`. For the simulator; they
 /// need a tokio runtime.
 pub fn calls_only(client: AsyncClient) -> Arc<dyn s3s::S3> {
-    Arc::new(Calls::new(client, TrafficMeter::new(citius_wire::Interface::S3, None)))
+    Arc::new(Calls::new(client, 1, TrafficMeter::new(citius_wire::Interface::S3, None)))
 }
 
 /// Implements the trait by the methods of the same names. Those with `headers` get the whole request. A call about a feature that
@@ -83,10 +89,13 @@ macro_rules! calls {
         #[async_trait::async_trait]
         impl s3s::S3 for Calls {
             $(async fn $plain(&self, request: S3Request<dto::$plain_input>) -> S3Result<S3Response<dto::$plain_output>> {
-                Ok(S3Response::new(Box::pin(Calls::$plain(&self.of(&request), request.input)).await?))
+                let calls = self.of(&request);
+                let call = Box::pin(Calls::$plain(&calls, request.input));
+                Ok(S3Response::new(self.pacer.run(calls.account, 1, call).await?))
             })*
             $(async fn $full(&self, request: S3Request<dto::$full_input>) -> S3Result<S3Response<dto::$full_output>> {
-                Ok(Box::pin(Calls::$full(&self.of(&request), request)).await?)
+                let calls = self.of(&request);
+                Ok(self.pacer.run(calls.account, 1, Box::pin(Calls::$full(&calls, request))).await?)
             })*
             $(async fn $off(&self, request: S3Request<dto::$off_input>) -> S3Result<S3Response<dto::$off_output>> {
                 let answer: Result<_> = self.of(&request).find_bucket(&request.input.bucket).await.and($answer);

@@ -93,6 +93,12 @@ impl Calls {
             Some(_) => return Err(refusal!(InvalidArgument, "the range of the source must be bytes=FIRST-LAST")),
         };
         let (upload, _) = self.open_upload(name_of(&input.bucket, &input.key, &input.upload_id)?, false).await?;
+        for source in
+            self.client.sources_of_copy(&file).await?.into_iter().filter(|source| !upload.sources.contains(source))
+        {
+            let change = ObjectChange::AddSource(upload.name.clone(), Box::new(source));
+            self.client.change_objects(change).await.map_err(unless_ended)?;
+        }
         Exchange::of(&request.extensions).allow_padding();
         let part = match Box::pin(self.copy_part_in_store(&upload, input.part_number, &file, range.clone())).await {
             Some(part) => part,
@@ -203,6 +209,7 @@ impl Calls {
         }
         let mut target = self.target(&input.bucket, &input.key, &request.headers, upload.properties.clone()).await?;
         target.terms.properties.extend(encode_parts(&lengths).map(|text| (PARTS.to_owned(), text)));
+        target.terms.sources.clone_from(&upload.sources);
         target.terms.completes = Some((upload.name.id, digest_of(chosen)));
         let joined = Box::pin(self.join_parts(&upload, &used, &target, request)).await;
         let etag = self.conclude(&target, joined).await?;

@@ -203,7 +203,10 @@ impl Calls {
             .filter(|property| !is_new(property) && property.0 != PARTS && property.0 != MARKER)
             .cloned();
         let properties = kept.chain(given.into_iter().filter(is_new)).collect();
-        let target = self.target(&input.bucket, &input.key, &request.headers, properties).await?;
+        let mut target = self.target(&input.bucket, &input.key, &request.headers, properties).await?;
+        if let Some(file) = &source.file {
+            target.terms.sources = self.client.sources_of_copy(file).await?;
+        }
         let is_onto_itself = target.key.path.as_str() == source.info.path && source.file.is_some();
         // Only a new object changes the metadata in a bucket.
         let is_in_folder = source.info.persistence == Persistence::Persisted

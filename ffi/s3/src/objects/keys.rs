@@ -175,13 +175,15 @@ impl KeyListing {
         Ok(directory)
     }
 
-    /// Returns false if the directory has vanished.
+    /// Returns false if the directory has vanished, or is closed.
     async fn read_page(&self, directory: &mut Directory) -> Result<bool, Error> {
         let Some(after) = directory.more_after.take() else { return Ok(true) };
         // Only a listing without a limit is cached.
         let limit = (!after.is_empty()).then_some(LIST_PAGE_ENTRIES_MAX as u64);
         let listing = self.client.list_from(&format!("{}/{}", self.top, directory.key), &after, limit)?;
-        let Some(page) = unless_absent(listing.into_stream().take(LIST_PAGE_ENTRIES_MAX).try_collect().await)? else {
+        let Some(page) =
+            self.unless_hidden(&directory.key, listing.into_stream().take(LIST_PAGE_ENTRIES_MAX).try_collect().await)?
+        else {
             return Ok(false);
         };
         directory.page = page;
@@ -189,6 +191,15 @@ impl KeyListing {
         let last = directory.page.get(LIST_PAGE_ENTRIES_MAX - 1).filter(|last| last.path.starts_with(wanted));
         directory.more_after = last.map(|last| last.path.clone());
         Ok(true)
+    }
+
+    /// S3 cannot report a part of a listing as refused, so that part is left out. Only the directory that the prefix
+    /// names must be open.
+    fn unless_hidden<T>(&self, key: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            Err(error) if error.status() == Status::PermissionDenied && !self.query.prefix.starts_with(key) => Ok(None),
+            result => unless_absent(result),
+        }
     }
 
     /// The metadata of a key, with only its name as the path.
@@ -199,7 +210,7 @@ impl KeyListing {
         let info = match self.client.stat(path.as_str()).await {
             // Listings leave out links that lead out of a folder, and special files.
             Err(error) if matches!(error.status(), Status::EscapesMount | Status::Unsupported) => None,
-            found => unless_absent(found)?,
+            found => self.unless_hidden(key, found)?,
         };
         Ok(info.map(|info| FileInfo { path: path.name().unwrap_or_default().to_owned(), ..info }))
     }

@@ -15,7 +15,7 @@ const OPEN_FILES_MIN: u64 = MAPPINGS_MIN;
 /// Enough for the io_urings of a dozen shards.
 const LOCKED_BYTES_MIN: u64 = 1 << 20;
 /// Room for the log to grow until its next snapshot.
-const HOME_FREE_BYTES_MIN: u64 = 1 << 30;
+const HOME_FREE_BYTES_MIN: u64 = 3 << 30;
 /// Any SSD is faster.
 const SYNC_TIME_MAX: Duration = Duration::from_millis(10);
 /// Reading these clocks takes a system call.
@@ -218,7 +218,11 @@ fn home(path: &str, disk: &Result<Disk, String>) -> Finding {
     if disk.is_in_memory {
         fact.problem(Warning, "it is in memory, so a reboot loses the mounts and all unpersisted files", fix)
     } else if disk.free_bytes < HOME_FREE_BYTES_MIN {
-        fact.problem(Warning, "a master stops when its disk is full", format!("free some space, or {fix}"))
+        fact.problem(
+            Warning,
+            "writes leave up to 2 GiB to the log, and a master stops when its disk is full",
+            format!("free some space, or {fix}"),
+        )
     } else if disk.sync_time > SYNC_TIME_MAX {
         fact.problem(Warning, "every change of the namespace waits for a sync", fix)
     } else {

@@ -15,7 +15,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The master {{ $labels.instance }} cannot write its log, and refuses requests"
-          description: "Free space on the disk of its home or repair it, then restart the master."
+          description: "Free space on the disk of its home, and the master goes on. After another error, repair the disk and restart the master."
 
       - alert: CitiusNoLeader
         expr: max without (instance) (citius_master_leader) == 0

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use citius_wire::{
     ClientId, Failure, FileKey, LeaseGrant, NamespacePath, ObjectChange, Outcome, RECALL_POLL_INTERVAL, RecallPoll,
-    SESSION_TIMEOUT, Status,
+    SESSION_TIMEOUT, SharedLimit, Status, Usage,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use super::Leader;
 use crate::metadata_cache::{MetadataCache, SyncInterval};
 use crate::state::{AccessChange, Action, Change, ConditionChange, DeferredChange, Mount, Move, State};
-use table::{LeaseTable, PendingRecall};
+use table::{LEASES_MAX, LeaseTable, PendingRecall};
 
 /// The longest lease, for mounts with a longer sync interval.
 const LEASE_MS_MAX: u64 = 300_000;
@@ -58,6 +58,11 @@ impl Leases {
             polled: Notify::new(),
             inherited_until: Instant::now() + inherited,
         }
+    }
+
+    /// The size and the usage of [`SharedLimit::Leases`].
+    pub(crate) fn usage(&self) -> (u64, Usage) {
+        (LEASES_MAX as u64, self.table.lock().usage.clone())
     }
 
     pub(crate) fn has_session(&self, client: ClientId) -> bool {
@@ -142,7 +147,10 @@ impl Leader {
         self.state(|state| {
             let resolution = state.resolve(&path)?;
             let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
-            if interval == SyncInterval::Zero {
+            let share = table.usage.share(SharedLimit::Leases, LEASES_MAX as u64, client.account());
+            if interval == SyncInterval::Zero
+                || state.user_of(client.account()).is_some_and(|user| share.used >= share.allowance(user))
+            {
                 return Ok(Outcome::Lease(None));
             }
             let age_ms = if is_listing { MetadataCache::listing_age_ms } else { MetadataCache::age_ms };

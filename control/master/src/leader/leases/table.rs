@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use citius_wire::{ClientId, RecallPoll, Recalls, SESSION_TIMEOUT, SessionId};
+use citius_wire::{ClientId, RecallPoll, Recalls, SESSION_TIMEOUT, SessionId, Usage};
 use tokio::time::Instant;
 
 use crate::path_locks::ancestors;
@@ -18,7 +18,7 @@ use crate::path_locks::ancestors;
 /// A directory gets no lease until it has been unchanged for this long, so that a busy writer waits for readers only once.
 const QUIET_INTERVAL: Duration = Duration::from_secs(2);
 /// Leases of all clients. Further ones are refused; so are further directories and sessions at the same number.
-const LEASES_MAX: usize = 1 << 20;
+pub(super) const LEASES_MAX: usize = 1 << 20;
 /// Unacknowledged recalls that a session remembers. Beyond them its client drops its whole cache.
 const RECALLS_QUEUED_MAX: usize = 64;
 
@@ -32,7 +32,7 @@ pub(crate) struct LeaseTable {
     /// The number of changes in progress, by path.
     changes: BTreeMap<String, usize>,
     last_session: u64,
-    lease_count: usize,
+    pub(super) usage: Usage,
 }
 
 struct Session {
@@ -77,7 +77,7 @@ impl LeaseTable {
     }
 
     pub(super) fn lease_count(&self) -> usize {
-        self.lease_count
+        self.usage.total() as usize
     }
 
     pub(super) fn has_session(&self, client: ClientId) -> bool {
@@ -102,7 +102,7 @@ impl LeaseTable {
         Range { start: now, end }: Range<Instant>,
         is_unsettled: impl FnOnce() -> bool,
     ) -> Option<SessionId> {
-        if self.lease_count.max(self.directories.len()).max(self.sessions.len()) >= LEASES_MAX {
+        if self.lease_count().max(self.directories.len()).max(self.sessions.len()) >= LEASES_MAX {
             return None;
         }
         let directory = self.directories.entry(path.to_owned()).or_default();
@@ -114,7 +114,7 @@ impl LeaseTable {
             return None;
         }
         let held_until = directory.holders.entry(client).or_insert_with(|| {
-            self.lease_count += 1;
+            self.usage.add(client.account(), 1);
             end
         });
         *held_until = end.max(*held_until);
@@ -136,7 +136,7 @@ impl LeaseTable {
         for name in touched(&self.directories, path).cloned().collect::<Vec<_>>() {
             let directory = self.directories.get_mut(&name).expect("it was just found");
             directory.changed_at = Some(now);
-            self.lease_count -= directory.holders.len();
+            directory.holders.keys().for_each(|holder| self.usage.remove(holder.account(), 1));
             for (client, _) in std::mem::take(&mut directory.holders).into_iter().filter(|(_, end)| now < *end) {
                 let session = self.sessions.get_mut(&client).expect("a session outlives its leases");
                 session.recall_count += 1;
@@ -185,7 +185,8 @@ impl LeaseTable {
             directory.holders.retain(|_, end| now < *end);
             !directory.holders.is_empty() || !directory.is_quiet(now)
         });
-        self.lease_count = self.directories.values().map(|directory| directory.holders.len()).sum();
+        let holders = self.directories.values().flat_map(|directory| directory.holders.keys());
+        self.usage = holders.map(|holder| (holder.account(), 1)).collect();
         self.sessions.retain(|_, session| now < session.leased_until.max(session.live_until));
     }
 }

@@ -65,9 +65,14 @@ pub(super) fn set_at(inner: &Inner, path: &StorePath, wanted: &AttributeChange, 
     if let Some(watched) = &mut watched {
         watched.set_mtime_ns = wanted.attributes.modified.and_then(|time| i64::try_from(time.ns()).ok());
     }
-    let all_set = set(&fd, wanted).and(set_owner(&fd, &wanted.attributes));
+    let added_bytes: usize = wanted.extended.iter().filter_map(|(_, value)| value.as_ref()).map(Vec::len).sum();
+    let claim = if added_bytes == 0 { Ok(None) } else { inner.root().claim(&fd, path, added_bytes as u64) };
+    // A private mode is set even if the disk has no room for extended attributes.
+    let reduced = claim.is_err().then(|| AttributeChange { extended: Default::default(), ..wanted.clone() });
+    let all_set = set(&fd, reduced.as_ref().unwrap_or(wanted)).and(set_owner(&fd, &wanted.attributes));
     drop(watched);
     all_set.map_err(failed)?;
+    drop(claim?);
     let synced = readable.map_or_else(|| inner.root().open_parent(path), Ok)?;
     fs::fsync(synced).map_err(|errno| io_error(path.as_str(), "fsync", errno))
 }

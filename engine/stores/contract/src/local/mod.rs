@@ -408,6 +408,7 @@ impl UnderStore for LocalStore {
         let at = path.clone();
         self.change(path, move |inner, change| {
             let parent = inner.root().open_parent(&at)?;
+            let _claim = inner.root().claim(&parent, &at, 0)?;
             let mode = Mode::from_raw_mode(0o777);
             change.check(at.as_str())?;
             fs::mkdirat(&parent, at.name(), mode).map_err(|errno| io_error(at.as_str(), "mkdir", errno))?;

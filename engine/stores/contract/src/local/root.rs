@@ -19,7 +19,7 @@ use super::{
     FolderPermissions,
     file_system::{self, WholeSync},
 };
-use crate::{Error, LocalStat, Result, Stat, StorePath, VersionToken, is_reserved};
+use crate::{DiskClaim, Error, LocalStat, Result, Stat, StorePath, VersionToken, is_reserved};
 
 /// Number of attempts if the kernel answers EAGAIN, because a rename races with the path resolution.
 const RESOLVE_ATTEMPTS_MAX: usize = 64;
@@ -110,6 +110,16 @@ impl Root {
     /// Whether the folder is in a local file system.
     pub(super) fn is_local(&self) -> bool {
         self.magic.is_some_and(file_system::is_local)
+    }
+
+    /// Claims room for `path` on the file system of an open file or directory. A remote folder keeps no reserve,
+    /// because each claim would cost requests to its server.
+    pub(super) fn claim(&self, file: impl AsFd, path: &StorePath, bytes: u64) -> Result<Option<DiskClaim>> {
+        let claim = self.is_local().then(|| DiskClaim::take(file, bytes)).transpose();
+        claim.map_err(|error| match Errno::from_io_error(&error) {
+            Some(errno) => io_error(path.as_str(), "statfs", errno),
+            None => Error::DiskReserved { path: path.to_string(), reason: error.to_string() },
+        })
     }
 
     /// Prepares to make the folder's whole file system durable, if it can do that.

@@ -102,6 +102,7 @@ impl LocalStaged {
     /// Creates the temporary file. The target's directory must exist.
     pub(super) fn create(inner: &Arc<Inner>, path: StorePath, file_id: FileId) -> Result<Self> {
         let parent = Parent::open(inner, &path)?;
+        let _claim = inner.root().claim(&parent.dir, &path, 0)?;
         Self::create_for(inner, &parent, path, file_id)
     }
 
@@ -139,6 +140,7 @@ impl LocalStaged {
         let mut parents = Parents::default();
         let write = |file: SmallFile| -> Result<Self> {
             let parent = parents.get(inner, &file.path, Parent::open)?;
+            let _claim = inner.root().claim(&parent.dir, &file.path, file.content.len() as u64)?;
             let mut staged = Self::create_for(inner, parent, file.path, file.file_id)?;
             staged.file.write_all_at(&file.content, 0).map_err(|error| write_error(&staged.path, error))?;
             inner.traffic.count_written(file.content.len() as u64);
@@ -169,10 +171,11 @@ impl LocalStaged {
 
     async fn flush(&mut self) -> Result<()> {
         let held = std::mem::take(&mut self.held);
-        let mut at = self.len - self.held_bytes as u64;
-        self.held_bytes = 0;
+        let held_bytes = std::mem::take(&mut self.held_bytes) as u64;
+        let mut at = self.len - held_bytes;
         let (file, path) = (Arc::clone(&self.file), self.path.clone());
         let write = move |inner: &Arc<Inner>| {
+            let _claim = inner.root().claim(&file, &path, held_bytes)?;
             for bytes in held {
                 file.write_all_at(&bytes, at).map_err(|error| write_error(&path, error))?;
                 at += bytes.len() as u64;
@@ -209,7 +212,8 @@ impl Staged for LocalStaged {
         while got < len {
             let (source, file, path) = (Arc::clone(&source), Arc::clone(&self.file), self.path.clone());
             let piece = COPY_BYTES.min(len - got);
-            let copy = move |_: &Arc<Inner>| {
+            let copy = move |inner: &Arc<Inner>| {
+                let _claim = inner.root().claim(&file, &path, piece)?;
                 io::copy(&mut (&*source).take(piece), &mut &*file).map_err(|error| write_error(&path, error))
             };
             match self.inner.blocking(Call::Long, self.path.as_str(), copy).await? {

@@ -10,7 +10,7 @@
 //! 4. the profile that the environment names, or `default`
 //! 5. the role of the EC2 instance
 //!
-//! `aws_role.rs` gets temporary keys. A profile with access keys also sets region and endpoint, if nothing else does.
+//! `aws_keys/` gets temporary keys. A profile with access keys also sets region and endpoint, if nothing else does.
 //! Opening a store sends no request; [`citius_understore::UnderStore::check`] does.
 
 use std::sync::atomic::AtomicBool;
@@ -30,12 +30,15 @@ use url::{Host, Url};
 
 use super::{
     S3,
-    aws_role::{AwsRoleProvider, ContainerAuth, ECS_ENDPOINT, IMDS_ENDPOINT, Role, parse_container_uri},
+    aws_keys::{
+        AwsKeyProvider, Chain, ContainerAuth, ECS_ENDPOINT, IMDS_ENDPOINT, SESSION_NAME, Source, Transport,
+        names_source, parse_container_uri,
+    },
     client::Client,
     connect::{MountConfig, environment, payer},
     dialect,
     profile::{Profile, ProfileKeys, ProfileSettings},
-    signers::V4Signer,
+    signers::{AccessKeySource, V4Signer},
     sqs::{EVENTS_QUEUE, Queue},
     v4::{AWS4, AccessKeys},
 };
@@ -171,12 +174,12 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let signer = V4Signer {
         source: match (static_keys, profile.filter(|_| !has_credentials(&settings))) {
             (Some(keys), _) => Arc::new(Arc::new(keys)),
-            (None, Some((profile, found))) => Arc::new(profile_keys(profile, &found, &mount)?),
+            (None, Some((profile, found))) => profile_keys(profile, &found, &settings, &region, &mount)?,
             (None, None) => {
                 if !is_set(Key::SkipSignature) {
                     check_companions(&own_keys, &settings, &mount)?;
                 }
-                Arc::new(role_keys(&settings, &region, &mount)?)
+                temporary_keys(role_source(&settings, &mount)?.into(), &settings, &region, &mount)?
             }
         },
         scheme: &AWS4,
@@ -251,40 +254,52 @@ fn static_keys(settings: &Settings, mount: &MountConfig) -> Result<Option<Access
     }
 }
 
-/// Temporary access keys for the role of a pod, a container or an EC2 instance.
-fn role_keys(settings: &Settings, region: &str, mount: &MountConfig) -> Result<CredentialCache<AwsRoleProvider>> {
-    const STS_ENDPOINT: &str = "aws_endpoint_url_sts";
-    /// A local server answers immediately or does not exist.
-    const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The role of a pod, a container or an EC2 instance.
+fn role_source(settings: &Settings, mount: &MountConfig) -> Result<Source> {
     let setting = |key: Key| settings.get(&key).map(|value| value.expose().to_owned());
-    let is_set = |key: Key| settings.get(&key).is_some_and(|value| is_true(value.expose()));
-    let (role, server, allows_http) = if let Some(file) = setting(Key::WebIdentityTokenFile) {
+    if let Some(file) = setting(Key::WebIdentityTokenFile) {
         let missing = || mount.invalid("aws_role_arn", "it is not set, but aws_web_identity_token_file is; set both");
         let role_arn = setting(Key::RoleArn).ok_or_else(missing)?;
-        let session = setting(Key::RoleSessionName).unwrap_or_else(|| "citius".to_owned());
-        let server = setting(Key::StsEndpoint).unwrap_or_else(|| format!("https://{}", service_host("sts", region)));
-        let allows_http = is_set(Key::Client(ClientConfigKey::AllowHttp));
-        mount.check_endpoint(STS_ENDPOINT, &server, allows_http, "aws_allow_http")?;
-        (Role::WebIdentity { role_arn, token_file: file.into(), session }, server, allows_http)
+        let session = setting(Key::RoleSessionName).unwrap_or_else(|| SESSION_NAME.to_owned());
+        Ok(Source::WebIdentity { role_arn, token_file: file.into(), session })
     } else if let Some(path) = setting(Key::ContainerCredentialsRelativeUri) {
-        (Role::Container { path, auth: container_auth(settings) }, ECS_ENDPOINT.to_owned(), true)
+        Ok(Source::Container { server: ECS_ENDPOINT.to_owned(), path, auth: container_auth(settings) })
     } else if let Some(uri) = setting(Key::ContainerCredentialsFullUri) {
         let invalid = |reason: String| mount.invalid("aws_container_credentials_full_uri", reason);
         let (server, path) = parse_container_uri(&uri).map_err(invalid)?;
-        (Role::Container { path, auth: container_auth(settings) }, server, true)
+        Ok(Source::Container { server, path, auth: container_auth(settings) })
     } else {
         let server = setting(Key::MetadataEndpoint).unwrap_or_else(|| IMDS_ENDPOINT.to_owned());
-        (Role::Instance { allows_imds_v1: is_set(Key::ImdsV1Fallback) }, server, true)
-    };
+        Ok(Source::Instance { server, allows_imds_v1: setting(Key::ImdsV1Fallback).as_deref().is_some_and(is_true) })
+    }
+}
+
+/// The access keys of a chain, which are renewed before they expire.
+fn temporary_keys(
+    keys: Chain,
+    settings: &Settings,
+    region: &str,
+    mount: &MountConfig,
+) -> Result<Arc<dyn AccessKeySource>> {
+    /// A local server answers immediately or does not exist.
+    const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+    let setting = |key: Key| settings.get(&key).map(Secret::expose);
+    let of_region = || format!("https://{}", service_host("sts", region));
+    let sts_endpoint = setting(Key::StsEndpoint).map_or_else(of_region, str::to_owned);
+    let allows_http = keys.is_local() || setting(Key::Client(ClientConfigKey::AllowHttp)).is_some_and(is_true);
+    if keys.needs_sts() {
+        mount.check_endpoint("aws_endpoint_url_sts", &sts_endpoint, allows_http, "aws_allow_http")?;
+    }
     let mut options = client_options(settings, mount).with_allow_http(allows_http);
-    if !matches!(role, Role::WebIdentity { .. }) {
+    if keys.is_local() {
         options = options.with_connect_timeout(NEAR_CONNECT_TIMEOUT);
     }
     let failed = |error: object_store::Error| mount.invalid("one of the aws_* options", chain(&error));
     mount.governor.connect(&options).map_err(failed)?;
     let (http, traffic) = mount.governor.last().expect("it has just connected");
-    let server = ServiceClient::new(http, traffic, server.trim_end_matches('/').to_owned(), &KEYS_ADVICE, None);
-    Ok(CredentialCache::new(AwsRoleProvider { role, server }))
+    let transport = Transport { http, traffic, advice: &KEYS_ADVICE };
+    let provider = AwsKeyProvider { chain: keys, transport, sts_endpoint, region: region.to_owned() };
+    Ok(Arc::new(CredentialCache::new(provider)))
 }
 
 /// For connections to other servers than the bucket's.
@@ -357,19 +372,20 @@ fn profile(
     };
     let profile = Profile {
         name: name.unwrap_or_else(|| "default".to_owned()),
+        can_run_commands: credentials.is_none() && config.is_none(),
         credentials: file(credentials, "AWS_SHARED_CREDENTIALS_FILE", "credentials"),
         config: file(config, "AWS_CONFIG_FILE", "config"),
     };
     let found = profile.read().map_err(|reason| mount.invalid(PROFILE, reason))?;
     if !found.is_there && is_named {
-        let Profile { name, credentials, config } = &profile;
+        let Profile { name, credentials, config, .. } = &profile;
         let (credentials, config) = (credentials.display(), config.display());
         let reason = format!("neither {credentials} nor {config} has a profile \"{name}\"; name an existing one");
         return Err(mount.invalid(PROFILE, reason));
     }
     // If the default profile has only a region, other sources of keys follow.
-    let gives_keys = found.unsupported_source().is_some() || found.keys() != Ok(None);
-    let is_wanted = found.is_there && (gives_keys || found.get("web_identity_token_file").is_some() || is_named);
+    let gives_keys = names_source(&found) || found.keys() != Ok(None);
+    let is_wanted = found.is_there && (gives_keys || is_named);
     Ok(is_wanted.then_some((profile, found)))
 }
 
@@ -398,16 +414,17 @@ fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn profile_keys(profile: Profile, found: &ProfileSettings, mount: &MountConfig) -> Result<ProfileKeys> {
-    let refuse = |reason: String| Err(mount.invalid(PROFILE, format!("profile \"{}\": {reason}", profile.name)));
-    match (found.keys(), found.unsupported_source()) {
-        (Ok(Some(keys)), _) => Ok(ProfileKeys::new(profile, keys)),
-        (Err(reason), _) => refuse(reason),
-        (Ok(None), Some(way)) => {
-            let file = profile.credentials.display();
-            refuse(format!("{way} is not supported; let a tool write the keys to {file}, or give them as options"))
-        }
-        (Ok(None), None) => refuse("it has no access keys; add aws_access_key_id and aws_secret_access_key".to_owned()),
+fn profile_keys(
+    profile: Profile,
+    found: &ProfileSettings,
+    settings: &Settings,
+    region: &str,
+    mount: &MountConfig,
+) -> Result<Arc<dyn AccessKeySource>> {
+    let chain = Chain::read(&profile).map_err(|reason| mount.invalid(PROFILE, reason))?;
+    match found.keys() {
+        Ok(Some(keys)) if !chain.needs_sts() => Ok(Arc::new(ProfileKeys::new(profile, keys))),
+        _ => temporary_keys(chain, settings, region, mount),
     }
 }
 

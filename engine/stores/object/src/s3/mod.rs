@@ -42,13 +42,13 @@
 //! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
 //! | `connect.rs`, `alias.rs` | code that the three share; other programs' names for the options of `s3://` |
 //! | `signers.rs`, `v4.rs` | sources of access keys; signatures |
-//! | `profile.rs`, `aws_role.rs`, `alibaba_role.rs` | Amazon's credential files; temporary keys of roles |
+//! | `profile.rs`, `aws_keys/`, `alibaba_role.rs` | Amazon's credential files; temporary keys of roles |
 //! | `client.rs`, `xml.rs` | requests and errors; XML documents |
 
 mod alias;
 mod alibaba_role;
 mod aws;
-mod aws_role;
+mod aws_keys;
 mod client;
 mod connect;
 mod copy;

@@ -20,9 +20,6 @@ use citius_understore::Secret;
 
 /// Time after a change in which a request that was signed with the old keys is sent again.
 const ROTATION_GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// Settings for sources of keys that are not supported.
-const UNSUPPORTED_SOURCES: [&str; 5] =
-    ["credential_process", "sso_session", "sso_start_url", "source_profile", "credential_source"];
 
 /// The setting that names a section with endpoints of single services.
 const SERVICES: &str = "services";
@@ -33,6 +30,9 @@ pub(super) struct Profile {
     pub(super) name: String,
     pub(super) credentials: PathBuf,
     pub(super) config: PathBuf,
+    /// Whether the server's own environment chose both files. A mount option could name a file that a client has
+    /// written, and must not make the server run a command from it.
+    pub(super) can_run_commands: bool,
 }
 
 /// The settings of a profile.
@@ -58,11 +58,6 @@ impl ProfileSettings {
             (None, None) => Ok(None),
             _ => Err("it has only one of aws_access_key_id and aws_secret_access_key; write both".to_owned()),
         }
-    }
-
-    /// The unsupported source of keys that this profile names, if any.
-    pub(super) fn unsupported_source(&self) -> Option<&'static str> {
-        UNSUPPORTED_SOURCES.into_iter().find(|way| self.get(way).is_some())
     }
 }
 
@@ -96,6 +91,22 @@ impl Profile {
             }
         }
         Ok(found)
+    }
+
+    /// Reads the section that the setting `sso_session` names.
+    pub(super) fn read_sso_session(&self, session: &str) -> Result<ProfileSettings, String> {
+        let text = read_text(&self.config)?.unwrap_or_default();
+        // The AWS CLI quotes a name that contains spaces.
+        let sections = ["", "'", "\""].map(|quote| format!("sso-session {quote}{session}{quote}"));
+        let mut settings = HashMap::new();
+        let is_there = read_sections(&text, &sections, |_, name, value| {
+            settings.insert(name, Secret::new(value));
+        });
+        if !is_there {
+            let file = self.config.display();
+            return Err(format!("{file} has no section [sso-session {session}]; run `aws configure sso-session`"));
+        }
+        Ok(ProfileSettings { settings, is_there })
     }
 
     /// Changes when one of the files changes.
@@ -253,7 +264,7 @@ mod tests {
 
         fn profile(&self, name: &str) -> Profile {
             let (credentials, config) = (self.0.path().join("credentials"), self.0.path().join("config"));
-            Profile { name: name.to_owned(), credentials, config }
+            Profile { name: name.to_owned(), credentials, config, can_run_commands: false }
         }
     }
 
@@ -280,7 +291,7 @@ mod tests {
         assert_eq!(keys.token.as_ref().map(Secret::expose), Some("t"));
         assert_eq!(work.get("region"), Some("us-west-2"));
         assert!(home.profile("half").read().unwrap().keys().is_err());
-        assert_eq!(home.profile("sso").read().unwrap().unsupported_source(), Some("sso_session"));
+        assert_eq!(home.profile("sso").read().unwrap().get("sso_session"), Some("corp"));
         let nobody = home.profile("nobody").read().unwrap();
         assert!(!nobody.is_there && nobody.keys().unwrap().is_none());
         assert!(!format!("{default:?} {work:?}").contains("a/b+c"));

@@ -64,7 +64,8 @@ pub static AWS4: Scheme = aws4("s3");
 /// The same for Amazon's queues.
 pub(super) static AWS4_SQS: Scheme = aws4("sqs");
 
-const fn aws4(service: &'static str) -> Scheme {
+/// AWS Signature Version 4 for a service.
+pub const fn aws4(service: &'static str) -> Scheme {
     Scheme {
         algorithm: "AWS4-HMAC-SHA256",
         key_prefix: "AWS4",

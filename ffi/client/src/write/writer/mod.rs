@@ -244,7 +244,8 @@ impl AsyncClient {
         options: CreateOptions,
         should_continue: impl Fn() -> bool,
     ) -> Result<Written, Error> {
-        self.copy_in_store_with(from, to, options, &WriteTerms::default(), should_continue).await
+        let terms = self.terms_of_copy(from, &Attributes::default()).await?;
+        self.copy_in_store_with(from, to, options, &terms, should_continue).await
     }
 
     /// As [`AsyncClient::copy_in_store`], with terms.

@@ -2,25 +2,31 @@
 //!
 //! Requests never wait for the disk: a thread writes the lines. If it falls far behind, a line says how many were lost. Every text is
 //! a JSON string, so no name can begin a line of its own.
+//!
+//! | file | content |
+//! |---|---|
+//! | `details` | the subject of an operation, and the rights that it gives |
+//! | `files` | rotation, and the overflow that keeps a user from pushing out the lines of others |
 
-use std::fs::File;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+mod details;
+mod files;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::{fs, io};
 
-use citius_wire::{AccessOperation, Failure, JobOperation, LineageOperation, Operation, Rule, Status};
+use citius_wire::{Failure, Operation, Rule, Status, User};
 use parking_lot::{Condvar, Mutex};
 
 use crate::callers::{Peer, Principal};
+use files::Files;
 
-/// A file is rotated when it has this size, and this many old ones are kept.
-const FILE_BYTES_MAX: u64 = if cfg!(test) { 1000 } else { 64 << 20 };
-const OLD_FILES_MAX: u32 = if cfg!(test) { 2 } else { 15 };
-/// Lines that wait for the disk.
+/// Lines that wait for the disk. A source may take half of the room that the others leave.
 const PENDING_BYTES_MAX: usize = 64 << 20;
+/// The source of callers who have proven nothing. No user can have this name.
+const ANONYMOUS: &str = "(anonymous)";
 
 /// An open audit log. Dropping it writes the remaining lines.
 pub struct AuditLog {
@@ -37,14 +43,25 @@ struct Queue {
 
 #[derive(Default)]
 struct Pending {
-    lines: Vec<u8>,
-    lost: usize,
+    /// Runs of lines, in their order.
+    lines: Vec<(Source, Vec<u8>)>,
+    bytes: BTreeMap<Source, usize>,
+    lost: BTreeMap<Source, u64>,
     is_closed: bool,
+}
+
+/// The party whose room a line takes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Trusted,
+    /// The name of a user, or [`ANONYMOUS`].
+    Limited(String),
 }
 
 /// The lines of one request, which still lack their results.
 pub(crate) struct AuditDraft<'a> {
     log: &'a AuditLog,
+    source: Source,
     /// The beginning of each line.
     head: Vec<u8>,
     /// The rest of each line without its result, one after the other.
@@ -66,11 +83,11 @@ impl AuditLog {
     /// # Errors
     /// If the file cannot be opened.
     pub fn open(path: PathBuf, has_opens: bool) -> io::Result<Self> {
-        let file = open_file(&path)?;
+        let files = Files::open(path)?;
         let queue = Arc::<Queue>::default();
         let shared = Arc::clone(&queue);
         let writer =
-            std::thread::Builder::new().name("citius-audit".to_owned()).spawn(move || shared.write_all(file, &path))?;
+            std::thread::Builder::new().name("citius-audit".to_owned()).spawn(move || shared.write_all(files))?;
         Ok(Self { queue, writer: Some(writer), has_opens })
     }
 
@@ -80,10 +97,28 @@ impl AuditLog {
         field(&mut head, "user", principal.map(|it| it.user.name.as_str()));
         field(&mut head, "by", principal.and_then(|it| Some(it.actor.as_ref()?.name.as_str())));
         field(&mut head, "token", peer.login.token.map(|id| id.to_string()).as_deref());
+        field(&mut head, "key", peer.login.key_name.as_deref());
         field(&mut head, "address", Some(&peer.address.to_string()));
         field(&mut head, "forwarded_for", peer.login.forwarded_for.map(|it| it.to_string()).as_deref());
         field(&mut head, "interface", Some(peer.login.interface.as_str()).filter(|name| !name.is_empty()));
-        AuditDraft { log: self, head, text: Vec::new(), entries: Vec::new() }
+        let source = match principal {
+            None => Source::Limited(ANONYMOUS.to_owned()),
+            // An endpoint writes the parts of all uploads in its own name.
+            Some(principal)
+                if principal.user.is_superuser() && (!principal.is_s3_endpoint() || peer.login.key_name.is_some()) =>
+            {
+                Source::Trusted
+            }
+            // An administrator can act for any text, which must not become the name of a file.
+            Some(principal) => Source::Limited(principal.user.name.replace('/', "_")),
+        };
+        AuditDraft { log: self, source, head, text: Vec::new(), entries: Vec::new() }
+    }
+
+    /// Counts refusals of unknown callers that another server has not reported.
+    pub(crate) fn count_lost(&self, count: u64) {
+        *self.queue.pending.lock().lost.entry(Source::Limited(ANONYMOUS.to_owned())).or_default() += count;
+        self.queue.changed.notify_one();
     }
 
     /// Whether the log has an operation even if it is not refused.
@@ -99,6 +134,12 @@ impl AuditDraft<'_> {
         self
     }
 
+    /// Names the user who has signed in, if any, and the role and groups if the sign-in has `changed` them.
+    pub(crate) fn of_sign_in(mut self, user: Option<&str>, changed: Option<&User>) -> Self {
+        changed.into_iter().for_each(|user| details::describe_user(&mut self.head, user));
+        Self { source: user.map_or(self.source, |name| Source::Limited(name.to_owned())), ..self }
+    }
+
     /// Logs a request that is no batch.
     pub(crate) fn finish_one(mut self, rule: &Rule<'_>, failure: Option<&Failure>) {
         self.add(0, rule, None);
@@ -110,7 +151,7 @@ impl AuditDraft<'_> {
         field(&mut self.text, "action", Some(rule.action));
         field(&mut self.text, "path", rule.paths[0]);
         field(&mut self.text, "target", rule.paths[1]);
-        field(&mut self.text, "subject", operation.and_then(subject_of).as_deref());
+        operation.into_iter().for_each(|operation| details::describe(&mut self.text, operation));
         self.entries.push((number, self.text.len(), !self.log.wants(rule)));
     }
 
@@ -118,7 +159,7 @@ impl AuditDraft<'_> {
     pub(crate) fn finish<'f>(self, failure_of: impl Fn(usize) -> Option<&'f Failure>) {
         let mut lines = Vec::new();
         let mut start = 0;
-        let mut count = 0;
+
         for (number, end, needs_refusal) in self.entries {
             let text = &self.text[std::mem::replace(&mut start, end)..end];
             let status = failure_of(number).map(|it| it.status);
@@ -126,52 +167,69 @@ impl AuditDraft<'_> {
             if is_refusal || !needs_refusal && !matches!(status, Some(Status::Busy | Status::NotLeader)) {
                 lines.extend_from_slice(&self.head);
                 lines.extend_from_slice(text);
+                // A worker names neither the user nor the path of the file that it may not publish.
+                field(
+                    &mut lines,
+                    "reason",
+                    failure_of(number)
+                        .filter(|_| needs_refusal && self.source == Source::Trusted)
+                        .map(|failure| failure.message.as_str()),
+                );
                 field(&mut lines, "result", Some(status.map(|it| format!("{it:?}")).as_deref().unwrap_or("Ok")));
                 lines.extend_from_slice(b"}\n");
-                count += 1;
             }
         }
-        if count > 0 {
-            self.log.queue.push(&lines, count);
+        if !lines.is_empty() {
+            self.log.queue.push(self.source, lines);
         }
     }
 }
 
 impl Queue {
-    fn push(&self, lines: &[u8], count: usize) {
-        let mut pending = self.pending.lock();
-        if pending.lines.len() < PENDING_BYTES_MAX {
-            pending.lines.extend_from_slice(lines);
+    fn push(&self, source: Source, lines: Vec<u8>) {
+        let pending = &mut *self.pending.lock();
+        let all: usize = pending.bytes.values().sum();
+        let own = pending.bytes.entry(source.clone()).or_default();
+        if all + *own + lines.len() > PENDING_BYTES_MAX {
+            *pending.lost.entry(source).or_default() += count_lines(&lines);
         } else {
-            pending.lost += count;
+            *own += lines.len();
+            match pending.lines.last_mut() {
+                Some((last, run)) if *last == source => run.extend(lines),
+                _ => pending.lines.push((source, lines)),
+            }
         }
         self.changed.notify_one();
     }
 
-    fn write_all(&self, mut file: File, path: &Path) {
-        let mut lines = Vec::new();
-        let mut lost = 0;
+    fn write_all(&self, mut files: Files) {
+        let mut lost = BTreeMap::<Source, u64>::new();
         let mut has_failed = false;
         loop {
             let mut pending = self.pending.lock();
-            self.changed.wait_while(&mut pending, |it| it.lines.is_empty() && !it.is_closed);
-            if pending.lines.is_empty() {
-                return;
-            }
-            lines.clear();
-            std::mem::swap(&mut lines, &mut pending.lines);
-            lost += std::mem::take(&mut pending.lost);
+            self.changed.wait_while(&mut pending, |pending| {
+                pending.lines.is_empty() && pending.lost.is_empty() && !pending.is_closed
+            });
+            let taken = std::mem::take(&mut *pending);
             drop(pending);
-            let written = report_lost(&mut file, lost).inspect(|()| lost = 0).and_then(|()| file.write_all(&lines));
-            if written.is_err() {
-                lost += lines.iter().filter(|byte| **byte == b'\n').count();
-            }
-            match written.and_then(|()| rotate_if_full(&mut file, path)) {
-                Err(error) if !has_failed => {
-                    tracing::error!(%error, file = %path.display(), "cannot write the audit log");
-                    has_failed = true;
+            taken.lost.into_iter().for_each(|(source, count)| *lost.entry(source).or_default() += count);
+            // A failed write may have ended within a line.
+            let mut result = if has_failed { files.append(&Source::Trusted, b"\n") } else { Ok(()) };
+            lost.retain(|source, count| files.append(source, &notice(source, "lost", Some(*count))).is_err());
+            for (source, lines) in taken.lines {
+                let written = files.append(&source, &lines);
+                if written.is_err() {
+                    *lost.entry(source).or_default() += count_lines(&lines);
                 }
-                result => has_failed = result.is_err(),
+                result = result.and(written);
+            }
+            let result = result.and_then(|()| files.tend());
+            if let (Err(error), false) = (&result, has_failed) {
+                tracing::error!(%error, file = %files.path.display(), "cannot write the audit log");
+            }
+            has_failed = result.is_err();
+            if taken.is_closed {
+                return;
             }
             // Lets lines collect, so that a busy master does not wake this thread for each request.
             std::thread::sleep(std::time::Duration::from_millis(2));
@@ -200,50 +258,19 @@ fn field(line: &mut Vec<u8>, name: &str, value: Option<&str>) {
     }
 }
 
-/// The user, token, job or record that an operation is about.
-fn subject_of(operation: &Operation) -> Option<String> {
-    match operation {
-        Operation::Access(it) => match &**it {
-            AccessOperation::AddUser(user) | AccessOperation::SetUser(user) => {
-                Some(format!("{} as {}", user.name, user.role.name()))
-            }
-            AccessOperation::RemoveUser(user) | AccessOperation::IssueToken { user, .. } => Some(user.clone()),
-            AccessOperation::RevokeToken(id) => Some(id.to_string()),
-            _ => None,
-        },
-        Operation::Job(it) if let JobOperation::Cancel(id) = **it => Some(id.to_string()),
-        Operation::Lineage(it) if let LineageOperation::Remove(id) | LineageOperation::Recompute(id) = **it => {
-            Some(id.to_string())
-        }
-        _ => None,
+/// A line about the lines of a source.
+fn notice(source: &Source, action: &str, count: Option<u64>) -> Vec<u8> {
+    let mut line = head();
+    if let Source::Limited(name) = source {
+        field(&mut line, "user", Some(name));
     }
+    field(&mut line, "action", Some(action));
+    line.extend(count.map(|count| format!(",\"lines\":{count}")).unwrap_or_default().bytes().chain(*b"}\n"));
+    line
 }
 
-/// It begins with a line break, because a failed write may have ended within a line.
-fn report_lost(file: &mut File, lost: usize) -> io::Result<()> {
-    if lost == 0 {
-        return Ok(());
-    }
-    file.write_all(&[b"\n", &head()[..], format!(",\"action\":\"lost\",\"lines\":{lost}}}\n").as_bytes()].concat())
-}
-
-fn open_file(path: &Path) -> io::Result<File> {
-    File::options().create(true).append(true).mode(0o600).open(path)
-}
-
-fn rotate_if_full(file: &mut File, path: &Path) -> io::Result<()> {
-    if file.metadata()?.len() < FILE_BYTES_MAX {
-        return Ok(());
-    }
-    let name = |number: u32| if number == 0 { path.to_owned() } else { path.with_added_extension(number.to_string()) };
-    for number in (0..OLD_FILES_MAX).rev() {
-        match fs::rename(name(number), name(number + 1)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-    *file = open_file(path)?;
-    Ok(())
+fn count_lines(lines: &[u8]) -> u64 {
+    lines.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
 #[cfg(test)]
@@ -251,12 +278,14 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use citius_wire::{ClientId, Login, Role};
+    use std::fs;
+    use std::path::Path;
 
     fn log_deletes(path: &Path, names: &[&str]) {
         let login = Login { interface: "\"}\n".to_owned(), ..Login::default() };
         let peer = Peer { client: ClientId([0; 16]), role: Role::Client, login, address: [127, 0, 0, 1].into() };
         let log = AuditLog::open(path.to_owned(), false).unwrap();
-        let mut draft = log.draft(&peer, None);
+        let mut draft = AuditDraft { source: Source::Trusted, ..log.draft(&peer, None) };
         for (number, name) in names.iter().enumerate() {
             draft.add(number, &Operation::Delete { path: (*name).to_owned(), recursive: false }.rule(), None);
         }
@@ -274,15 +303,5 @@ mod tests {
         let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!(lines.iter().map(|line| line["path"].as_str().unwrap()).collect::<Vec<_>>(), names);
         assert!(lines.iter().all(|line| line["user"].is_null() && line["result"] == "Ok"));
-    }
-
-    #[test]
-    fn full_files_are_rotated_and_the_oldest_is_dropped() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audit.jsonl");
-        ["/1", "/2", "/3"].iter().for_each(|name| log_deletes(&path, &[*name; 10]));
-        let read = |ending: &str| fs::read_to_string(format!("{}{ending}", path.display())).unwrap();
-        assert!(read("").is_empty() && read(".1").contains("/3") && read(".2").contains("/2"));
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
     }
 }

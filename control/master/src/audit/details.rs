@@ -1,0 +1,85 @@
+//! The fields of a line that say what an operation is about, and which rights it gives.
+
+use citius_wire::{
+    AccessOperation, AclChange, Attributes, DeferrableChange, JobOperation, LineageOperation, ObjectChange,
+    ObjectOperation, Operation, User,
+};
+
+use super::field;
+
+pub(super) fn describe(line: &mut Vec<u8>, operation: &Operation) {
+    field(line, "subject", subject_of(operation).as_deref());
+    if let Some(Attributes { owner, group, mode, .. }) = attributes_of(operation) {
+        field(line, "owner", owner.as_deref());
+        field(line, "group", group.as_deref());
+        field(line, "mode", mode.map(|mode| format!("{mode:o}")).as_deref());
+    }
+    match operation {
+        Operation::Access(access) => match &**access {
+            AccessOperation::AddUser(user) | AccessOperation::SetUser(user) => describe_user(line, user),
+            AccessOperation::ChangeAcl(_, change) => field(line, "acl", Some(&text_of(change))),
+            _ => {}
+        },
+        Operation::Object(object) if let ObjectOperation::Change(ObjectChange::AddKey(key)) = &**object => {
+            field(line, "role", Some(if key.is_administrator { "administrator" } else { "superuser" }));
+        }
+        _ => {}
+    }
+}
+
+pub(super) fn describe_user(line: &mut Vec<u8>, user: &User) {
+    let limits = Vec::from_iter(user.limits.iter().map(|(name, amount)| format!("{name}={amount}"))).join(",");
+    field(line, "role", Some(user.role.name()));
+    field(line, "groups", Some(&user.groups.join(",")));
+    field(line, "impersonates", user.can_impersonate.then_some("true"));
+    field(line, "limits", Some(limits.as_str()).filter(|text| !text.is_empty()));
+}
+
+fn attributes_of(operation: &Operation) -> Option<&Attributes> {
+    match operation {
+        Operation::SetAttributes { attributes, .. } => Some(attributes),
+        Operation::Mkdir { attributes, .. } | Operation::MountAdd { permissions: attributes, .. } => {
+            attributes.as_deref()
+        }
+        Operation::Deferrable(change) if let DeferrableChange::Mkdir(_, attributes) = &**change => {
+            attributes.as_deref()
+        }
+        Operation::Create { terms, .. } => Some(&terms.as_ref()?.attributes),
+        _ => None,
+    }
+}
+
+/// The user, token, key, job or record that an operation is about.
+fn subject_of(operation: &Operation) -> Option<String> {
+    match operation {
+        Operation::Access(access) => match &**access {
+            AccessOperation::AddUser(user) | AccessOperation::SetUser(user) => Some(user.name.clone()),
+            AccessOperation::RemoveUser(user) | AccessOperation::IssueToken { user, .. } => Some(user.clone()),
+            AccessOperation::RevokeToken(id) => Some(id.to_string()),
+            _ => None,
+        },
+        Operation::Object(object) => match &**object {
+            ObjectOperation::Change(ObjectChange::AddKey(key)) => Some(key.name.clone()),
+            ObjectOperation::Change(ObjectChange::RemoveKey(name)) => Some(name.clone()),
+            _ => None,
+        },
+        Operation::Job(job) if let JobOperation::Cancel(id) = **job => Some(id.to_string()),
+        Operation::Lineage(lineage)
+            if let LineageOperation::Remove(id) | LineageOperation::Recompute(id) = **lineage =>
+        {
+            Some(id.to_string())
+        }
+        _ => None,
+    }
+}
+
+/// The entries that a change sets. Those that it removes have a minus in front, and `*` stands for all.
+fn text_of(AclChange { access, default }: &AclChange) -> String {
+    let mut words = Vec::new();
+    for (prefix, edit) in [("", access), ("default:", default)] {
+        words.extend(edit.strip.then(|| format!("-{prefix}*")));
+        words.extend(edit.remove.iter().map(|tag| format!("-{prefix}{tag}")));
+        words.extend(edit.set.iter().map(|entry| format!("{prefix}{entry}")));
+    }
+    words.join(",")
+}

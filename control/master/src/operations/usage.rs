@@ -1,0 +1,94 @@
+//! Tells who uses what, from the parts of the service that count the shared limits.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use citius_wire::{AccessOutcome, Account, Failure, LimitUse, Outcome, SharedLimit, Status, Usage, User, UserRole};
+
+use crate::callers::{Principal, denied};
+use crate::service::Service;
+use crate::writes::backlog::BACKLOG_FILES_MAX;
+
+/// The largest users of one limit that a report has.
+const REPORTED_USERS_MAX: usize = 20;
+
+impl Service {
+    /// Answers [`citius_wire::AccessOperation::Usage`].
+    pub(super) fn answer_usage(&self, principal: &Principal, name: Option<&str>) -> Result<Outcome, Failure> {
+        if principal.user.role != UserRole::Administrator && name != Some(&principal.user.name) {
+            return Err(denied("only administrators see what other users use".to_owned()));
+        }
+        let uses = match name {
+            None => self.largest_uses(),
+            Some(name) => {
+                let missing =
+                    || Failure::new(Status::NotFound, format!("there is no user {name:?}: see `citius user ls`"));
+                let user = self.leader.state(|state| state.user(name).cloned()).ok_or_else(missing)?;
+                let limits = SharedLimit::ALL.iter().filter(|_| !user.is_superuser());
+                limits.filter_map(|limit| use_of(&user, *limit, &self.usages(*limit))).collect()
+            }
+        };
+        Ok(Outcome::Access(Box::new(AccessOutcome::Usage(uses))))
+    }
+
+    /// The largest users of each limit.
+    pub(crate) fn largest_uses(&self) -> Vec<LimitUse> {
+        let has_users = self.leader.state(|state| state.has_added_users());
+        let of_limit = |limit: &SharedLimit| {
+            let usages = self.usages(*limit);
+            let sums: Usage = usages.iter().flat_map(|(_, usage)| usage.users()).collect();
+            let mut accounts = Vec::from_iter(sums.users());
+            accounts.sort_by_key(|(_, used)| Reverse(*used));
+            let user_of =
+                |(account, _): &(Account, u64)| self.leader.state(|state| state.user_of(*account).map(Arc::clone));
+            let users = accounts.iter().filter_map(user_of).take(REPORTED_USERS_MAX);
+            Vec::from_iter(users.filter_map(|user| use_of(&user, *limit, &usages)))
+        };
+        SharedLimit::ALL.iter().filter(|_| has_users).flat_map(of_limit).collect()
+    }
+
+    /// The size and the usage of a limit: once, or for each mount, worker or endpoint that has it.
+    fn usages(&self, limit: SharedLimit) -> Vec<(u64, Usage)> {
+        let leader = &self.leader;
+        let now_ms = leader.now_ms();
+        let backlogs = |which: usize, size| {
+            leader.state(|state| {
+                let of_mounts =
+                    state.mounts().filter_map(|mount| Some(state.backlog().usage_of(mount.id)?[which].clone()));
+                [Usage::default()].into_iter().chain(of_mounts).map(|usage| (size, usage)).collect()
+            })
+        };
+        match limit {
+            SharedLimit::BacklogFiles => backlogs(0, BACKLOG_FILES_MAX as u64),
+            SharedLimit::BacklogBytes => backlogs(1, leader.config.backlog_bytes_max),
+            SharedLimit::PinnedBytes => vec![self.cluster.pinned_bytes()],
+            SharedLimit::Closes => vec![self.reader.closing.usage(now_ms)],
+            SharedLimit::Leases => vec![leader.leases.usage()],
+            SharedLimit::Tokens => vec![leader.state(|state| state.token_usage(now_ms))],
+            SharedLimit::Connections => vec![(leader.config.connections.size(), leader.config.connections.usage())],
+            SharedLimit::Tasks | SharedLimit::LineageCommands => self.jobs.with_board(|board, state, now_ms| {
+                state.ring().members.iter().map(|member| board.usage(state, limit, member.worker, now_ms)).collect()
+            }),
+            SharedLimit::S3Changes => self.cluster.interfaces.lock().turns(now_ms),
+            // They are held for moments, and no master hears of them.
+            SharedLimit::HttpCalls | SharedLimit::S3BufferBytes => Vec::new(),
+            _ => {
+                leader.state(|state| Vec::from_iter(state.usage(limit).map(|(size, usage)| (size, usage.into_owned()))))
+            }
+        }
+    }
+}
+
+/// The use at the place where the user holds most.
+fn use_of(user: &User, limit: SharedLimit, usages: &[(u64, Usage)]) -> Option<LimitUse> {
+    let account = user.account();
+    let share = usages.iter().map(|(size, usage)| usage.share(limit, *size, account)).max_by_key(|share| share.used)?;
+    let allowance = share.allowance(user);
+    Some(LimitUse {
+        user: user.name.clone(),
+        limit: limit.name().to_owned(),
+        used: share.used,
+        allowance,
+        size: share.size,
+    })
+}

@@ -1,0 +1,62 @@
+//! Keeps `must-cache` files within the quotas of their directories and the shares of their users. They cannot be
+//! evicted, so they are refused while they are written.
+
+use super::Shard;
+use crate::cache::FilePath;
+use citius_shares::Permit;
+use citius_wire::units::human_bytes;
+use citius_wire::{BlockId, Failure, FileKey, Origin, Right, Status, WriteType};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+
+/// The bytes for which the blocks of a shard are charged to users, by file and index.
+#[derive(Default)]
+pub(super) struct Charges(RefCell<HashMap<FileKey, BTreeMap<u32, Permit>>>);
+
+impl Charges {
+    pub(super) fn forget(&self, file: FileKey) {
+        self.0.borrow_mut().remove(&file);
+    }
+
+    /// Corrects the charge of a block whose final length is known now.
+    pub(super) fn settle(&self, block: BlockId, length: u32) {
+        if let Some(permit) = self.0.borrow_mut().get_mut(&block.file).and_then(|blocks| blocks.get_mut(&block.index)) {
+            permit.shrink_to(length.into());
+        }
+    }
+}
+
+impl Shard {
+    /// Lets a block grow to `length` bytes.
+    ///
+    /// # Errors
+    /// `NoSpace` if its file is `must-cache`, and a quota or the share of its user is used up.
+    pub(super) fn charge(&self, right: &Right, index: u32, length: usize) -> Result<(), Failure> {
+        let Origin::Writer { write_type: WriteType::MustCache, .. } = right.origin else { return Ok(()) };
+        let shared = &self.cache.shared;
+        let view = self.view();
+        if !view.rules.is_empty()
+            && let Some(quota) =
+                shared.ask(|cache| cache.quota_full_of_kept(&FilePath::new(right.mount, &right.path), length as u64))
+        {
+            let message = format!(
+                "must-cache files fill the quota above {}, of which this worker has {}: persist or delete some, or \
+                 raise it with `citius quota set`",
+                right.path,
+                human_bytes(quota)
+            );
+            return Err(Failure::new(Status::NoSpace, message));
+        }
+        let Some(user) = view.limited_user(self.node()?.worker, &right.user) else { return Ok(()) };
+        // The master is then asked about the file, if its end is never reported.
+        self.writes.record_file(right, self.now_ms());
+        let mut charges = self.writes.charges.0.borrow_mut();
+        let blocks = charges.entry(right.file).or_default();
+        let more = (length as u64).saturating_sub(blocks.get(&index).map_or(0, Permit::amount));
+        let uncharged = shared.ask(|cache| cache.fixed_memory_bytes()).saturating_sub(shared.must_cache.used());
+        let mut permit = shared.must_cache.try_take_beside(uncharged, &user, more)?;
+        blocks.remove(&index).into_iter().for_each(|earlier| permit.merge(earlier));
+        blocks.insert(index, permit);
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! How the users of a mount, or the volumes of a node, share a limit of their spool.
+//!
+//! The rule is that of [`citius_wire::FairShare`], for holders who need not be users of the cluster.
+
+use core::cmp::Reverse;
+use core::fmt;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The number of holders that an error lists.
+const LISTED_HOLDERS_MAX: usize = 5;
+
+/// The party that a draft counts against.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Holder {
+    /// Root on a shared mount, or the only user of a spool.
+    Administrator,
+    User(u32),
+    Volume(Arc<str>),
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Administrator => f.write_str("its owner"),
+            Self::User(uid) => write!(f, "uid {uid}"),
+            Self::Volume(path) => write!(f, "volume {path}"),
+        }
+    }
+}
+
+/// The bytes, or the files, that are in use.
+#[derive(Default)]
+pub(super) struct Usage {
+    total: u64,
+    /// No amount is zero.
+    by_holder: BTreeMap<Holder, u64>,
+}
+
+impl Usage {
+    /// Whether a holder may add an amount. A holder whose share has shrunk can still overwrite its bytes.
+    pub(super) fn has_room(&self, holder: &Holder, amount: u64, limit: u64) -> bool {
+        amount <= self.share(holder, limit).saturating_sub(self.held_by(holder))
+    }
+
+    /// Adds an amount if there is room for it, and returns whether there was.
+    pub(super) fn try_add(&mut self, holder: &Holder, amount: u64, limit: u64) -> bool {
+        let has_room = self.has_room(holder, amount, limit);
+        if has_room {
+            self.add(holder, amount);
+        }
+        has_room
+    }
+
+    pub(super) fn add(&mut self, holder: &Holder, amount: u64) {
+        if amount > 0 {
+            self.total += amount;
+            *self.by_holder.entry(holder.clone()).or_default() += amount;
+        }
+    }
+
+    pub(super) fn remove(&mut self, holder: &Holder, amount: u64) {
+        let Some(held) = self.by_holder.get_mut(holder) else { return };
+        self.total -= amount;
+        *held -= amount;
+        if *held == 0 {
+            self.by_holder.remove(holder);
+        }
+    }
+
+    /// Tells the use and the share of a holder, and the use of the largest other holders.
+    pub(super) fn describe(&self, holder: &Holder, limit: u64) -> String {
+        let own = format!("{holder} uses {} and may use {}", self.held_by(holder), self.share(holder, limit));
+        let mut others: Vec<_> = self.by_holder.iter().filter(|(other, _)| *other != holder).collect();
+        others.sort_by_key(|(_, amount)| Reverse(**amount));
+        let others = others.iter().take(LISTED_HOLDERS_MAX).map(|(other, amount)| format!(", {other} uses {amount}"));
+        [own].into_iter().chain(others).collect()
+    }
+
+    fn held_by(&self, holder: &Holder) -> u64 {
+        self.by_holder.get(holder).copied().unwrap_or(0)
+    }
+
+    fn share(&self, holder: &Holder, limit: u64) -> u64 {
+        let others = self.total - self.held_by(holder);
+        match holder {
+            Holder::Administrator => limit.saturating_sub(others),
+            Holder::User(_) | Holder::Volume(_) => citius_wire::unreserved(limit).saturating_sub(others) / 2,
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The senders of requests, and their shares of an endpoint.
+//!
+//! A request takes nothing that others need before its signature is verified. Until then its connection can be closed
+//! for a newer one. A change gets its turn only if its user may still write.
+
+use crate::access::token_id;
+use crate::error::{Result, refusal};
+use crate::limits::{CHANGES_MAX, IDLE_TIMEOUT};
+use citius_client::{AsyncClient, Config, Endpoint, User, UserRole};
+use citius_shares::{Permit, SharedPool};
+use citius_wire::{Account, HandshakeLimiter, HandshakeSlot, SharedLimit};
+use lru::LruCache;
+use parking_lot::Mutex;
+use std::net::IpAddr;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// Clients that stay connected: one for each key, and for a user's key one for each address that uses it.
+const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
+/// One connection in this many may be that of a stranger.
+const STRANGERS_PART: usize = 3;
+/// A change or a new connection asks the master for its user again after this time.
+const USER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The id of a key, and the address if it is that of a user.
+type CallerKey = (String, Option<IpAddr>);
+
+/// The holder of the key that has signed a request, among the extensions of that request.
+pub(crate) struct Caller {
+    pub(crate) client: AsyncClient,
+    pub(crate) user: User,
+    pub(crate) account: Account,
+    /// When the master has named the user; `None` if the key is no user's.
+    asked: Option<Instant>,
+}
+
+pub(crate) struct Callers {
+    client: AsyncClient,
+    known: Mutex<LruCache<CallerKey, Arc<Caller>>>,
+    strangers: HandshakeLimiter<oneshot::Sender<()>>,
+    connections: SharedPool,
+    pub(crate) turns: SharedPool,
+}
+
+/// The connection of a request, among its extensions.
+pub(crate) struct Connection {
+    pub(crate) address: IpAddr,
+    slot: Mutex<Slot>,
+}
+
+#[allow(dead_code, reason = "they are held")]
+enum Slot {
+    Stranger(HandshakeSlot<oneshot::Sender<()>>),
+    Known(Permit),
+}
+
+impl Connection {
+    fn is_known(&self) -> bool {
+        matches!(*self.slot.lock(), Slot::Known(_))
+    }
+}
+
+impl Callers {
+    pub(crate) fn new(client: AsyncClient, connections_max: usize) -> Self {
+        // One slot is always left for the connection that replaces the oldest stranger.
+        let strangers_max = connections_max.div_ceil(STRANGERS_PART);
+        let known_max = connections_max.saturating_sub(strangers_max + 1);
+        Self {
+            client,
+            known: Mutex::new(LruCache::sparse(CLIENTS_MAX)),
+            strangers: HandshakeLimiter::new(strangers_max),
+            connections: SharedPool::new(SharedLimit::Connections, known_max as u64),
+            turns: SharedPool::new(SharedLimit::S3Changes, CHANGES_MAX as u64),
+        }
+    }
+
+    /// Admits the connection of a stranger. The future resolves when it must be closed for a newer one.
+    pub(crate) fn connect(&self, address: IpAddr) -> (Arc<Connection>, impl Future<Output = ()> + use<>) {
+        let (keep_open, released) = oneshot::channel();
+        let slot = Mutex::new(Slot::Stranger(self.strangers.enter(keep_open)));
+        let connection = Arc::new(Connection { address, slot });
+        let watched = Arc::clone(&connection);
+        (connection, async move {
+            drop(released.await);
+            if watched.is_known() {
+                core::future::pending().await
+            }
+        })
+    }
+
+    /// The caller of a request whose signature is verified. `key_name` is `None` for the key of a user.
+    pub(crate) async fn find(
+        &self,
+        key_id: &str,
+        key_name: Option<String>,
+        connection: &Connection,
+        is_change: bool,
+    ) -> Result<Arc<Caller>> {
+        let key = (key_id.to_owned(), key_name.is_none().then_some(connection.address));
+        let known = self.known.lock().get(&key).cloned();
+        let caller = match known {
+            Some(caller)
+                if !is_change && connection.is_known() || caller.asked.is_none_or(|at| at.elapsed() < USER_TIMEOUT) =>
+            {
+                caller
+            }
+            known => Box::pin(self.ask_master(key, key_name, known.map(|caller| caller.client.clone()))).await?,
+        };
+        if !connection.is_known() {
+            *connection.slot.lock() = Slot::Known(self.connections.try_take(&caller.user, 1)?);
+        }
+        Ok(caller)
+    }
+
+    async fn ask_master(
+        &self,
+        key: CallerKey,
+        key_name: Option<String>,
+        client: Option<AsyncClient>,
+    ) -> Result<Arc<Caller>> {
+        let id = token_id(&key.0);
+        let client = match client {
+            Some(client) => client,
+            None => {
+                let Endpoint { master, token, .. } = self.client.endpoint();
+                let token = id.map_or_else(|| token.clone(), |id| token.for_user(id));
+                let config = Config { forwarded_for: key.1, key_name, ..self.client.config().clone() };
+                AsyncClient::connect(Endpoint::new(master, token), config).await?
+            }
+        };
+        let asked = id.map(|_| Instant::now());
+        let user = client.whoami().await?;
+        let mut known = self.known.lock();
+        // Requests that have come together share the first client.
+        let client = known.peek(&key).map_or(client, |first| first.client.clone());
+        let caller = Arc::new(Caller { client, account: user.account(), user, asked });
+        known.put(key, Arc::clone(&caller));
+        Ok(caller)
+    }
+
+    /// Waits for the turn of a change.
+    pub(crate) async fn take_turn(
+        &self,
+        Caller { client, user, .. }: &Caller,
+        path: impl FnOnce() -> String,
+    ) -> Result<Permit> {
+        if user.role < UserRole::Writer {
+            // The master refuses this for the role alone, and writes the audit log.
+            let refused = client.check_names(&path(), Vec::new()).await.err();
+            if refused.is_some() {
+                return Err(refusal!(
+                    AccessDenied,
+                    "{} has the role {}, and cannot write",
+                    user.name,
+                    user.role.name()
+                ));
+            }
+        }
+        match tokio::time::timeout(IDLE_TIMEOUT, self.turns.take(user)).await {
+            Ok(turn) => Ok(turn),
+            Err(_) => Ok(self.turns.try_take(user, 1)?),
+        }
+    }
+}
