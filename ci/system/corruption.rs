@@ -28,7 +28,7 @@ fn corrupted_bytes_are_read_again_and_never_cached() {
             staged.publish(&Condition::Any).await.unwrap();
         }
     });
-    let local = Process::mounting(&spec);
+    let local = Process::mounting(&spec, &[]);
     // Reads whole files, because mapping completes a block with one request.
     let client = local.client_with(Config { timeout: Duration::from_secs(20), ..Config::default() });
     let read = |path: &str| {

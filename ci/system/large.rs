@@ -2,7 +2,7 @@
 //! directory of 100,000 files (5,000 without `ci/test --all`), and a bucket of 1,000,000 objects.
 
 use crate::bucket::Prefix;
-use crate::support::{Process, TIMEOUT, flags, noise, poll, put};
+use crate::support::{Process, TIMEOUT, noise, poll, put};
 use citius_testbed::save_figures;
 use citius_testbed::servers::GeneratedBucket;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -128,10 +128,7 @@ fn bucket_of_a_million_objects_is_listed_page_by_page() {
     const GROWTH_BYTES_MAX: u64 = 16 << 20;
     let bucket = GeneratedBucket::start(OBJECTS).unwrap();
     // By default the cache grows with the machine, and may hold all names.
-    let spec = bucket.mount();
-    let mut arguments = vec!["--metadata-cache=128MiB".to_owned(), format!("--mount=/data={}", spec.uri)];
-    arguments.extend(flags(&spec));
-    let local = Process::local(&Vec::from_iter(arguments.iter().map(String::as_str)));
+    let local = Process::mounting(&bucket.mount(), &["--metadata-cache=128MiB"]);
     let pages_before = bucket.pages();
 
     bucket.allow_pages(FIRST_PAGES);

@@ -72,7 +72,7 @@ fn parts_of_a_block_are_requested_in_parallel() {
     let bytes = noise(BLOCK_BYTES, 1);
     let bucket = CountingBucket::start(bytes.clone().into()).unwrap();
     bucket.answer_in_groups_of(PARTS);
-    let local = Process::mounting(&bucket.mount());
+    let local = Process::mounting(&bucket.mount(), &[]);
     assert_eq!(local.json(&["load", "/data/f"])["bytes"], BLOCK_BYTES);
     assert_eq!((bucket.gets(), bucket.group_timeouts()), (PARTS as u64, 0));
     assert!(local.run(&["cat", "/data/f"]) == bytes);

@@ -84,9 +84,9 @@ impl Process {
     }
 
     /// Like [`Process::local`], with an under-store mounted at `/data`.
-    pub(crate) fn mounting(spec: &MountSpec) -> Self {
-        let arguments = [vec!["--mount".to_owned(), format!("/data={}", spec.uri)], flags(spec)].concat();
-        Self::local(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
+    pub(crate) fn mounting(spec: &MountSpec, arguments: &[&str]) -> Self {
+        let mount = [vec!["--mount".to_owned(), format!("/data={}", spec.uri)], flags(spec)].concat();
+        Self::local(&Vec::from_iter(mount.iter().map(String::as_str).chain(arguments.iter().copied())))
     }
 
     /// Starts `local`, `master` or `worker` in a new home, and waits until it is ready.
