@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `store.rs` | [`UnderStore`]: the contract |
 //! | `bucket.rs` | [`Bucket`]: the metadata of objects, and the attributes of their directories |
+//! | `catalog.rs` | [`Catalog`]: the records that masters keep for a store with revisions |
 //! | `staged.rs` | [`Staged`], [`StagedRecord`]: staged writes, and how they are settled after a crash |
 //! | `fence.rs` | [`Fence`]: keeps a change from outliving the right to make it |
 //! | `account.rs` | [`act_for`]: makes the changes of a folder with the rights of a user |
@@ -34,6 +35,7 @@ mod account;
 pub mod alias;
 mod bridge;
 mod bucket;
+mod catalog;
 mod diagnose;
 mod disk_claim;
 mod error;
@@ -57,6 +59,7 @@ pub use bucket::{
     ATTRIBUTES_BYTES_MAX, ATTRIBUTES_TREE, AttributeListing, AttributeObject, Bucket, CONTENT_HEADERS,
     CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX,
 };
+pub use catalog::Catalog;
 pub use citius_wire::{AttributeChange, Attributes, SUCCESS_MARKER, Secret, Status};
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use disk_claim::DiskClaim;

@@ -6,9 +6,9 @@ use async_trait::async_trait;
 use citius_wire::AttributeChange;
 
 use crate::{
-    Bucket, Capabilities, Condition, Depth, Error, EventQueue, FileId, KeptAttributes, LocalReads, LocalVersion,
-    OrphanedWrite, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic,
-    TreePages, UnderStore, VersionToken,
+    Bucket, Capabilities, Catalog, Condition, Depth, Error, EventQueue, FileId, KeptAttributes, LocalReads,
+    LocalVersion, OrphanedWrite, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport,
+    Traffic, TreePages, UnderStore, VersionToken,
 };
 
 /// Forwards reads to a store and refuses changes.
@@ -145,6 +145,18 @@ impl UnderStore for ReadOnly {
 
     async fn sweep(&self, _dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport> {
         Ok(SweepReport::default())
+    }
+
+    fn use_catalog(&self, catalog: Arc<dyn Catalog>) {
+        self.inner.use_catalog(catalog);
+    }
+
+    async fn update_revisions(&self, path: &StorePath) -> Result<Vec<StorePath>> {
+        self.inner.update_revisions(path).await
+    }
+
+    fn is_personal(&self) -> bool {
+        self.inner.is_personal()
     }
 
     fn key_prefix(&self) -> Option<&str> {

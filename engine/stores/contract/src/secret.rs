@@ -55,6 +55,7 @@ const SHOWN: &[&str] = &[
     "webdav_user",
     "ca_certificate_file",
     "allow_invalid_certificates",
+    "hf_endpoint",
     "hadoop_user",
     "hdfs_conf_dir",
     "alluxio.underfs.hdfs.configuration",

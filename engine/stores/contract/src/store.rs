@@ -21,7 +21,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
 use crate::{
-    Bucket, Error, FileId, LocalDirectory, LocalVersion, OrphanedWrite, Result, Settled, Staged, StagedRecord,
+    Bucket, Catalog, Error, FileId, LocalDirectory, LocalVersion, OrphanedWrite, Result, Settled, Staged, StagedRecord,
     StorePath, SweepReport, Traffic,
 };
 
@@ -474,7 +474,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         Err(Error::NotSupported { store: self.uri().to_owned(), operation: "set attributes" })
     }
 
-    /// The extended attributes of a path that [`Self::set_attributes`] could have set.
+    /// The extended attributes of a path that [`Self::set_attributes`] could have set. A store without writes may
+    /// describe its files by them.
     async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
         let _ = path;
         Ok(Vec::new())
@@ -578,6 +579,24 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
 
     /// Finds temporary files and uploads that writes left behind, and deletes those for which `dead` returns true.
     async fn sweep(&self, dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport>;
+
+    /// Gives the store the catalog of its mount. Only masters call this.
+    fn use_catalog(&self, catalog: Arc<dyn Catalog>) {
+        let _ = catalog;
+    }
+
+    /// Moves the branches at, above and below `path` to their newest commits, if the store has revisions. Returns the
+    /// directories that show another revision now.
+    async fn update_revisions(&self, path: &StorePath) -> Result<Vec<StorePath>> {
+        let _ = path;
+        Ok(Vec::new())
+    }
+
+    /// Whether its credentials stand for a person, who may have accepted licences. Such a mount starts closed to other
+    /// users.
+    fn is_personal(&self) -> bool {
+        false
+    }
 
     /// The mounted prefix, without slashes at its ends, if this is an object store. Its change events name whole keys.
     fn key_prefix(&self) -> Option<&str> {
