@@ -277,6 +277,8 @@ fn renames_and_deletes_keep_their_budgets_and_the_cache() {
         bucket.count(|| (0..10).for_each(|number| read_at(&client, &format!("/data/e/{number:03}"), number))),
         0
     );
+    // A change relies on the cache for a few seconds. Only in a listed directory does one request renew all of it.
+    assert_eq!(client.list("/data/e").unwrap().count(), FILES);
     let delete = |number| bucket.count(|| client.delete(&format!("/data/e/{number:03}"), false).unwrap());
     assert_eq!((0..4).map(delete).min(), Some(1));
 }

@@ -123,8 +123,11 @@ impl Known {
         Some(listing.objects.keys().filter(|directory| is_at_or_below(directory, top)).cloned().collect())
     }
 
+    /// A directory without an attribute object stays loaded, so that no request waits for the first write of one.
     pub(super) fn turn(&mut self, directory: &str) -> Arc<tokio::sync::Mutex<()>> {
-        Arc::clone(&self.directories.entry(directory.to_owned()).or_default().turn)
+        let loaded = self.base_of_write(directory);
+        let new = || Directory { loaded, ..Directory::default() };
+        Arc::clone(&self.directories.entry(directory.to_owned()).or_insert_with(new).turn)
     }
 
     pub(super) fn loaded(&self, directory: &str) -> Option<Loaded> {
@@ -225,6 +228,18 @@ mod tests {
             known.set_listing(listing(objects, is_complete), None, 3, 100);
             assert_eq!(known.is_loaded("a", 4), is_loaded, "{objects:?}");
         }
+        assert!(!known.is_loaded("b", 4));
+    }
+
+    /// All requests in a directory waited for the bucket while its first attribute object was written, also those of
+    /// `async-through`.
+    #[test]
+    fn the_turn_of_a_write_does_not_change_what_is_loaded() {
+        let mut known = Known::default();
+        known.set_listing(listing(&[("a", "1")], true), None, 1, 100);
+        let _turns = ["", "a", "b"].map(|directory| known.turn(directory));
+        assert_eq!(["", "a", "b"].map(|directory| known.is_loaded(directory, 2)), [false, false, true]);
+        known.set_listing(listing(&[("b", "1")], true), None, 3, 100);
         assert!(!known.is_loaded("b", 4));
     }
 
