@@ -27,6 +27,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-store-http", &["citius-understore"]),
     ("citius-object-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
     ("citius-network-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
+    ("citius-hub", &[]),
+    ("citius-hub-store", &["citius-hub", "citius-store-http", "citius-understore"]),
     ("citius-keeper", &[]),
     (
         "citius-engine",
@@ -66,7 +68,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-c", &["citius-client"]),
     ("citius-python", &["citius-client"]),
     ("citius-java", &["citius-client"]),
-    ("citius-s3", &["citius-client", "citius-shares", "citius-tls", "citius-wire"]),
+    ("citius-s3", &["citius-client", "citius-hub", "citius-shares", "citius-tls", "citius-wire"]),
     ("citius-object-store", &["citius-client", "citius-rpc", "citius-wire"]),
     (
         "citius",
@@ -84,6 +86,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "citius-control",
             "citius-client",
             "citius-object-stores",
+            "citius-hub",
+            "citius-hub-store",
             "citius-network-stores",
         ],
     ),

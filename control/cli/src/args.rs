@@ -4,6 +4,7 @@ mod attributes;
 mod cache_control;
 mod csi;
 mod fuse;
+mod hub;
 mod jobs;
 mod lineage;
 mod masters;
@@ -20,6 +21,7 @@ pub(crate) use attributes::{ChmodArgs, ChownArgs, Targets, TouchArgs};
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use csi::CsiArgs;
 pub(crate) use fuse::{FuseArgs, FuseServerArgs, SpoolFlags, from_fstab};
+pub(crate) use hub::HubCommand;
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
 pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
@@ -156,6 +158,14 @@ pub(crate) enum Command {
   citius s3 env
   citius s3 key add trino")]
     S3(S3Command),
+    /// Download models of the Hugging Face Hub through Citius, and update them.
+    ///
+    /// First mount the Hub, or a part of it: `citius mount add /hub hf://`.
+    #[command(subcommand)]
+    #[command(before_help = "Examples:
+  citius hub env
+  citius hub update /hub/openai/whisper-tiny")]
+    Hub(HubCommand),
     /// Run three masters and two workers on this machine, to try failures.
     ///
     /// Each is a process that you can kill; it comes back after 10 seconds. Other commands find the cluster by its home.
@@ -626,7 +636,7 @@ pub(crate) struct MountAddArgs {
     pub(crate) path: String,
     /// Under-store to mount: a folder, or a URI such as s3://bucket/prefix.
     ///
-    /// Schemes are s3:, gs:, oss:, abfs:, hdfs:, webdav:, sftp:, file: and others (docs/under-stores.md).
+    /// Schemes are s3:, gs:, oss:, abfs:, hf:, hdfs:, webdav:, sftp:, file: and others (docs/under-stores.md).
     #[arg(value_name = "URI")]
     pub(crate) uri: String,
     /// Option of the under-store, such as aws_region=eu-central-1. Can be repeated.

@@ -5,6 +5,7 @@
 //! | `args` | every command and flag, with its help text |
 //! | `settings` | the configuration file, and the source of each value |
 //! | `home` | the directory with all state of a process |
+//! | `hub_login` | the token of huggingface_hub, for a new mount of the Hub |
 //! | `serve/` | `local`, `master`, `worker`, `fuse`: creates and connects the services |
 //! | `command/` | the other commands, one file for each or for a few related ones |
 //! | `memory` | the allocator, and the memory that this process may use |
@@ -17,6 +18,7 @@ mod args;
 mod command;
 mod error;
 mod home;
+mod hub_login;
 mod memory;
 mod mode;
 mod output;

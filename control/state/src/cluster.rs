@@ -155,6 +155,7 @@ impl State {
         self.check_mount_caught_up(&path, now_ms)?;
         self.forget_deferred_below(&path);
         self.mounts.by_id.remove(&id);
+        self.catalogs.forget(id);
         self.lineage.path_changed(|| path.clone());
         self.remove_entries_of(id, effects);
         self.namespace.relink(inode, |links| links.mount = None);

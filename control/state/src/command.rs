@@ -289,6 +289,8 @@ pub enum Change {
     Deferred(Box<super::DeferredChange>),
     /// Returns [`Reply::Done`]. It needs the format 3.
     WriteLease(Box<(super::WriteLease, citius_wire::WriteLeaseStep)>),
+    /// Returns [`Reply::Done`]. It needs the format 5.
+    Catalog(Box<super::CatalogChange>),
 }
 
 impl Change {

@@ -17,6 +17,7 @@
 //! | `moves` | the same for renames of what is in the bucket already |
 //! | `exchanges` | the three renames that swap two paths |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
+//! | `catalogs` | the records of under-stores with revisions |
 //! | `locks` | advisory locks on files |
 //! | `write_leases` | the trees that mounts change by themselves |
 //! | `reservations` | the names of exclusive creates, which outlast a write that fails |
@@ -45,6 +46,7 @@
 //! - The ring of a file's epoch is kept as long as the file.
 
 mod backlog;
+mod catalogs;
 mod children;
 mod cluster;
 mod command;
@@ -87,6 +89,7 @@ mod write_leases;
 mod tests;
 
 pub use backlog::{Backlog, BacklogEntry, PersistAttempt};
+pub use catalogs::{CATALOG_FORMAT, Catalog, CatalogChange};
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
@@ -137,8 +140,8 @@ use workers::Workers;
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
 /// an unknown one. Format 2 keeps attributes in buckets, exchanges paths, and has commands with added fields.
 /// Format 3 defers changes of names, and has write leases.
-/// Format 4 is [`SHARES_FORMAT`].
-pub const LOG_FORMAT: u32 = 4;
+/// Format 4 is [`SHARES_FORMAT`], and 5 is [`CATALOG_FORMAT`].
+pub const LOG_FORMAT: u32 = 5;
 /// The format of the log from which on users have shares, and paths inherit the permissions of their directories.
 pub const SHARES_FORMAT: u32 = 4;
 /// The format of the log from which on files keep their attributes in their under-stores.
@@ -154,6 +157,7 @@ struct Identity {
 pub struct State {
     identity: Option<Identity>,
     mounts: Mounts,
+    catalogs: catalogs::Catalogs,
     workers: Workers,
     namespace: Namespace,
     files: Files,
@@ -192,6 +196,7 @@ impl State {
         Self {
             identity: None,
             mounts: Mounts::new(),
+            catalogs: catalogs::Catalogs::default(),
             workers: Workers::new(),
             namespace: Namespace::new(),
             files: Files::default(),
@@ -337,6 +342,7 @@ impl State {
             Change::Exchange(change) => self.change_exchange(change, command.caller)?,
             Change::Deferred(change) => self.change_deferred(change, now_ms, out)?,
             Change::WriteLease(change) => self.change_write_lease(change.0, &change.1)?,
+            Change::Catalog(change) => self.change_catalog(change)?,
             Change::SetOnFile(set) => self.note_set_on_file(set),
             Change::Workers(change) => self.change_workers(change, now_ms, out)?,
         };
@@ -367,6 +373,7 @@ impl State {
         self.validate_conditions();
         self.validate_deferred();
         self.validate_moves();
+        self.validate_catalogs();
         self.validate_write_leases();
 
         for (ring, files) in self.workers.rings() {

@@ -16,6 +16,7 @@
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
 use super::backlog::BacklogEntry;
+use super::catalogs::{CatalogRecord, Catalogs};
 use super::command::{MountOptions, PriorVersions, Reply};
 use super::conditions::PersistCondition;
 use super::deferred::{Deferred, DeferredTable};
@@ -116,6 +117,7 @@ enum Section {
     Deferred(Vec<(String, Deferred)>),
     WriteLeases(Vec<(String, WriteLease)>),
     Sources(Vec<(FileKey, Source)>),
+    Catalogs(Vec<CatalogRecord>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -183,9 +185,7 @@ impl State {
         if self.log_format > 1 {
             write_section(to, &Section::LogFormat(self.log_format))?;
         }
-        write_all(to, self.mounts().map(MountRecord::of), MountRecord::bytes, Section::Mounts)?;
-        let generations = self.mounts().map(|mount| (mount.id, mount.generation));
-        write_all(to, generations.filter(|(_, generation)| *generation > 0), |_| 0, Section::Generations)?;
+        self.freeze_mounts(to)?;
         write_all(to, self.workers().cloned(), |worker| member_bytes(&worker.member), Section::Workers)?;
         write_all(to, self.workers.draining(), |_| 0, Section::Draining)?;
         let rings = self.workers.rings().map(|(ring, _)| Ring::clone(ring));
@@ -252,6 +252,17 @@ impl State {
         let sessions: Vec<_> = self.sessions.iter().map(|(client, session)| (*client, Arc::clone(session))).collect();
         to.defer(move |to| write_all(to, session_records(&sessions), SessionRecord::bytes, Section::Sessions));
         write_section(to, &Section::End)
+    }
+
+    fn freeze_mounts(&self, to: &mut Frozen) -> io::Result<()> {
+        write_all(to, self.mounts().map(MountRecord::of), MountRecord::bytes, Section::Mounts)?;
+        let generations = self.mounts().map(|mount| (mount.id, mount.generation));
+        write_all(to, generations.filter(|(_, generation)| *generation > 0), |_| 0, Section::Generations)?;
+        let catalogs = self.catalogs.clone();
+        to.defer(move |to| {
+            write_all(to, catalogs.records(), |(_, key, value)| key.len() + value.len(), Section::Catalogs)
+        });
+        Ok(())
     }
 
     /// Reads a state that [`State::snapshot`] wrote. Nothing may follow it.
@@ -343,6 +354,7 @@ struct Contents {
     exchanges: Vec<Exchange>,
     deferred: DeferredTable,
     sources: Sources,
+    catalogs: Catalogs,
     write_leases: WriteLeases,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     entries: EntryLoader,
@@ -384,6 +396,7 @@ impl Contents {
             Section::Exchanges(items) => self.exchanges.extend(items),
             Section::WriteLeases(items) => items.into_iter().for_each(|(top, it)| self.write_leases.insert(top, it)),
             Section::Sources(items) => items.into_iter().for_each(|(file, source)| self.sources.insert(file, source)),
+            Section::Catalogs(items) => items.iter().for_each(|(id, key, value)| self.catalogs.add(*id, key, value)),
             Section::Deferred(items) => {
                 for (path, change) in items {
                     let path = NamespacePath::parse(&path).map_err(|_| invalid("a deferred change has no path"))?;
@@ -440,6 +453,7 @@ impl Contents {
         state.locks = self.locks;
         state.deferred = self.deferred;
         state.sources = self.sources;
+        state.catalogs = self.catalogs;
         state.write_leases = self.write_leases;
         state.objects = self.objects;
         (state.recovery, state.users) = (self.recovery, self.users);

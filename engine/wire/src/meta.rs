@@ -392,6 +392,8 @@ pub enum Operation {
     AwaitBacklog(WorkerId),
     /// Takes, renews or returns a write lease. Returns [`Outcome::WriteLease`].
     WriteLease(Box<crate::WriteLeaseRequest>),
+    /// Moves the branches around a path to their newest commits. Returns [`Outcome::Updated`].
+    UpdateRevisions(String),
 }
 
 /// A file as its reader has opened it.
@@ -434,6 +436,7 @@ impl Operation {
                 | Self::OpenMoved(_)
                 | Self::OpenIfCached(_)
                 | Self::ReportEvents { .. }
+                | Self::UpdateRevisions(_)
                 | Self::ReportTraffic(_)
                 | Self::LinkTarget { .. }
                 | Self::AbortWrites(_)
@@ -499,6 +502,7 @@ impl fmt::Debug for Operation {
             Self::MountRemove { path } => ("MountRemove", path),
             Self::MountCheck { path, .. } => ("MountCheck", path),
             Self::MountSet { path, .. } => ("MountSet", path),
+            Self::UpdateRevisions(path) => ("UpdateRevisions", path),
             Self::SetAttributes { path, .. } => ("SetAttributes", path),
             Self::SetPinned { path, .. } => ("SetPinned", path),
             Self::SetQuota { path, .. } => ("SetQuota", path),
@@ -605,6 +609,8 @@ pub enum Outcome {
     AttributesToSet(Box<crate::AttributeChange>),
     /// The standing of a write lease after a request for it.
     WriteLease(crate::LeaseStanding),
+    /// The directories that show another commit now.
+    Updated(Vec<String>),
 }
 
 /// The type of a directory entry.

@@ -145,6 +145,7 @@ impl Operation {
             Self::ReportTraffic(_) => query("report-traffic", Reader),
             Self::MountCheck { path, .. } => query("mount-check", Superuser).on(path),
             Self::MountAdd { path, .. } => change("mount-add", Administrator).on(path),
+            Self::UpdateRevisions(path) => change("update-revisions", Administrator).on(path),
             Self::MountSet { path, .. } => change("mount-set", Administrator).on(path),
             Self::MountRemove { path } => change("mount-rm", Administrator).on(path),
             Self::SetQuota { path, .. } => change("quota", Administrator).on(path),

@@ -141,12 +141,16 @@ impl Access {
     pub(crate) async fn report_if_wrong_key(&self, body: &[u8], address: IpAddr) {
         let has_code = |code| String::from_utf8_lossy(body).contains(&format!("<Code>{code}</Code>"));
         if has_code("SignatureDoesNotMatch") || has_code("InvalidAccessKeyId") {
-            let unreported = Unreported(&self.0.unreported);
-            if let Ok(_turn) = tokio::time::timeout(REPORT_TIMEOUT, self.0.reports.acquire()).await
-                && self.report(&SignIn::Rejected, Some(address)).await
-            {
-                core::mem::forget(unreported);
-            }
+            self.report_wrong_key(address).await;
+        }
+    }
+
+    pub(crate) async fn report_wrong_key(&self, address: IpAddr) {
+        let unreported = Unreported(&self.0.unreported);
+        if let Ok(_turn) = tokio::time::timeout(REPORT_TIMEOUT, self.0.reports.acquire()).await
+            && self.report(&SignIn::Rejected, Some(address)).await
+        {
+            core::mem::forget(unreported);
         }
     }
 
@@ -185,6 +189,14 @@ impl Access {
         }
         cached()
             .ok_or_else(|| refusal!(InvalidAccessKeyId, "Citius has no such access key: `citius s3 env` prints one"))
+    }
+
+    /// The secret of a key, and its name unless it is the key of a user.
+    pub(crate) async fn secret_of(&self, id: &str) -> Result<(Secret, Option<String>)> {
+        match token_id(id) {
+            Some(id) => Ok((self.0.client.endpoint().token.for_user(id).to_hex().into(), None)),
+            None => self.read_key(id, |key| (key.secret.clone(), Some(key.name.clone()))).await,
+        }
     }
 
     async fn admit(&self, request: &mut S3AccessContext<'_>) -> Result<()> {

@@ -13,6 +13,7 @@
 //! | `cors` | requests of browsers |
 //! | `callers` | the users of requests, and their shares of connections and turns |
 //! | `calls/` | the calls of S3 |
+//! | `hub/` | the protocol of the Hugging Face Hub, on the same port and with the same keys |
 //! | `objects/` | a directory as a bucket: listings in the order of keys, and ranges of files |
 //! | `names`, `properties` | keys as paths and versions as ETags; metadata and tags |
 //! | `payload` | the bodies of uploads, and their checksums |
@@ -26,6 +27,7 @@ mod calls;
 mod cors;
 mod decoder;
 mod error;
+mod hub;
 mod limits;
 mod names;
 mod objects;
@@ -37,6 +39,7 @@ mod socket;
 pub use access::{key_of_user, new_key};
 pub use calls::calls_only;
 pub use decoder::decode_only;
+pub use hub::{HUB_PATH, HUB_TOKEN_PREFIX, hub_token};
 pub use server::{Config, Server};
 
 /// The region of all buckets. Requests may be signed for any other too.

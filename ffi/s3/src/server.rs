@@ -6,6 +6,7 @@ use crate::calls::Calls;
 use crate::cors;
 use crate::decoder::{Decoder, error_response, http};
 use crate::error::refusal;
+use crate::hub::{self, HUB_PATH};
 use crate::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, SEND_TIMEOUT};
 use crate::names::bucket_of_host;
 use crate::socket::Socket;
@@ -189,6 +190,11 @@ impl Endpoint {
         connection: Arc<Connection>,
         running: Arc<watch::Receiver<()>>,
     ) -> HttpResponse {
+        if let Some(path) = request.uri().path().strip_prefix(HUB_PATH).and_then(|path| path.strip_prefix('/')) {
+            let response = Box::pin(hub::answer(&self.calls, &self.access, &connection, &request, path)).await;
+            self.calls.meter.count_request(response.status().is_server_error());
+            return response;
+        }
         let address = connection.address;
         request.extensions_mut().insert(connection);
         // hyper sends no `100 Continue` for an empty body. botocore then misreads the next upload's answer on that connection.

@@ -3,6 +3,7 @@
 use crate::args::{GlobalArgs, MountCheckArgs};
 use crate::connect;
 use crate::error::CliError;
+use crate::hub_login::with_hub_login;
 use crate::output::{escape_unprintable, json_line, table};
 use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
@@ -50,7 +51,7 @@ fn check_mount(global: &GlobalArgs, args: &MountCheckArgs) -> Result<MountChecku
 /// Checks an under-store from this machine.
 fn check_uri(args: &MountCheckArgs) -> Result<MountCheckup, CliError> {
     let uri = absolute_uri(&args.target)?;
-    let options = parse_options(&args.options)?;
+    let options = with_hub_login(&uri, parse_options(&args.options)?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let checkup = runtime.block_on(check_under_store(UNDER_STORES, &uri, &options, args.read_only, args.write));
     // Does not wait for threads that are blocked in a file system without an answer.

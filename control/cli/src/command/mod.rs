@@ -12,6 +12,7 @@ mod copy;
 mod copy_path;
 mod df;
 mod doctor;
+mod hub;
 mod interrupt;
 mod job;
 mod lineage;
@@ -128,6 +129,7 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         Command::Pin(args) => cache::pin(&client, global, args),
         Command::Unpin(args) => cache::unpin(&client, global, args),
         Command::Lineage(command) => lineage::run(&client, global, command),
+        Command::Hub(command) => hub::run(&client, global, command),
         Command::S3(command) => s3::run(&client, global, command),
         Command::Quota(command) => quota::run(&client, global, command),
         Command::Load(args) => cache::load(&client, global, args),

@@ -55,13 +55,19 @@ fn named_key(client: &Client, name: &str) -> Result<AccessKey, CliError> {
     key.ok_or_else(|| CliError::not_found(format!("no key is named {name:?}: make it with `citius s3 key add`")))
 }
 
-fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -> Result<(), CliError> {
+/// The URL of the nearest endpoint, and the key of this name or else that of the caller.
+pub(super) fn endpoint_and_key(client: &Client, name: Option<&str>) -> Result<(String, AccessKey), CliError> {
     let served = client.cluster()?.interfaces.into_iter().filter(|it| it.interface == Interface::S3);
     let own = format!("//{}:", crate::serve::host_name());
     let url = served.flat_map(|it| it.urls).min_by_key(|url| !url.contains(&own));
     let url = url.ok_or_else(|| CliError::unavailable("no worker serves S3: start one with --s3-listen HOST:PORT"))?;
     let own_key = citius_s3::key_of_user(&client.endpoint().token).filter(|_| name.is_none());
     let key = own_key.map_or_else(|| named_key(client, name.unwrap_or(KEY_DEFAULT)), Ok)?;
+    Ok((url, key))
+}
+
+fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -> Result<(), CliError> {
+    let (url, key) = endpoint_and_key(client, name)?;
     let mut variables = vec![
         ("AWS_ENDPOINT_URL", url.as_str()),
         ("AWS_REGION", citius_s3::REGION),
@@ -78,6 +84,10 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -
 fn print_variables(global: &GlobalArgs, key: &AccessKey, others: &[(&str, &str)]) -> Result<(), CliError> {
     let variables =
         [others, &[("AWS_ACCESS_KEY_ID", key.id.as_str()), ("AWS_SECRET_ACCESS_KEY", key.secret.expose())]].concat();
+    print_exports(global, variables)
+}
+
+pub(super) fn print_exports(global: &GlobalArgs, variables: Vec<(&str, &str)>) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     if global.json {
         return Ok(json_line(&mut out, &BTreeMap::from_iter(variables))?);

@@ -5,6 +5,7 @@
 
 use crate::args::{MountAddArgs, MountArgs, parse_duration};
 use crate::error::CliError;
+use crate::hub_login::with_hub_login;
 use crate::output::eprint_line;
 use citius_client::{Attributes, Client, EntryKind, MountInfo, MountOptions, Secret, Token};
 use clap::ArgMatches;
@@ -192,7 +193,7 @@ fn is_same_uri(existing: &str, requested: &str) -> bool {
 }
 
 fn options(mount: &StartupMount) -> MountOptions {
-    MountOptions { options: mount.options.clone(), ..MountOptions::default() }
+    MountOptions { options: with_hub_login(&mount.uri, mount.options.clone()), ..MountOptions::default() }
 }
 
 /// Parses the arguments of `citius mount add` into path, URI and options.
@@ -210,13 +211,14 @@ pub(crate) fn parse_add_args(args: &MountAddArgs) -> Result<(String, String, Mou
     };
     let mode = args.mode.as_ref().map(|mode| mode.apply(0, EntryKind::Directory));
     let permissions = Attributes { mode, ..args.owner.clone().unwrap_or_default() };
+    let uri = absolute_uri(&args.uri)?;
     let options = MountOptions {
-        options: parse_options(&args.options)?,
+        options: with_hub_login(&uri, parse_options(&args.options)?),
         read_only: args.read_only,
         sync_interval_ms,
         permissions,
     };
-    Ok((args.path.clone(), absolute_uri(&args.uri)?, options))
+    Ok((args.path.clone(), uri, options))
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ impl Leader {
             term,
             started: Instant::now(),
             runtime,
-            stores: Arc::new(MountTable::new(config.under_stores, config.home_root.clone())),
+            stores: Arc::new(MountTable::new(config.under_stores, config.home_root.clone(), Some(raft.for_term(term)))),
             leases: raft.with_state(|machine| Leases::new(&machine.state)),
             registry: WorkerRegistry::default(),
             recovery_needed: Notify::new(),

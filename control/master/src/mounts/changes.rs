@@ -4,12 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use citius_understore::MountSpec as StoreSpec;
-use citius_wire::{Failure, MountId, NamespacePath, Operation, Secret, Status};
+use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, Secret, Status};
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::timeout;
 
 use super::Mounts;
-use crate::namespace::resolve::PathEntry;
+use crate::failure;
+use crate::namespace::resolve::{PathEntry, parse_store_path};
 use crate::path_locks::{LockRequest, LockScope};
 use crate::state::{Caller, Change, MountOptions, Overlay, Reply};
 use crate::stored_attributes::Use;
@@ -17,6 +18,8 @@ use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, s
 
 /// How long the removal of a mount waits for its attributes to be stored.
 const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(10);
+/// The mode of a mount with personal credentials, unless it is given one.
+const CLOSED_MODE: u32 = 0o700;
 
 impl Mounts {
     /// Adds, changes or removes a mount.
@@ -34,7 +37,7 @@ impl Mounts {
             return answer;
         }
         match operation {
-            Operation::MountAdd { uri, options, read_only, sync_interval_ms, permissions, .. } => {
+            Operation::MountAdd { uri, options, read_only, sync_interval_ms, mut permissions, .. } => {
                 self.check_unmounted(&path)?;
                 self.check_no_file(&path).await?;
                 self.settings.check_mount_keeps_settings(&path)?;
@@ -43,6 +46,9 @@ impl Mounts {
                     open_checked(self.leader.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
                 self.check_outside_home(&uri).await?;
                 let _no_new_jobs = self.check_no_job(&path, "mount").await?;
+                if store.is_personal() {
+                    permissions.get_or_insert_default().mode.get_or_insert(CLOSED_MODE);
+                }
                 let change = Change::MountAdd { path: path.to_string(), spec, permissions };
                 let reply = self.leader.propose_mount(caller, change, store).await?;
                 // The listing of its parent shows the rights of its root. The first request in it reports a failure.
@@ -54,6 +60,9 @@ impl Mounts {
                 let previous_traffic =
                     self.mount_at(&path).and_then(|id| self.leader.stores.get(id)?.traffic().cloned());
                 let store = open_checked(self.leader.config.under_stores, &spec, previous_traffic).await?;
+                if store.is_personal() {
+                    self.check_has_mode(&path)?;
+                }
                 let path = path.as_str().to_owned();
                 let reply = self.leader.propose_mount(caller, Change::MountSet { path, options }, store).await?;
                 if let Reply::Mount(id) = reply {
@@ -81,6 +90,31 @@ impl Mounts {
                 Ok(reply)
             }
         }
+    }
+
+    /// Answers [`Operation::UpdateRevisions`].
+    pub(crate) async fn update_revisions(&self, path: &str) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        let mounted =
+            self.leader.stores.find(self.leader.state(|state| state.resolve(&path).map(|found| found.mount.id))?)?;
+        let updated = mounted.store()?.update_revisions(&parse_store_path(&mounted, &path)?).await;
+        // Some may have moved before a failure.
+        self.resolver.cache.changed_under(mounted.id, "");
+        drop(self.leader.recall_for_path(&mounted.path).await);
+        let updated = updated.map_err(|error| failure::of_store("updating", &error, &path))?;
+        let directories =
+            updated.iter().map(|directory| mounted.namespace_path(directory.as_str()).map(NamespacePath::into_string));
+        directories.collect::<Result<_, _>>().map(Outcome::Updated)
+    }
+
+    /// Refuses personal credentials for a mount that is open only because nobody has decided on its mode.
+    fn check_has_mode(&self, path: &NamespacePath) -> Result<(), Failure> {
+        if !self.leader.state(|state| state.mount_of(path).is_some_and(|mount| state.is_without_mode(mount))) {
+            return Ok(());
+        }
+        let message =
+            format!("all users could read by this token: first run `citius chmod 700 {path}`, or 755 to allow that");
+        Err(Failure::new(Status::InvalidArgument, message))
     }
 
     /// Stores all attributes of a mount that is about to be removed. Its bucket may be gone for good, so a failure does

@@ -15,7 +15,7 @@ use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
 impl Reader {
-    /// Those that the log has of a path, and those that its file has in a folder.
+    /// Those that the log has of a path, and those that its file has in the under-store.
     pub(crate) async fn extended_attributes(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
         // First, because they leave the log only when the file has them.
         let (mount, in_log) = self.leader.state(|state| {
@@ -24,7 +24,9 @@ impl Reader {
         })?;
         let mounted = self.leader.stores.find(mount)?;
         let mut all = BTreeMap::new();
-        if let Some(store) = mounted.open().filter(|store| store.kept_attributes() >= KeptAttributes::AllButOwners) {
+        if let Some(store) = mounted.open()
+            && (store.kept_attributes() >= KeptAttributes::AllButOwners || !store.capabilities().writes)
+        {
             match store.extended_attributes(&parse_store_path(&mounted, path)?).await {
                 Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => {}
                 on_file => all.extend(on_file.map_err(|error| failure::of_store("looking at", &error, path))?),

@@ -62,6 +62,7 @@ impl Service {
             Operation::OpenIfCached(path) => self.reader.open_if_cached(path, now_ms),
             Operation::OpenMoved(open) => Ok(Outcome::Opened(Box::new(Box::pin(self.reader.open_moved(open)).await?))),
             Operation::ReportEvents { path, message } => Box::pin(self.mounts.receive_events(path, message)).await,
+            Operation::UpdateRevisions(path) => Box::pin(self.mounts.update_revisions(path)).await,
             Operation::Ring { epoch } => self.reader.ring(*epoch),
             Operation::MountCheck { path, may_write } => {
                 let path = NamespacePath::parse(path)?;

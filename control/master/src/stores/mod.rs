@@ -3,7 +3,9 @@
 //! | file | content |
 //! |---|---|
 //! | `table` | opens them, and finds them by mount |
+//! | `catalog` | keeps the records of a store with revisions in the log |
 //! | `folder_permissions` | reads the owners, modes and ACLs of a folder |
 
+mod catalog;
 pub(crate) mod folder_permissions;
 pub(crate) mod table;

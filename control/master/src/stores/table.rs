@@ -16,9 +16,12 @@ use citius_wire::{Failure, MountId, NamespacePath, ReadType, Secret, Status};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
+use super::catalog::LoggedCatalog;
 use super::folder_permissions::FolderPermissions;
 use crate::metadata_cache::SyncInterval;
+use crate::raft::Raft;
 use crate::state::{Mount, MountSpec};
+use crate::state_machine::StateMachine;
 
 /// The pause between attempts to open degraded mounts.
 pub(crate) const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,6 +61,7 @@ pub(crate) struct Mounted {
     pub(crate) options_shown: Vec<(String, String)>,
     under_stores: Registry,
     spec: StoreSpec,
+    catalog: Option<Arc<LoggedCatalog>>,
     /// Changes whenever the options are set; see [`Mount::generation`].
     generation: u64,
     /// The traffic counted under earlier options of the same mount.
@@ -79,6 +83,8 @@ pub(crate) struct Mounted {
 pub(crate) struct MountTable {
     under_stores: Registry,
     home_root: String,
+    /// The log with the catalogs of stores.
+    raft: Option<Raft<StateMachine>>,
     mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
     /// Whether any mount has them, so that the requests of most clusters need not look.
     has_folder_permissions: AtomicBool,
@@ -194,7 +200,9 @@ impl Mounted {
     ///
     /// # Errors
     /// If its sync interval or read type is invalid. Both are checked before they are logged.
-    fn new(under_stores: Registry, uri: &str, mount: &Mount, previous: Option<&Self>) -> Result<Self, Failure> {
+    fn new(table: &MountTable, mount: &Mount, previous: Option<&Self>) -> Result<Self, Failure> {
+        let under_stores = table.under_stores;
+        let uri = table.uri(mount);
         let spec = store_spec(uri, &mount.options.0, mount.read_only);
         let own = OwnOptions::of(&mount.options.0)?;
         let mut options_shown = under_stores.redacted_options(&spec);
@@ -213,6 +221,7 @@ impl Mounted {
             options_shown: options_shown.into_iter().collect(),
             under_stores,
             spec,
+            catalog: table.raft.clone().map(|raft| Arc::new(LoggedCatalog { raft, mount: mount.id })),
             generation: mount.generation,
             previous_traffic: previous.and_then(Self::traffic).cloned(),
             unchecked_store: OnceLock::new(),
@@ -317,8 +326,7 @@ impl Mounted {
         }
         match self.open_and_check().await {
             Ok(store) => {
-                // Two attempts may run at once. Either store will do.
-                drop(self.store.set(store));
+                self.set_store(store);
                 *self.open_error.lock() = None;
                 true
             }
@@ -332,6 +340,14 @@ impl Mounted {
         }
     }
 
+    fn set_store(&self, store: Arc<dyn UnderStore>) {
+        if let Some(catalog) = self.catalog.clone() {
+            store.use_catalog(catalog);
+        }
+        // Two attempts may run at once. Either store will do.
+        drop(self.store.set(store));
+    }
+
     async fn open_and_check(&self) -> Result<Arc<dyn UnderStore>, Failure> {
         let store = match self.unchecked_store.get() {
             Some(store) => store,
@@ -340,7 +356,10 @@ impl Mounted {
                 self.unchecked_store.get_or_init(|| opened)
             }
         };
-        check(store, &self.spec).await?;
+        // A store with a catalog finds the cached files also while its server is away.
+        if !self.catalog.as_ref().is_some_and(|catalog| catalog.has_records()) {
+            check(store, &self.spec).await?;
+        }
         Ok(Arc::clone(store))
     }
 
@@ -352,8 +371,9 @@ impl Mounted {
 
 impl MountTable {
     /// An empty table. `under_stores` are the kinds that can be mounted, `home_root` is the URI for [`HOME_ROOT`].
-    pub(crate) fn new(under_stores: Registry, home_root: String) -> Self {
+    pub(crate) fn new(under_stores: Registry, home_root: String, raft: Option<Raft<StateMachine>>) -> Self {
         Self {
+            raft,
             under_stores,
             home_root,
             mounts: RwLock::default(),
@@ -410,7 +430,7 @@ impl MountTable {
             let previous = table.remove(&mount.id);
             let mounted = match previous.as_ref().filter(|previous| previous.generation == mount.generation) {
                 Some(same) => Arc::clone(same),
-                None => match Mounted::new(self.under_stores, self.uri(mount), mount, previous.as_deref()) {
+                None => match Mounted::new(self, mount, previous.as_deref()) {
                     Ok(mounted) => Arc::new(mounted),
                     Err(failure) => {
                         tracing::error!(mount = %mount.path, %failure, "a mount of the state cannot be used");
@@ -419,8 +439,7 @@ impl MountTable {
                 },
             };
             if let Some((_, store)) = opened.filter(|(id, _)| *id == mount.id) {
-                // Another task may have opened it in the meantime. Either store will do.
-                drop(mounted.store.set(Arc::clone(store)));
+                mounted.set_store(Arc::clone(store));
             }
             let is_new = previous.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &mounted));
             if is_new && mounted.store.get().is_none() {
@@ -510,7 +529,7 @@ mod tests {
     #[tokio::test]
     async fn setting_options_reopens_a_mount_without_closing_it() {
         let registry = Registry::new(&[citius_understore::FOLDERS]);
-        let table = MountTable::new(registry, String::new());
+        let table = MountTable::new(registry, String::new(), None);
         let update = |generation| table.update([mount(generation)].iter(), None);
         let current_store = || Arc::clone(table.get(ID).unwrap().open().unwrap());
         assert!(update(0).remove(0).try_open().await);

@@ -5,6 +5,7 @@
 mod attributes;
 mod backlog;
 mod cache_rules;
+mod catalogs;
 mod cluster;
 mod conditions;
 mod copies;

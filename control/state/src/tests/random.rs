@@ -488,6 +488,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::Init { .. } => "Init",
         Change::Deferred(_) => "Deferred",
         Change::WriteLease(_) => "WriteLease",
+        Change::Catalog(_) => "Catalog",
         Change::MountAdd { .. } => "MountAdd",
         Change::MountRemove { .. } => "MountRemove",
         Change::MountSet { .. } => "MountSet",

@@ -56,6 +56,7 @@ pub(super) fn samples(s: &mut Samples) {
         &[],
     );
     s.ask("link", &Batch { first: Serial(1), operations: vec![Operation::Link(path(), "/data/c".into())] }, &[]);
+    s.ask("update_revisions", &Batch { first: Serial(1), operations: vec![Operation::UpdateRevisions(path())] }, &[]);
     let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
     s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
     let phase = UploadPhase::Completed(version, [3; 16]);

@@ -58,6 +58,7 @@ impl Client {
         async fn mount_remove(path: &str) -> ();
         async fn mount_check(path: &str, may_write: bool) -> MountCheckup;
         async fn report_events(path: &str, message: &str) -> ();
+        async fn update_revisions(path: &str) -> Vec<String>;
         async fn mounts() -> Vec<MountInfo>;
 
         async fn load_missing(path: &str) -> ();

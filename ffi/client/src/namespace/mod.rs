@@ -254,6 +254,19 @@ impl AsyncClient {
         results
     }
 
+    /// Moves the branches at, above and below a path to their newest commits, in a mount of the Hugging Face Hub.
+    /// Returns the directories that show another commit now.
+    ///
+    /// # Errors
+    /// `PermissionDenied` for others than administrators; the failure of the Hub, after which some may have moved.
+    pub async fn update_revisions(&self, path: &str) -> Result<Vec<String>, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::UpdateRevisions(path.to_string()), &path).await? {
+            Outcome::Updated(directories) => Ok(directories),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
     /// Passes on a message with change events of the object store at a mount, in its own JSON. Returns when no client has the old
     /// metadata of these objects any more.
     ///

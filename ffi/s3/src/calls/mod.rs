@@ -45,7 +45,7 @@ pub(crate) struct Calls {
     pieces: Arc<Semaphore>,
     metadata: Arc<MetadataCache>,
     head_starts: Arc<HeadStarts>,
-    pacer: Arc<Pacer>,
+    pub(crate) pacer: Arc<Pacer>,
     account: Account,
 }
 

@@ -259,7 +259,7 @@ impl Calls {
         })
     }
 
-    async fn download(&self, mut reader: RangeReader) -> core::result::Result<Body, citius_client::Error> {
+    pub(crate) async fn download(&self, mut reader: RangeReader) -> core::result::Result<Body, citius_client::Error> {
         let first = self.next_piece(&mut reader, true).await?;
         if reader.remaining() == 0 {
             return Ok(first.into());

@@ -276,6 +276,7 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         | Change::SetQuota { .. }
         | Change::SetExtendedAttribute { .. }
         | Change::SetLocks(_)
+        | Change::Catalog(_)
         | Change::Identify(_)
         | Change::Object(_)
         | Change::Job(_)

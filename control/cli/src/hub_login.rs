@@ -1,0 +1,44 @@
+//! Finds the endpoint and the token that huggingface_hub would use, for a new mount of `hf://`.
+//!
+//! The command does this, and not the servers: `hf auth login` has stored the token in the home of the person.
+
+use citius_client::Secret;
+use citius_hub::URI_PREFIX;
+use citius_hub_store::{ENDPOINT_OPTION, TOKEN_OPTION};
+use citius_s3::{HUB_PATH, HUB_TOKEN_PREFIX};
+use std::path::PathBuf;
+
+/// Completes the options of a mount. With an endpoint among them nothing is added, because the token is for another
+/// server. The variables of `citius hub env` are ignored.
+pub(crate) fn with_hub_login(uri: &str, mut options: Vec<(String, Secret)>) -> Vec<(String, Secret)> {
+    let is_given = |wanted: &str| options.iter().any(|(name, _)| name == wanted);
+    if !uri.starts_with(URI_PREFIX) || is_given(ENDPOINT_OPTION) {
+        return options;
+    }
+    let token = if is_given(TOKEN_OPTION) { None } else { token() };
+    options.extend(token.map(|token| (TOKEN_OPTION.to_owned(), token)));
+    let endpoint = variable("HF_ENDPOINT").filter(|endpoint| !endpoint.ends_with(HUB_PATH));
+    options.extend(endpoint.map(|endpoint| (ENDPOINT_OPTION.to_owned(), endpoint.into())));
+    options
+}
+
+fn token() -> Option<Secret> {
+    let is_true = |value: String| matches!(&*value.to_ascii_lowercase(), "1" | "on" | "yes" | "true");
+    if variable("HF_HUB_DISABLE_IMPLICIT_TOKEN").is_some_and(is_true) {
+        return None;
+    }
+    let mut in_variables = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"].into_iter().filter_map(variable);
+    let token = in_variables.find(|token| !token.starts_with(HUB_TOKEN_PREFIX));
+    token.or_else(|| std::fs::read_to_string(token_file()?).ok()).map(Secret::from)
+}
+
+fn token_file() -> Option<PathBuf> {
+    let path = |name| variable(name).map(PathBuf::from);
+    let cache = || path("XDG_CACHE_HOME").or_else(|| Some(std::env::home_dir()?.join(".cache")));
+    let home = || path("HF_HOME").or_else(|| Some(cache()?.join("huggingface")));
+    path("HF_TOKEN_PATH").or_else(|| Some(home()?.join("token")))
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.trim().is_empty())
+}

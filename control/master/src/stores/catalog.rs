@@ -1,0 +1,53 @@
+//! Gives under-stores their catalogs, which are in the log.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use citius_understore::{Catalog, Error, Result};
+use citius_wire::{MountId, Status};
+
+use crate::raft::Raft;
+use crate::state::{CATALOG_FORMAT, CatalogChange, Change, Command, State};
+use crate::state_machine::StateMachine;
+
+/// The catalog of one mount. Its changes have no effects and end no lease, so they go to the log directly.
+pub(crate) struct LoggedCatalog {
+    pub(super) raft: Raft<StateMachine>,
+    pub(super) mount: MountId,
+}
+
+impl LoggedCatalog {
+    pub(super) fn has_records(&self) -> bool {
+        self.state(|state| state.catalog(self.mount).is_some())
+    }
+
+    fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        self.raft.with_state(|machine| read(&machine.state))
+    }
+}
+
+#[async_trait]
+impl Catalog for LoggedCatalog {
+    fn get(&self, key: &str) -> Option<Arc<[u8]>> {
+        self.state(|state| state.catalog(self.mount)?.get(key))
+    }
+
+    fn keys(&self, prefix: &str) -> Vec<String> {
+        self.state(|state| state.catalog(self.mount).map(|catalog| catalog.keys(prefix))).unwrap_or_default()
+    }
+
+    async fn change(&self, removed: Vec<String>, added: Vec<(String, Vec<u8>)>) -> Result<()> {
+        let unavailable =
+            |reason| Error::Unreachable { endpoint: "the log".to_owned(), reason, advice: "see `citius masters`" };
+        if self.state(State::log_format) < CATALOG_FORMAT {
+            return Err(unavailable("not all masters are known to run this release".to_owned()));
+        }
+        let change = Change::Catalog(Box::new(CatalogChange { mount: self.mount, removed, added }));
+        match self.raft.propose(Command { caller: None, change }.encode()).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(failure)) if failure.status == Status::NoSpace => Err(Error::NoSpace { path: failure.message }),
+            Ok(Err(failure)) => Err(unavailable(failure.message)),
+            Err(error) => Err(unavailable(error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The records that under-stores with revisions keep in the log, such as the commit of a branch. Only the store knows
+//! their meaning, and which of them it can drop. They end with their mount.
+
+use crate::State;
+use crate::command::Reply;
+use citius_wire::{Failure, MountId, Status};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
+
+/// The [format](crate::LOG_FORMAT) of the log that has catalogs.
+pub const CATALOG_FORMAT: u32 = 5;
+/// The keys and values of one mount. That is enough for about 150,000 files of the Hugging Face Hub.
+const CATALOG_BYTES_MAX: usize = if cfg!(test) { 16 } else { 64 << 20 };
+
+/// A change of the catalog of a mount.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct CatalogChange {
+    /// The mount.
+    pub mount: MountId,
+    /// The beginnings of the keys that are removed first.
+    pub removed: Vec<String>,
+    /// New records. A key that is taken keeps its value.
+    pub added: Vec<(String, Vec<u8>)>,
+}
+
+/// The catalog of a mount.
+#[derive(Clone, Default)]
+pub struct Catalog {
+    records: BTreeMap<String, Arc<[u8]>>,
+    bytes: usize,
+}
+
+/// A snapshot shares each catalog until its next change.
+#[derive(Clone, Default)]
+pub(crate) struct Catalogs(BTreeMap<MountId, Arc<Catalog>>);
+
+pub(crate) type CatalogRecord = (MountId, String, Vec<u8>);
+
+impl Catalog {
+    /// The value of a key.
+    pub fn get(&self, key: &str) -> Option<Arc<[u8]>> {
+        self.records.get(key).cloned()
+    }
+
+    /// The keys that begin with `prefix`, in order.
+    pub fn keys(&self, prefix: &str) -> Vec<String> {
+        let later = self.records.range::<str, _>((Included(prefix), Unbounded)).map(|(key, _)| key);
+        later.take_while(|key| key.starts_with(prefix)).cloned().collect()
+    }
+
+    fn remove_all(&mut self, prefix: &str) {
+        for key in self.keys(prefix) {
+            self.bytes -= self.records.remove(&key).map_or(0, |value| key.len() + value.len());
+        }
+    }
+}
+
+impl Catalogs {
+    pub(crate) fn add(&mut self, mount: MountId, key: &str, value: &[u8]) {
+        let catalog = Arc::make_mut(self.0.entry(mount).or_default());
+        if !catalog.records.contains_key(key) {
+            catalog.bytes += key.len() + value.len();
+            catalog.records.insert(key.to_owned(), value.into());
+        }
+    }
+
+    pub(crate) fn forget(&mut self, mount: MountId) {
+        self.0.remove(&mount);
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = CatalogRecord> {
+        self.0.iter().flat_map(|(mount, catalog)| {
+            catalog.records.iter().map(|(key, value)| (*mount, key.clone(), value.to_vec()))
+        })
+    }
+}
+
+impl State {
+    /// The catalog of a mount, if it has any record.
+    pub fn catalog(&self, mount: MountId) -> Option<&Catalog> {
+        self.catalogs.0.get(&mount).map(Arc::as_ref).filter(|catalog| !catalog.records.is_empty())
+    }
+
+    pub(crate) fn change_catalog(&mut self, change: &CatalogChange) -> Result<Reply, Failure> {
+        let CatalogChange { mount, ref removed, ref added } = *change;
+        let no_mount = || Failure::new(Status::NotFound, format!("mount {mount} has been removed"));
+        let path = &self.mount(mount).ok_or_else(no_mount)?.path;
+        let added_bytes: usize = added.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if self.catalog(mount).map_or(0, |catalog| catalog.bytes) + added_bytes > CATALOG_BYTES_MAX {
+            return Err(Failure::new(Status::NoSpace, format!("the catalog of {path} is full")));
+        }
+        if let Some(catalog) = self.catalogs.0.get_mut(&mount) {
+            removed.iter().for_each(|prefix| Arc::make_mut(catalog).remove_all(prefix));
+        }
+        added.iter().for_each(|(key, value)| self.catalogs.add(mount, key, value));
+        Ok(Reply::Done)
+    }
+
+    pub(crate) fn validate_catalogs(&self) {
+        for (mount, catalog) in &self.catalogs.0 {
+            assert!(self.mount(*mount).is_some());
+            assert_eq!(
+                catalog.bytes,
+                catalog.records.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
+            );
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The records of under-stores with revisions.
+
+use super::*;
+use crate::CatalogChange;
+
+#[test]
+fn a_catalog_keeps_first_values_within_its_limit_and_ends_with_its_mount() {
+    let mut fixture = Fixture::new();
+    let mount = fixture.state.mounts().find(|mount| mount.path.as_str() == "/data").unwrap().id;
+    let change = |removed: &[&str], added: &[(&str, &str)]| {
+        let removed = removed.iter().map(ToString::to_string).collect();
+        let added = added.iter().map(|(key, value)| (key.to_string(), value.as_bytes().to_vec())).collect();
+        Change::Catalog(Box::new(CatalogChange { mount, removed, added }))
+    };
+    fixture.done(change(&[], &[("a1", "x"), ("a2", "x"), ("b", "x")]));
+    fixture.done(change(&["a"], &[("a1", "y"), ("b", "y")]));
+    assert_eq!(fixture.refused(change(&["b"], &[("c", "0123456789a")])), Status::NoSpace);
+    fixture.done(change(&[], &[("c", "0123456789")]));
+    fixture.restart();
+    let catalog = fixture.state.catalog(mount).unwrap();
+    assert_eq!(catalog.keys(""), ["a1", "b", "c"]);
+    assert_eq!(["a1", "b"].map(|key| catalog.get(key).unwrap()[0]), *b"yx");
+    fixture.done(Change::MountRemove { path: "/data".into() });
+    assert!(fixture.state.catalog(mount).is_none());
+    assert_eq!(fixture.refused(change(&[], &[("d", "")])), Status::NotFound);
+}

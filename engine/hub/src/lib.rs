@@ -1,0 +1,16 @@
+//! The vocabulary of the Hugging Face Hub, without I/O. The under-store `hf://` uses it as a client of the Hub, and
+//! the endpoint of a worker as a server.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `names` | [`Place`], [`Repository`]: the paths below `hf://` |
+//! | `tree` | [`TreeEntry`]: a file or directory in a listing, and its form as extended attributes |
+//! | `hash` | [`Verifier`]: compares content with the hash that the Hub lists |
+
+mod hash;
+mod names;
+mod tree;
+
+pub use hash::{Verifier, is_object_id};
+pub use names::{BRANCH_DEFAULT, Kind, NO_OWNER, Place, Repository, URI_PREFIX};
+pub use tree::{COMMIT_ATTRIBUTE, EntryType, TreeEntry, attribute};

@@ -1,0 +1,142 @@
+//! The paths below `hf://`, which are those of huggingface_hub: `[datasets/]OWNER/NAME[@REVISION]/PATH`.
+
+use std::fmt;
+
+/// The URI of the whole Hub.
+pub const URI_PREFIX: &str = "hf://";
+/// The revision of a path that names none.
+pub const BRANCH_DEFAULT: &str = "main";
+/// The directory of the old names that have no owner, such as `gpt2`.
+pub const NO_OWNER: &str = "_";
+const NAME_BYTES_MAX: usize = 96;
+
+/// A kind of repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A model.
+    Model,
+    /// A data set.
+    Dataset,
+}
+
+/// A repository at a revision. It is displayed as its directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Repository {
+    /// Its kind.
+    pub kind: Kind,
+    /// A user, an organisation, or [`NO_OWNER`].
+    pub owner: String,
+    /// The part of its id after the owner.
+    pub name: String,
+    /// A branch, a tag or a commit, with `%2F` for each slash. It needs no further encoding in a URL.
+    pub revision: String,
+}
+
+/// The meaning of a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// The directory of all owners.
+    Owners(Kind),
+    /// The directory of one owner.
+    Owner(Kind, String),
+    /// A path in a repository, which is empty for its root.
+    Within(Repository, String),
+}
+
+impl Kind {
+    /// The segment of its URLs after `/api`.
+    pub const fn collection(self) -> &'static str {
+        match self {
+            Self::Model => "models",
+            Self::Dataset => "datasets",
+        }
+    }
+
+    /// The beginning of its paths, and of the URLs of its files.
+    pub const fn prefix(self) -> &'static str {
+        match self {
+            Self::Model => "",
+            Self::Dataset => "datasets/",
+        }
+    }
+}
+
+impl Repository {
+    /// Returns `None` if the Hub can have no such repository.
+    pub fn new(kind: Kind, owner: &str, name: &str, revision: &str) -> Option<Self> {
+        let revision = revision.replace('/', "%2F");
+        let is_valid = is_name(owner) && is_name(name) && revision.split("%2F").all(is_name);
+        is_valid.then(|| Self { kind, owner: owner.to_owned(), name: name.to_owned(), revision })
+    }
+
+    /// The name that programs are given, such as `openai/whisper-tiny`.
+    pub fn id(&self) -> String {
+        if self.owner == NO_OWNER { self.name.clone() } else { format!("{}/{}", self.owner, self.name) }
+    }
+
+    /// The same repository at another revision.
+    #[must_use]
+    pub fn at(&self, revision: &str) -> Self {
+        Self { revision: revision.to_owned(), ..self.clone() }
+    }
+}
+
+impl fmt::Display for Repository {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}/{}", self.kind.prefix(), self.owner, self.name)?;
+        if self.revision == BRANCH_DEFAULT { Ok(()) } else { write!(f, "@{}", self.revision) }
+    }
+}
+
+impl Place {
+    /// Parses a path. Returns `None` if the Hub can have nothing there.
+    pub fn parse(path: &str) -> Option<Self> {
+        let mut names = path.split('/').filter(|name| !name.is_empty()).peekable();
+        let kind = names.next_if_eq(&Kind::Dataset.collection()).map_or(Kind::Model, |_| Kind::Dataset);
+        let Some(owner) = names.next() else { return Some(Self::Owners(kind)) };
+        let Some(name) = names.next() else { return is_name(owner).then(|| Self::Owner(kind, owner.to_owned())) };
+        let (name, revision) = name.split_once('@').unwrap_or((name, BRANCH_DEFAULT));
+        Some(Self::Within(Repository::new(kind, owner, name, revision)?, Vec::from_iter(names).join("/")))
+    }
+
+    /// The directory of a repository, relative to this place; `None` unless all of the repository is at or below it.
+    pub fn path_of(&self, repository: &Repository) -> Option<String> {
+        let directory = repository.to_string();
+        let top = match self {
+            Self::Within(own, path) => return (own == repository && path.is_empty()).then(String::new),
+            Self::Owners(kind) => kind.prefix().to_owned(),
+            Self::Owner(kind, owner) => format!("{}{owner}/", kind.prefix()),
+        };
+        directory.strip_prefix(&top).map(str::to_owned)
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && !name.starts_with(['.', '-'])
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.+".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repository_is_found_below_each_place_that_has_all_of_it() {
+        let repository = Repository::new(Kind::Dataset, "acme", "text", "refs/pr/1").unwrap();
+        let below = |path| Place::parse(path).unwrap().path_of(&repository);
+        assert_eq!(below("").unwrap(), "datasets/acme/text@refs%2Fpr%2F1");
+        assert_eq!(below("datasets/acme/").unwrap(), "text@refs%2Fpr%2F1");
+        assert_eq!(below("datasets/acme/text@refs%2Fpr%2F1").unwrap(), "");
+        for other in ["acme", "datasets/ac", "datasets/acme/text", "datasets/acme/text@refs%2Fpr%2F1/train"] {
+            assert_eq!(below(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn names_that_would_change_a_url_are_refused() {
+        for path in [".git", "a/..", "a/b?c", "a/b@", "a/b@..", "a/b@c%2F..", "a/b@c#d", "a b/c"] {
+            assert_eq!(Place::parse(path), None, "{path}");
+        }
+    }
+}

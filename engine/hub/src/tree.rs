@@ -1,0 +1,83 @@
+//! The entries of the Hub's listings. The under-store shows their hashes as extended attributes, from which an endpoint
+//! makes the same entries again.
+
+use serde::{Deserialize, Serialize};
+
+use crate::hash::{is_hex, is_object_id};
+
+/// The extended attribute of each path in a repository that has the commit.
+pub const COMMIT_ATTRIBUTE: &str = "user.hub.commit";
+const OID_ATTRIBUTE: &str = "user.hub.oid";
+const SHA256_ATTRIBUTE: &str = "user.hub.sha256";
+/// The length of a pointer file of Git LFS, without the digits of the size.
+const POINTER_BYTES: usize = 125;
+
+/// An entry in the answer to `/api/models/ID/tree/REVISION`.
+#[derive(Serialize, Deserialize, Clone, Debug)]
+pub struct TreeEntry {
+    /// File or directory.
+    #[serde(rename = "type")]
+    pub kind: EntryType,
+    /// Its path in the repository.
+    pub path: String,
+    /// The length of its content in bytes.
+    #[serde(default)]
+    pub size: u64,
+    /// The id of its git object, which for a large file is only the pointer.
+    oid: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lfs: Option<LargeFile>,
+}
+
+/// The kind of a [`TreeEntry`].
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub enum EntryType {
+    /// A file.
+    File,
+    /// A directory.
+    Directory,
+    /// Anything else, such as a submodule.
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Serialize, Deserialize, Clone, Debug)]
+#[serde(rename_all = "camelCase")]
+struct LargeFile {
+    oid: String,
+    size: u64,
+    #[serde(default)]
+    pointer_size: usize,
+}
+
+impl TreeEntry {
+    /// The entry whose [`Self::attributes`] are these.
+    pub fn with_attributes(kind: EntryType, path: String, size: u64, attributes: &[(String, Vec<u8>)]) -> Self {
+        let pointer_size = POINTER_BYTES + size.to_string().len();
+        let lfs = attribute(attributes, SHA256_ATTRIBUTE).map(|oid| LargeFile { oid, size, pointer_size });
+        Self { kind, path, size, oid: attribute(attributes, OID_ATTRIBUTE).unwrap_or_default(), lfs }
+    }
+
+    /// Its hashes as extended attributes.
+    pub fn attributes(self) -> impl Iterator<Item = (String, Vec<u8>)> {
+        let all = [(OID_ATTRIBUTE, self.oid)].into_iter().chain(self.lfs.map(|lfs| (SHA256_ATTRIBUTE, lfs.oid)));
+        all.map(|(name, value)| (name.to_owned(), value.into_bytes()))
+    }
+
+    /// The hash of its content, which is also its ETag.
+    pub fn hash(&self) -> &str {
+        self.lfs.as_ref().map_or(&self.oid, |lfs| &lfs.oid)
+    }
+
+    /// Whether that hash is well-formed.
+    pub fn has_valid_hash(&self) -> bool {
+        self.lfs.as_ref().map_or_else(|| is_object_id(&self.oid), |lfs| is_hex(&lfs.oid, 64))
+    }
+}
+
+/// The text of one of the extended attributes of a path.
+pub fn attribute(attributes: &[(String, Vec<u8>)], name: &str) -> Option<String> {
+    let (_, value) = attributes.iter().find(|(own, _)| own == name)?;
+    String::from_utf8(value.clone()).ok()
+}

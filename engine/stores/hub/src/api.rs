@@ -1,0 +1,221 @@
+//! The requests to the Hub, and the meaning of its refusals. Both are as huggingface_hub 2.8 has them.
+
+use std::ops::Range;
+
+use citius_hub::{EntryType, Kind, Place, Repository, TreeEntry, is_object_id};
+use citius_store_http::{BufferedResponse, Request, ServiceClient, StreamedResponse, encode_path};
+use citius_understore::{Advice, Call, Error, Idempotency, Operation, Result, Traffic};
+use http::Method;
+use object_store::client::HttpClient;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use url::Url;
+
+/// Pages of one listing. A page has up to 1,000 entries, and the Hub allows a directory 10,000.
+const PAGES_MAX: usize = 64;
+const MESSAGE_CHARS_MAX: usize = 300;
+/// Only this message tells a wrong token from a repository that is hidden.
+const WRONG_TOKEN: &str = "Invalid credentials in Authorization header";
+
+static ADVICE: Advice = Advice {
+    bucket: "repository",
+    missing_bucket: "check the name; a data set begins with hf://datasets/, and a private repository needs a token from `hf auth login`",
+    unreachable: "check the network and hf_endpoint; files that are cached stay readable",
+    wrong_keys: "the token is wrong or has expired: give the mount a new one with --option hf_token=@FILE",
+    missing_keys: "it needs a token: accept its terms on the Hub, then run `hf auth login` and mount again, or give the mount --option hf_token=@FILE",
+    wrong_region: "",
+};
+
+pub(crate) struct Api {
+    pub(crate) client: ServiceClient,
+    pub(crate) has_token: bool,
+}
+
+/// The commit of a revision.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Commit {
+    pub(crate) sha: String,
+    pub(crate) last_modified: Option<String>,
+}
+
+impl Api {
+    pub(crate) fn new(http: HttpClient, traffic: Traffic, endpoint: &Url, has_token: bool) -> Self {
+        let endpoint = endpoint.as_str().trim_end_matches('/').to_owned();
+        Self { client: ServiceClient::new(http, traffic, endpoint, &ADVICE, None), has_token }
+    }
+
+    /// Checks the connection, the token and the name. Mirrors lack some of these calls, which is no fault.
+    pub(crate) async fn check(&self, place: &Place) -> Result<()> {
+        if self.has_token || !matches!(place, Place::Within(..)) {
+            let url = format!("{}/api/whoami-v2", self.client.endpoint);
+            let answer = self.client.send(&request(url, "hf://", Operation::Stat)).await?;
+            match answer.status.as_u16() {
+                401 if self.has_token => return Err(self.wrong_token()),
+                429 | 500.. => return Err(self.refusal("hf://", &answer)),
+                _ => {}
+            }
+        }
+        match place {
+            Place::Owner(kind, owner) if self.names_of(*kind, owner, 1).await.is_ok_and(|names| names.is_empty()) => {
+                Err(self.missing("a repository of the owner", owner, ADVICE.missing_bucket))
+            }
+            Place::Within(repository, _) => {
+                self.commit_of(repository).await?;
+                match self.get(self.url_of(repository, "auth-check"), &repository.id(), Operation::Stat).await {
+                    Err(gated @ (Error::MissingKeys { .. } | Error::WrongKeys { .. })) => Err(gated),
+                    _ => Ok(()),
+                }
+            }
+            Place::Owner(..) | Place::Owners(_) => Ok(()),
+        }
+    }
+
+    /// # Errors
+    /// `MissingBucket` if the Hub shows no such repository or revision.
+    pub(crate) async fn commit_of(&self, repository: &Repository) -> Result<Commit> {
+        let shown = repository.to_string();
+        // Without `expand` the answer lists all files.
+        let call = format!("revision/{}?expand=sha&expand=lastModified", repository.revision);
+        let commit: Commit = parse(&self.get(self.url_of(repository, &call), &shown, Operation::Stat).await?, &shown)?;
+        if is_object_id(&commit.sha) { Ok(commit) } else { Err(Error::store(&shown, "the Hub names no commit")) }
+    }
+
+    pub(crate) async fn entries_of(&self, repository: &Repository, directory: &str) -> Result<Vec<TreeEntry>> {
+        let shown = repository.to_string();
+        let call = format!("tree/{}/{}", repository.revision, encode_path(directory));
+        let url = self.url_of(repository, call.trim_end_matches('/'));
+        let (entries, is_complete) = self.pages::<TreeEntry>(url, &shown, PAGES_MAX).await?;
+        if !is_complete {
+            return Err(Error::store(&shown, format!("the listing of /{directory} has more than {PAGES_MAX} pages")));
+        }
+        // A file cannot be verified without its hash, and the catalog would keep the lack for good.
+        if entries.iter().any(|entry| entry.kind == EntryType::File && !entry.has_valid_hash()) {
+            return Err(self.gated(format!("the Hub hides the hashes of {}, which seems to be gated", repository.id())));
+        }
+        Ok(entries)
+    }
+
+    /// The names of an owner's repositories, as far as they are on the first pages.
+    pub(crate) async fn names_of(&self, kind: Kind, owner: &str, pages_max: usize) -> Result<Vec<String>> {
+        #[derive(Deserialize)]
+        struct Listed {
+            id: String,
+        }
+        let url = format!("{}/api/{}?author={owner}", self.client.endpoint, kind.collection());
+        let (listed, _) = self.pages::<Listed>(url, owner, pages_max).await?;
+        let repositories = listed.iter().filter_map(|listed| match Place::parse(&listed.id)? {
+            Place::Within(repository, _) => Some(repository.name),
+            _ => None,
+        });
+        Ok(repositories.collect())
+    }
+
+    /// The URL of a file's content.
+    pub(crate) fn file_url(&self, repository: &Repository, path: &str) -> String {
+        let Repository { kind, revision, .. } = repository;
+        format!(
+            "{}/{}{}/resolve/{revision}/{}",
+            self.client.endpoint,
+            kind.prefix(),
+            repository.id(),
+            encode_path(path)
+        )
+    }
+
+    /// Returns a successful answer of up to 8 MiB.
+    pub(crate) async fn get(&self, url: String, shown: &str, operation: Operation) -> Result<BufferedResponse> {
+        let answer = self.client.send(&request(url, shown, operation)).await?;
+        if answer.status.is_success() { Ok(answer) } else { Err(self.refusal(shown, &answer)) }
+    }
+
+    pub(crate) async fn get_range(
+        &self,
+        url: String,
+        shown: &str,
+        range: &Range<u64>,
+        call: &Call,
+    ) -> Result<StreamedResponse> {
+        let range = format!("bytes={}-{}", range.start, range.end - 1);
+        self.client.open(&Request { headers: &[("range", &range)], ..request(url, shown, Operation::Read) }, call).await
+    }
+
+    pub(crate) fn refusal(&self, shown: &str, answer: &BufferedResponse) -> Error {
+        let message = answer.header("x-error-message").unwrap_or_default();
+        let reason = format!("HTTP {} {message:.MESSAGE_CHARS_MAX$}", answer.status.as_u16()).trim_end().to_owned();
+        match (answer.status.as_u16(), answer.header("x-error-code")) {
+            (_, Some("GatedRepo")) => self.gated(format!("{shown} is gated")),
+            (_, Some("RevisionNotFound")) => self.missing(
+                "revision",
+                shown,
+                "check the name after the @; if the history was rewritten, run `citius hub update`",
+            ),
+            (401, _) if message == WRONG_TOKEN => self.wrong_token(),
+            // The Hub does not tell strangers whether a private repository exists.
+            (401 | 404, _) => self.missing(ADVICE.bucket, shown, ADVICE.missing_bucket),
+            (403, _) => Error::PermissionDenied { path: shown.to_owned(), reason },
+            // Not `Throttled`, which clients would retry for a minute without showing the reason.
+            (429, _) => {
+                let when = answer.header("retry-after").map_or("later".to_owned(), |seconds| format!("in {seconds} s"));
+                let remedy = if self.has_token { "" } else { ", or raise it with a token from `hf auth login`" };
+                Error::store(shown, format!("the Hub's rate limit is reached: try again {when}{remedy}"))
+            }
+            _ => Error::store(shown, format!("the Hub answers {reason}; try again later")),
+        }
+    }
+
+    /// Also returns whether the last page is among them.
+    async fn pages<T: DeserializeOwned>(&self, first: String, shown: &str, pages_max: usize) -> Result<(Vec<T>, bool)> {
+        let mut items = Vec::new();
+        let mut url = first;
+        for _ in 0..pages_max {
+            let answer = self.get(url, shown, Operation::List).await?;
+            items.extend(parse::<Vec<T>>(&answer, shown)?);
+            let Some(next) = answer.header("link").and_then(next_page) else { return Ok((items, true)) };
+            url = next.to_owned();
+        }
+        Ok((items, false))
+    }
+
+    fn url_of(&self, repository: &Repository, call: &str) -> String {
+        format!("{}/api/{}/{}/{call}", self.client.endpoint, repository.kind.collection(), repository.id())
+    }
+
+    fn missing(&self, kind: &'static str, name: &str, advice: &'static str) -> Error {
+        Error::MissingBucket { kind, bucket: name.to_owned(), endpoint: self.client.endpoint.clone(), advice }
+    }
+
+    fn gated(&self, reason: String) -> Error {
+        let endpoint = self.client.endpoint.clone();
+        match self.has_token {
+            true => {
+                Error::WrongKeys { endpoint, reason, advice: "accept its terms on the Hub, as the owner of the token" }
+            }
+            false => Error::MissingKeys { endpoint, reason, advice: ADVICE.missing_keys },
+        }
+    }
+
+    fn wrong_token(&self) -> Error {
+        Error::WrongKeys {
+            endpoint: self.client.endpoint.clone(),
+            reason: "HTTP 401".into(),
+            advice: ADVICE.wrong_keys,
+        }
+    }
+}
+
+fn request(url: String, shown: &str, operation: Operation) -> Request<'_> {
+    let idempotency = Idempotency::Idempotent;
+    Request { method: Method::GET, url, headers: &[], content: Vec::new(), copies: 0, shown, operation, idempotency }
+}
+
+fn parse<T: DeserializeOwned>(answer: &BufferedResponse, shown: &str) -> Result<T> {
+    serde_json::from_slice(&answer.body)
+        .map_err(|error| Error::store(shown, format!("this is no answer of the Hub ({error}); check hf_endpoint")))
+}
+
+/// The URL in `<URL>; rel="next"`, among the links of a header (RFC 8288).
+fn next_page(links: &str) -> Option<&str> {
+    let mut links = links.split('<').filter_map(|link| link.split_once('>'));
+    links.find(|(_, parameters)| parameters.contains("rel=\"next\"")).map(|(url, _)| url)
+}

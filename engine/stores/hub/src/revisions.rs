@@ -1,0 +1,266 @@
+//! Keeps each branch at the commit that it had at its first use, and remembers the listings of that commit.
+//!
+//! | key in the catalog, where `·` is NUL | record, as JSON |
+//! |---|---|
+//! | `revision·OWNER/NAME@BRANCH·` | [`Revision`] |
+//! | `tree·OWNER/NAME@COMMIT·DIRECTORY·NAME` | [`Listed`] |
+//! | `tree·OWNER/NAME@COMMIT·DIRECTORY·` | the number of entries, once all of them are there |
+//!
+//! A commit never changes, so no record expires. If the catalog is full, the largest tree goes: a walk of a huge data
+//! set must not push out the models that others serve. Revisions are never dropped.
+//!
+//! Budget: one request and one log entry for the first use of a revision, and for each 1,000 entries of a directory.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use citius_hub::{EntryType, Place, Repository, TreeEntry};
+use citius_store_http::rfc3339_ms;
+use citius_understore::{Catalog, Error, Result, check_component};
+use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::api::Api;
+use crate::memory_catalog::MemoryCatalog;
+
+const REVISIONS: &str = "revision\0";
+const TREES: &str = "tree\0";
+const CHANGE_RECORDS_MAX: usize = 1000;
+const TURNS: usize = 32;
+
+pub(crate) struct Revisions {
+    api: Arc<Api>,
+    catalog: RwLock<Arc<dyn Catalog>>,
+    /// By the hash of a key. Held while the Hub is asked, so that hosts that start together cause one request.
+    turns: [tokio::sync::Mutex<()>; TURNS],
+    hasher: RandomState,
+}
+
+/// The commit at which a branch or a tag is kept.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Revision {
+    pub(crate) commit: String,
+    pub(crate) modified_ms: i64,
+    /// The commit before the last update.
+    previous: Option<String>,
+}
+
+/// An entry of a directory.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Listed {
+    pub(crate) entry: TreeEntry,
+    /// The commit from which it is read. A file that an update leaves unchanged keeps this, and so stays cached.
+    pub(crate) commit: String,
+}
+
+impl Listed {
+    pub(crate) fn name(&self) -> &str {
+        split(&self.entry.path).1
+    }
+}
+
+impl Revisions {
+    pub(crate) fn new(api: Arc<Api>) -> Self {
+        let catalog: Arc<dyn Catalog> = Arc::new(MemoryCatalog::default());
+        Self { api, catalog: RwLock::new(catalog), turns: Default::default(), hasher: RandomState::new() }
+    }
+
+    pub(crate) fn use_catalog(&self, catalog: Arc<dyn Catalog>) {
+        *self.catalog.write() = catalog;
+    }
+
+    /// The revisions that have been used.
+    pub(crate) fn known(&self) -> impl Iterator<Item = Repository> + use<> {
+        self.catalog().keys(REVISIONS).into_iter().filter_map(|key| match Place::parse(key.split('\0').nth(1)?)? {
+            Place::Within(repository, _) => Some(repository),
+            _ => None,
+        })
+    }
+
+    /// The commit of a revision, which is chosen now if this is its first use.
+    pub(crate) async fn resolve(&self, repository: &Repository) -> Result<Revision> {
+        let key = revision_key(repository);
+        if let Some(revision) = self.record(&key) {
+            return Ok(revision);
+        }
+        let _turn = self.turn(&key).lock().await;
+        if self.catalog().get(&key).is_none() {
+            let revision = self.newest(repository).await.map_err(|error| match error {
+                Error::MissingBucket { .. } => Error::NotFound { path: repository.to_string() },
+                other => other,
+            })?;
+            self.change(&[], &[encode(key.clone(), &revision)]).await?;
+        }
+        self.record(&key)
+            .ok_or_else(|| Error::store(&repository.to_string(), "its record in the catalog is unreadable"))
+    }
+
+    /// Moves a branch to its newest commit. Returns whether that is another one.
+    pub(crate) async fn update(&self, repository: &Repository) -> Result<bool> {
+        let current = self.resolve(repository).await?.commit;
+        let newest = Revision { previous: Some(current.clone()), ..self.newest(repository).await? };
+        if newest.commit == current {
+            return Ok(false);
+        }
+        // First, so that a Hub that fails now leaves the old commit in use.
+        self.entries(repository, &newest, "").await?;
+        let key = revision_key(repository);
+        self.change(std::slice::from_ref(&key), &[encode(key.clone(), &newest)]).await.map(|()| true)
+    }
+
+    /// The entry at a path other than the root. A missing name costs no request, because its directory is listed.
+    pub(crate) async fn entry(&self, repository: &Repository, revision: &Revision, path: &str) -> Result<Listed> {
+        let mut found: Option<Listed> = None;
+        for end in path.match_indices('/').map(|(slash, _)| slash).chain([path.len()]) {
+            let (directory, name) = split(&path[..end]);
+            if found.is_some_and(|parent| parent.entry.kind != EntryType::Directory) {
+                return Err(Error::NotADirectory { path: directory.to_owned() });
+            }
+            found = self.record(&tree_key(repository, &revision.commit, directory, name));
+            if found.is_none() {
+                found = self
+                    .entries(repository, revision, directory)
+                    .await?
+                    .into_iter()
+                    .find(|listed| listed.name() == name);
+            }
+            if found.is_none() {
+                break;
+            }
+        }
+        found.ok_or_else(|| Error::NotFound { path: path.to_owned() })
+    }
+
+    /// The entries of a directory that exists.
+    pub(crate) async fn entries(
+        &self,
+        repository: &Repository,
+        revision: &Revision,
+        directory: &str,
+    ) -> Result<Vec<Listed>> {
+        let key = tree_key(repository, &revision.commit, directory, "");
+        if let Some(entries) = self.kept_entries(&key) {
+            return Ok(entries);
+        }
+        let _turn = self.turn(&key).lock().await;
+        if let Some(entries) = self.kept_entries(&key) {
+            return Ok(entries);
+        }
+        let entries = self.fetch_entries(repository, revision, directory).await?;
+        let records = entries.iter().map(|listed| encode(format!("{key}{}", listed.name()), listed));
+        let records = Vec::from_iter(records.chain([encode(key.clone(), &entries.len())]));
+        for records in records.chunks(CHANGE_RECORDS_MAX) {
+            self.change(&[], records).await?;
+        }
+        Ok(entries)
+    }
+
+    /// Returns `None` unless the catalog has all entries. It may have dropped some while the others were added.
+    fn kept_entries(&self, directory_key: &str) -> Option<Vec<Listed>> {
+        let count: usize = self.record(directory_key)?;
+        let keys = self.catalog().keys(directory_key);
+        let entries: Vec<Listed> = keys.iter().skip(1).filter_map(|key| self.record(key)).collect();
+        (entries.len() == count).then_some(entries)
+    }
+
+    async fn fetch_entries(
+        &self,
+        repository: &Repository,
+        revision: &Revision,
+        directory: &str,
+    ) -> Result<Vec<Listed>> {
+        let mut entries = Vec::new();
+        // Whether the Hub still has each earlier commit: owners squash their histories to save space.
+        let mut earlier_commits = BTreeMap::new();
+        for entry in self.api.entries_of(&repository.at(&revision.commit), directory).await? {
+            let (parent, name) = split(&entry.path);
+            if parent != directory || check_component(name).is_err() || entry.kind == EntryType::Unknown {
+                continue;
+            }
+            let previous_key = revision.previous.as_ref().map(|commit| tree_key(repository, commit, directory, name));
+            let previous = previous_key.and_then(|key| self.record::<Listed>(&key));
+            let earlier = previous.filter(|previous| previous.entry.hash() == entry.hash()).map(|same| same.commit);
+            if let Some(commit) = earlier.as_ref().filter(|commit| !earlier_commits.contains_key(*commit)) {
+                earlier_commits.insert(commit.clone(), self.api.commit_of(&repository.at(commit)).await.is_ok());
+            }
+            let commit = earlier.filter(|commit| earlier_commits[commit]).unwrap_or_else(|| revision.commit.clone());
+            entries.push(Listed { entry, commit });
+        }
+        Ok(entries)
+    }
+
+    async fn newest(&self, repository: &Repository) -> Result<Revision> {
+        let commit = self.api.commit_of(repository).await?;
+        Ok(Revision {
+            commit: commit.sha,
+            modified_ms: commit.last_modified.as_deref().map_or(0, rfc3339_ms),
+            previous: None,
+        })
+    }
+
+    /// Changes the catalog, and drops trees until it has room for that.
+    async fn change(&self, removed: &[String], added: &[(String, Vec<u8>)]) -> Result<()> {
+        let catalog = self.catalog();
+        loop {
+            match catalog.change(removed.to_vec(), added.to_vec()).await {
+                Err(Error::NoSpace { .. }) if let Some(tree) = largest_tree(&catalog.keys(TREES)) => {
+                    catalog.change(vec![tree], Vec::new()).await?;
+                }
+                changed => return changed,
+            }
+        }
+    }
+
+    fn record<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        serde_json::from_slice(&self.catalog().get(key)?).ok()
+    }
+
+    fn catalog(&self) -> Arc<dyn Catalog> {
+        Arc::clone(&self.catalog.read())
+    }
+
+    fn turn(&self, key: &str) -> &tokio::sync::Mutex<()> {
+        &self.turns[self.hasher.hash_one(key) as usize % TURNS]
+    }
+}
+
+fn revision_key(repository: &Repository) -> String {
+    format!("{REVISIONS}{repository}\0")
+}
+
+fn tree_key(repository: &Repository, commit: &str, directory: &str, name: &str) -> String {
+    format!("{TREES}{}\0{directory}\0{name}", repository.at(commit))
+}
+
+/// The common beginning of the keys of the commit that has the most of these keys, which are sorted.
+fn largest_tree(keys: &[String]) -> Option<String> {
+    let trees = Vec::from_iter(keys.iter().filter_map(|key| key.split('\0').nth(1)));
+    let largest = trees.chunk_by(|one, other| one == other).max_by_key(|keys| keys.len())?;
+    Some(format!("{TREES}{}\0", largest[0]))
+}
+
+fn encode(key: String, record: &impl Serialize) -> (String, Vec<u8>) {
+    (key, serde_json::to_vec(record).expect("records have only texts and numbers"))
+}
+
+fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_hub::Kind;
+
+    #[test]
+    fn a_full_catalog_drops_all_of_its_largest_tree_and_nothing_else() {
+        let [model, data] = ["a", "ab"].map(|name| Repository::new(Kind::Model, "acme", name, "main").unwrap());
+        let keys = [(&model, "1", ""), (&data, "1", ""), (&data, "1", "train"), (&data, "12", "")];
+        let keys = keys.map(|(repository, commit, directory)| tree_key(repository, commit, directory, "f"));
+        let dropped = largest_tree(&keys).unwrap();
+        assert_eq!(keys.map(|key| key.starts_with(&dropped)), [false, true, true, false]);
+        assert_eq!(largest_tree(&[]), None);
+    }
+}

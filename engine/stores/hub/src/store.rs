@@ -1,0 +1,230 @@
+//! The contract of under-stores, for a part of the Hub.
+//!
+//! The Hub is too large to list. Each possible name of an owner is a directory, but a listing shows only the owners and
+//! the revisions that have been used.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use citius_hub::{COMMIT_ATTRIBUTE, EntryType, NO_OWNER, Place, Repository, is_object_id};
+use citius_understore::{
+    Capabilities, Catalog, Condition, ConditionalWrite, Depth, Entry, Error, FileId, OrphanedWrite, PAGE_ENTRIES_MAX,
+    PATH_BYTES_MAX, Page, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport,
+    Traffic, UnderStore, VersionToken,
+};
+use futures::{StreamExt, TryFutureExt, stream};
+
+use crate::api::Api;
+use crate::content::{Content, token_of};
+use crate::revisions::{Listed, Revision, Revisions};
+
+/// After this time, or a refusal, the listing of an owner shows only the repositories that have been used.
+const OWNER_LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+const OWNER_PAGES_MAX: usize = 5;
+
+#[derive(Clone)]
+pub(crate) struct HubStore {
+    uri: String,
+    /// The mounted path below `hf://`.
+    top: StorePath,
+    api: Arc<Api>,
+    revisions: Arc<Revisions>,
+    content: Arc<Content>,
+}
+
+impl HubStore {
+    pub(crate) fn new(uri: String, top: StorePath, api: Api) -> Self {
+        let api = Arc::new(api);
+        let revisions = Arc::new(Revisions::new(Arc::clone(&api)));
+        Self { uri, top, revisions, content: Arc::new(Content::new(Arc::clone(&api))), api }
+    }
+
+    fn place_of(&self, path: &StorePath) -> Result<Place> {
+        Place::parse(&format!("{}/{path}", self.top)).ok_or_else(|| Error::NotFound { path: path.to_string() })
+    }
+
+    /// The root of a repository has no entry.
+    async fn find(&self, repository: &Repository, path: &str) -> Result<(Revision, Option<Listed>)> {
+        let revision = self.revisions.resolve(repository).await?;
+        let listed =
+            if path.is_empty() { None } else { Some(self.revisions.entry(repository, &revision, path).await?) };
+        Ok((revision, listed))
+    }
+
+    async fn entries(self, directory: StorePath) -> Result<BTreeMap<String, Stat>> {
+        let place = self.place_of(&directory)?;
+        if let Place::Within(repository, path) = &place {
+            let (revision, listed) = self.find(repository, path).await?;
+            if stat_of(&revision, listed.as_ref())?.is_file() {
+                return Err(Error::NotADirectory { path: directory.to_string() });
+            }
+            let entries = self.revisions.entries(repository, &revision, path).await?;
+            return entries
+                .iter()
+                .map(|listed| Ok((listed.name().to_owned(), stat_of(&revision, Some(listed))?)))
+                .collect();
+        }
+        let used = self.revisions.known().filter_map(|repository| place.path_of(&repository));
+        let mut names = Vec::from_iter(used.filter_map(|path| path.split('/').next().map(str::to_owned)));
+        if let Place::Owner(kind, owner) = &place
+            && owner != NO_OWNER
+            && let Ok(Ok(listed)) =
+                tokio::time::timeout(OWNER_LISTING_TIMEOUT, self.api.names_of(*kind, owner, OWNER_PAGES_MAX)).await
+        {
+            names.extend(listed);
+        }
+        Ok(names.into_iter().map(|name| (name, Stat::dir(0))).collect())
+    }
+
+    fn refuse_change<T>(&self) -> Result<T> {
+        Err(Error::NotSupported { store: self.uri.clone(), operation: "be changed" })
+    }
+}
+
+fn stat_of(revision: &Revision, listed: Option<&Listed>) -> Result<Stat> {
+    Ok(match listed.filter(|listed| listed.entry.kind == EntryType::File) {
+        Some(file) => Stat::file(file.entry.size, token_of(file)?, revision.modified_ms),
+        None => Stat::dir(revision.modified_ms),
+    })
+}
+
+impl std::fmt::Debug for HubStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.uri)
+    }
+}
+
+#[async_trait]
+impl UnderStore for HubStore {
+    fn uri(&self) -> &str {
+        &self.uri
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            writes: false,
+            lists: true,
+            create_only: ConditionalWrite::Unsupported,
+            replace: ConditionalWrite::Unsupported,
+            large_writes: ConditionalWrite::Unsupported,
+            native_rename: false,
+            native_copy: false,
+            real_directories: true,
+            descriptors: false,
+            file_bytes_max: None,
+            control_characters: true,
+            refused_characters: "",
+            path_bytes_max: PATH_BYTES_MAX,
+            expires_uploads: true,
+        }
+    }
+
+    fn traffic(&self) -> &Traffic {
+        &self.api.client.traffic
+    }
+
+    async fn check(&self) -> Result<()> {
+        let place = self.place_of(&StorePath::root())?;
+        self.api.client.checked(self.api.check(&place)).await?;
+        if matches!(&place, Place::Within(_, path) if !path.is_empty())
+            && self.stat(&StorePath::root()).await?.is_file()
+        {
+            return Err(Error::NotAFolder { path: self.uri.clone() });
+        }
+        Ok(())
+    }
+
+    async fn stat(&self, path: &StorePath) -> Result<Stat> {
+        let Place::Within(repository, path) = self.place_of(path)? else { return Ok(Stat::dir(0)) };
+        let (revision, listed) = self.find(&repository, &path).await?;
+        stat_of(&revision, listed.as_ref())
+    }
+
+    fn list(&self, dir: &StorePath, after: &str) -> Pages {
+        let after = after.to_owned();
+        let pages = self.clone().entries(dir.clone()).map_ok(|entries| {
+            let later =
+                entries.into_iter().filter(move |(name, _)| *name > after).map(|(name, stat)| Entry { name, stat });
+            stream::iter(later).chunks(PAGE_ENTRIES_MAX).map(|entries| Ok(Page { entries, refused: Vec::new() }))
+        });
+        pages.try_flatten_stream().boxed()
+    }
+
+    async fn read(
+        &self,
+        path: &StorePath,
+        token: &VersionToken,
+        range: Range<u64>,
+        sink: &mut dyn ReadSink,
+    ) -> Result<()> {
+        match self.place_of(path)? {
+            Place::Within(repository, path) => self.content.read(&repository, &path, token, range, sink).await,
+            _ => Err(Error::IsADirectory { path: path.to_string() }),
+        }
+    }
+
+    async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
+        let Place::Within(repository, path) = self.place_of(path)? else { return Ok(Vec::new()) };
+        let (revision, listed) = self.find(&repository, &path).await?;
+        let hashes = listed.into_iter().flat_map(|listed| listed.entry.attributes());
+        Ok(hashes.chain([(COMMIT_ATTRIBUTE.to_owned(), revision.commit.into_bytes())]).collect())
+    }
+
+    fn use_catalog(&self, catalog: Arc<dyn Catalog>) {
+        self.revisions.use_catalog(catalog);
+    }
+
+    async fn update_revisions(&self, path: &StorePath) -> Result<Vec<StorePath>> {
+        let repositories = match self.place_of(path)? {
+            Place::Within(repository, _) => vec![repository],
+            place => self.revisions.known().filter(|known| place.path_of(known).is_some()).collect(),
+        };
+        let top = self.place_of(&StorePath::root())?;
+        let mut moved = Vec::new();
+        for repository in repositories {
+            if !is_object_id(&repository.revision) && self.revisions.update(&repository).await? {
+                moved.push(StorePath::parse(&top.path_of(&repository).unwrap_or_default())?);
+            }
+        }
+        Ok(moved)
+    }
+
+    fn is_personal(&self) -> bool {
+        self.api.has_token
+    }
+
+    async fn mkdir(&self, _path: &StorePath) -> Result<()> {
+        self.refuse_change()
+    }
+
+    async fn delete_file(&self, _path: &StorePath) -> Result<()> {
+        self.refuse_change()
+    }
+
+    async fn delete_dir(&self, _path: &StorePath, _depth: Depth) -> Result<()> {
+        self.refuse_change()
+    }
+
+    async fn rename(&self, _from: &StorePath, _to: &StorePath, _condition: &Condition) -> Result<Stat> {
+        self.refuse_change()
+    }
+
+    async fn stage(&self, _path: &StorePath, _file_id: FileId, _len_hint: Option<u64>) -> Result<Box<dyn Staged>> {
+        self.refuse_change()
+    }
+
+    async fn publish(&self, _record: &StagedRecord, _condition: &Condition) -> Result<VersionToken> {
+        self.refuse_change()
+    }
+
+    async fn settle(&self, _record: &StagedRecord) -> Result<Settled> {
+        self.refuse_change()
+    }
+
+    async fn sweep(&self, _dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport> {
+        Ok(SweepReport::default())
+    }
+}

@@ -1,0 +1,237 @@
+"""The Hugging Face Hub as an under-store, and its protocol at the endpoint, against a stand-in."""
+
+import errno
+import os
+import random
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import httpx2
+import pytest
+import servers
+from conftest import NUMBERS, raises, wait_until
+from hub import TOKEN, stand_in
+from huggingface_hub import HfApi, errors
+
+WEIGHTS = random.Random(1).randbytes(20 << 20)
+MODEL = {"config.json": b"{}", "empty": b"", "a b/c+d%.txt": b"odd", "a b/e/f": b"deep", "vocabulary": WEIGHTS[: 3 << 20], "weights": WEIGHTS}
+
+
+@pytest.fixture
+def hub(monkeypatch, tmp_path):
+    for name in [name for name in os.environ if name.startswith(("HF_", "HUGGING_FACE_"))]:
+        monkeypatch.delenv(name)
+    with stand_in() as hub:
+        monkeypatch.setenv("HF_ENDPOINT", hub.url)
+        monkeypatch.setenv("HF_HOME", str(tmp_path))
+        hub.model = hub.add("acme/model", MODEL)
+        yield hub
+
+
+@pytest.fixture
+def cluster(hub, tmp_path, monkeypatch):
+    """Each test has its own, because the endpoint uses all mounts of the Hub."""
+    monkeypatch.setenv("CITIUS_HOME", "")
+    with servers.citius_local(tmp_path, 256, "--shards=1", "--hugepage-pool=false") as citius:
+        yield citius
+
+
+@pytest.fixture
+def directory(cluster):
+    cluster.run("mount", "add", "/hub", "hf://")
+    return "/hub"
+
+
+def files_in(top):
+    return {str(path.relative_to(top)): path.read_bytes() for path in Path(top).rglob("*") if path.is_file()}
+
+
+def output_of(cluster, *arguments):
+    return subprocess.check_output([cluster.program, "--home", cluster.home, *arguments])
+
+
+def error_of(cluster, *arguments):
+    ended = subprocess.run([cluster.program, "--home", cluster.home, *arguments], capture_output=True, text=True)
+    assert ended.returncode != 0 and not ended.stdout and TOKEN not in ended.stderr
+    return ended.stderr
+
+
+def client_of(cluster, *flags):
+    variables = cluster.json("hub", "env", *flags)
+    return HfApi(variables["HF_ENDPOINT"], token=variables["HF_TOKEN"])
+
+
+@pytest.fixture
+def download(tmp_path):
+    """Returns the files that a new host gets."""
+    return lambda client, name, **options: files_in(client.snapshot_download(name, cache_dir=tmp_path / str(next(NUMBERS)), **options))
+
+
+def test_the_mount_shows_models_and_data_sets_and_takes_no_writes(hub, here):
+    hub.add("acme/unused", {})
+    hub.add("datasets/acme/text", {"train/0.csv": b"1,2"})
+    assert os.listdir(here.path) == []
+    assert files_in(here / "acme/model") == MODEL and files_in(here / "datasets/acme/text") == {"train/0.csv": b"1,2"}
+    assert sorted(os.listdir(here.path)) == ["acme", "datasets"] and sorted(os.listdir(here / "acme")) == ["model", "unused"]
+    assert os.getxattr(here / "acme/model", "user.hub.commit").decode() == hub.model.branches["main"]
+    hub.requests.clear()
+    assert not any((here / path).exists() for path in [".git", "acme/model/missing", "acme/model/no/such"]) and not hub.requests
+    assert not (here / "acme/typo").exists()
+    for change in (here / "acme/model/new").touch, (here / "acme/model/weights").unlink, lambda: open(here / "acme/model/empty", "a"):
+        with raises(errno.EROFS):
+            change()
+
+
+def test_an_owner_a_repository_or_a_directory_can_be_mounted(hub, cluster, download):
+    commit = hub.model.commit({"config.json": b"other"}, "refs/pr/1")
+    cluster.run("mount", "add", "/pull", "hf://acme/model@refs%2Fpr%2F1")
+    client = client_of(cluster)
+    assert download(client, "acme/model", revision="refs/pr/1") == {"config.json": b"other"}
+    with pytest.raises(errors.RepositoryNotFoundError, match="citius mount add"):
+        download(client, "acme/unmounted")
+    cluster.run("mount", "add", "/owner", "hf://acme")
+    cluster.run("mount", "add", "/part", "hf://acme/model/a b")
+    assert output_of(cluster, "cat", "/pull/config.json", f"/owner/model@{commit}/config.json", "/part/e/f") == b"otherotherdeep"
+    assert download(client, "acme/model") == MODEL
+    cluster.run("mount", "check", "/owner")
+
+
+def test_the_endpoint_answers_as_the_hub_does(hub, cluster, directory, download, tmp_path):
+    hub.add("datasets/acme/text", {"train/0.csv": b"1,2"})
+    hub.model.commit({"config.json": b"other"}, "v2")
+    hub.renamed["old"] = "acme/model"
+    trees = []
+    for client in HfApi(hub.url, token=TOKEN), client_of(cluster):
+        assert download(client, "acme/model") == MODEL
+        assert download(client, "old", revision="v2") == {"config.json": b"other"}
+        assert download(client, "acme/text", repo_type="dataset") == {"train/0.csv": b"1,2"}
+        trees.append([{entry.path: entry for entry in client.list_repo_tree("acme/model", **options)} for options in ({"recursive": True}, {"path_in_repo": "a b"})])
+        for error, name, revision in (errors.RepositoryNotFoundError, "typo", None), (errors.RevisionNotFoundError, "model", "v3"), (errors.RemoteEntryNotFoundError, "model", None):
+            with pytest.raises(error):
+                client.hf_hub_download(f"acme/{name}", "missing", revision=revision, cache_dir=tmp_path / "errors")
+    assert trees[0] == trees[1]
+    for asked, part in ("3-9", WEIGHTS[3:10]), ("-5", WEIGHTS[-5:]), ("9999999-", WEIGHTS[9999999:]):
+        headers = {"Authorization": f"Bearer {client.token}", "Range": f"bytes={asked}"}
+        assert httpx2.get(f"{client.endpoint}/acme/model/resolve/main/weights", headers=headers).content == part
+    with pytest.raises(errors.HfHubHTTPError, match="only lists and downloads"):
+        client.delete_repo("acme/model")
+
+
+def test_a_cluster_downloads_each_file_once(hub, cluster, here, download, tmp_path):
+    (tmp_path / "second").mkdir()
+    with servers.citius_worker(cluster, tmp_path / "second", 256, "--shards=1", "--hugepage-pool=false"), ThreadPoolExecutor() as hosts:
+        assert all(files == MODEL for files in hosts.map(download, [client_of(cluster)] * 3, ["acme/model"] * 3))
+        assert sum(hub.sent) == sum(map(len, MODEL.values())) and hub.requests.count("/api/models/acme/model/revision/main") == 1
+        hub.turn_off()
+        script = f'eval "$({cluster.program} hub env)" && {Path(sys.executable).with_name("hf")} download --quiet acme/model'
+        printed = subprocess.check_output(script, shell=True, text=True, env=os.environ | {"HF_HUB_DISABLE_UPDATE_CHECK": "1"})
+        assert files_in(printed.strip()) == files_in(here / "acme/model") == MODEL
+
+
+def test_cached_files_outlast_a_restart_while_the_hub_is_away(hub, download, tmp_path, monkeypatch):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    flags = ["--shards=1", "--hugepage-pool=false", "--mount=/hub=hf://"]
+    for keep_memory in "60s", "0":
+        (tmp_path / "home/endpoint").unlink(missing_ok=True)
+        with servers.citius_local(tmp_path, 256, *flags, keep_memory=keep_memory) as cluster:
+            assert download(client_of(cluster), "acme/model") == MODEL
+            assert output_of(cluster, "ls", "/hub/acme") == b"model/\n"
+            hub.turn_off()
+            os.kill(cluster.pid, 15)
+            os.waitid(os.P_PID, cluster.pid, os.WEXITED | os.WNOWAIT)
+
+
+def test_a_branch_moves_only_by_an_update_which_keeps_unchanged_files(hub, cluster, here, download):
+    first = hub.model.branches["main"]
+    assert (here / "acme/model/weights").read_bytes() == WEIGHTS
+    newer = MODEL | {"config.json": b"[]", "a b/e/f": b"new"}
+    second = hub.model.commit(newer)
+    assert files_in(here / "acme/model") == MODEL
+    hub.status = 429
+    assert "rate limit" in error_of(cluster, "hub", "update", "/hub")
+    assert download(client_of(cluster), "acme/model") == MODEL
+    hub.status = None
+    hub.sent.clear()
+    assert cluster.json("hub", "update", "/hub") == {"path": "/hub/acme/model", "commit": second}
+    assert files_in(here / "acme/model") == newer and sorted(hub.sent) == [2, 3]
+    assert download(client_of(cluster), "acme/model", revision=first) == MODEL
+    # The owner squashes the history.
+    hub.model.commits.clear()
+    hub.model.commit(newer)
+    cluster.run("free", "/hub/acme/model")
+    cluster.run("hub", "update", "/hub/acme/model")
+    assert files_in(here / "acme/model") == newer
+
+
+def test_a_stranger_gets_no_gated_file_and_the_token_stays_with_the_hub(hub, cluster, download, tmp_path):
+    hub.model.access = "gated"
+    (tmp_path / "token").write_text(TOKEN + "\n")
+    cluster.run("mount", "add", "/hub", "hf://")
+    cluster.run("mount", "add", "/open", "hf://", "--option=hf_token=")
+    assert download(client_of(cluster), "acme/model") == MODEL and set(hub.tokens_at_storage) == {None}
+    cluster.run("user", "add", "eve")
+    (tmp_path / "eve").write_bytes(output_of(cluster, "-q", "token", "add", "eve"))
+    as_eve = f"--token-file={tmp_path}/eve"
+    assert "lacks the right" in error_of(cluster, as_eve, "cat", "/hub/acme/model/config.json")
+    assert "is gated" in error_of(cluster, as_eve, "cat", "/open/acme/model/config.json")
+    assert "chmod 700" in error_of(cluster, "mount", "set", "/open", f"--option=hf_token={TOKEN}")
+    eve = client_of(cluster, as_eve)
+    with pytest.raises(errors.GatedRepoError):
+        download(eve, "acme/model")
+
+    def status_with(token):
+        return httpx2.get(f"{eve.endpoint}/acme/model/resolve/main/config.json", headers={"Authorization": f"Bearer {token}"}).status_code
+
+    cluster.run("setfacl", "-m", "user:eve:rx", "/hub")
+    assert [status_with(token) for token in (eve.token, eve.token[:-1], TOKEN)] == [200, 401, 401]
+    cluster.run("user", "rm", "eve")
+    wait_until(lambda: status_with(eve.token) == 401)
+    assert TOKEN.encode() not in output_of(cluster, "--json", "mount", "ls") + (tmp_path / "citius.log").read_bytes()
+
+
+def test_errors_say_what_is_wrong(hub, cluster, directory, monkeypatch):
+    hub.add("acme/gated", MODEL, "gated")
+    hub.add("acme/private", MODEL, "private")
+    for words, *arguments in [
+        ("check the name", "hf://acme/typo"),
+        ("check the name", "hf://nobody"),
+        ("after the @", "hf://acme/model@v9"),
+        ("hf://OWNER/MODEL", "hf://acme/a b"),
+        ("is not a folder", "hf://acme/model/weights"),
+        ("private repository needs a token", "hf://acme/private"),
+        ("accept its terms", "hf://acme/gated"),
+        ("token is wrong", "hf://", "--option=hf_token=hf_expired"),
+        ("hf_token", "hf://", "--option=hf_tokn=x"),
+    ]:
+        assert words in error_of(cluster, "mount", "add", "/new", *arguments)
+    # The token of a login is not for the server that an option names.
+    monkeypatch.setenv("HF_TOKEN", TOKEN)
+    assert "needs a token" in error_of(cluster, "mount", "add", "/new", "hf://acme/gated", f"--option=hf_endpoint={hub.url}")
+    hub.status = 429
+    hub.requests.clear()
+    assert "rate limit is reached: try again in 240 s" in error_of(cluster, "ls", "/hub/acme/model") and len(hub.requests) == 1
+
+
+def test_wrong_bytes_are_refused(hub, cluster, directory):
+    hub.sends_wrong_bytes = True
+    for name in "config.json", "vocabulary":
+        assert "does not match" in error_of(cluster, "head", "-c1", f"/hub/acme/model/{name}")
+    client = client_of(cluster)
+    for resumed in {}, {"Range": f"bytes={len(WEIGHTS) - 1}-"}:
+        with pytest.raises(httpx2.TransportError):
+            httpx2.get(f"{client.endpoint}/acme/model/resolve/main/weights", headers={"Authorization": f"Bearer {client.token}"} | resumed, timeout=None)
+    hub.sends_wrong_bytes = False
+    assert output_of(cluster, "cat", "/hub/acme/model/config.json") == b"{}"
+
+
+def test_downloads_outlast_stalls_and_the_end_of_a_signed_url(hub, cluster):
+    cluster.run("mount", "add", "/model", "hf://acme/model", "--option=request_timeout=2s")
+    for name in "config.json", "weights":
+        hub.broken_bodies = 1
+        assert output_of(cluster, "cat", f"/model/{name}") == MODEL[name]
+    for hub.signature, asks_the_hub in ("first", False), ("second", True):
+        hub.requests.clear()
+        cluster.run("free", "/model/weights")
+        assert output_of(cluster, "cat", "/model/weights") == WEIGHTS and bool(hub.requests) == asks_the_hub

@@ -1,0 +1,113 @@
+//! The reading part of the protocol of the Hugging Face Hub, for programs that take a name and no path. All answers
+//! come from the mounts of `hf://`, with the rights of the caller. `docs/models.md` is the guide.
+//!
+//! | file | contents |
+//! |---|---|
+//! | this one | tokens |
+//! | `route` | the URLs of the Hub |
+//! | `snapshot` | finds the directory of a revision, and lists it |
+//! | `download` | sends a file, and verifies it on the way |
+//! | `refusal` | errors, in the form that huggingface_hub turns into its exceptions |
+
+mod download;
+mod refusal;
+mod route;
+mod snapshot;
+
+use crate::access::Access;
+use crate::callers::{Caller, Connection};
+use crate::calls::Calls;
+use crate::error::Error;
+use citius_client::Secret;
+use citius_hub::EntryType;
+use http::{HeaderValue, Method, Request, header};
+use hyper::body::Incoming;
+use refusal::{Refusal, Result};
+use route::{Call, Route};
+use s3s::{HttpResponse, S3ErrorCode};
+use serde_json::{Value, json};
+use snapshot::{Depth, Snapshot};
+use std::sync::Arc;
+
+/// The path of this protocol at an endpoint. S3 allows no bucket of this name.
+pub const HUB_PATH: &str = "/.hub";
+/// The beginning of the tokens of this protocol.
+pub const HUB_TOKEN_PREFIX: &str = "citius_";
+
+/// The value of `HF_TOKEN` for an access key, with which it ends. Programs pass that variable around freely, so it does
+/// not reveal the secret, and only reads mounts of the Hub.
+pub fn hub_token(key_id: &str, secret: &Secret) -> Secret {
+    let derived =
+        blake3::Hash::from(blake3::derive_key("Citius 2026 token of the Hub's protocol", secret.expose().as_bytes()));
+    format!("{HUB_TOKEN_PREFIX}{key_id}_{derived}").into()
+}
+
+/// Answers a request. `path` is the rest of its path after [`HUB_PATH`] and a slash.
+pub(crate) async fn answer(
+    calls: &Calls,
+    access: &Access,
+    connection: &Connection,
+    request: &Request<Incoming>,
+    path: &str,
+) -> HttpResponse {
+    let answered = async {
+        let caller = authenticate(access, connection, request).await?;
+        calls.pacer.run(caller.account, 1, Box::pin(execute(calls, &caller, request, path))).await
+    };
+    answered.await.unwrap_or_else(Refusal::into_response)
+}
+
+async fn authenticate(access: &Access, connection: &Connection, request: &Request<Incoming>) -> Result<Arc<Caller>> {
+    let token =
+        request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let token = token.ok_or(Refusal::WrongToken)?;
+    let (key_id, _) =
+        token.strip_prefix(HUB_TOKEN_PREFIX).and_then(|rest| rest.split_once('_')).ok_or(Refusal::WrongToken)?;
+    match access.secret_of(key_id).await {
+        Ok((secret, key_name)) if hub_token(key_id, &secret) == Secret::from(token) => {
+            return Ok(access.callers().find(key_id, key_name, connection, false).await?);
+        }
+        Ok(_) => {}
+        Err(Error::Refused(error)) if *error.code() == S3ErrorCode::InvalidAccessKeyId => {}
+        Err(error) => return Err(error.into()),
+    }
+    Box::pin(access.report_wrong_key(connection.address)).await;
+    Err(Refusal::WrongToken)
+}
+
+async fn execute(calls: &Calls, caller: &Caller, request: &Request<Incoming>, path: &str) -> Result<HttpResponse> {
+    if ![Method::GET, Method::HEAD].contains(request.method()) {
+        return Err(Refusal::UnknownCall);
+    }
+    if path == "api/whoami-v2" {
+        let auth = json!({"type": "access_token", "accessToken": {"displayName": "citius", "role": "read"}});
+        return Ok(json_response(&json!({"type": "user", "name": caller.user.name, "orgs": [], "auth": auth})));
+    }
+    let Route { repository, call, path } = Route::parse(path).ok_or(Refusal::UnknownCall)?;
+    let snapshot = Snapshot::find(&caller.client, &repository).await?;
+    match call {
+        Call::Info => {
+            let entries = snapshot.walk("", Depth::All).await?;
+            let files = entries.iter().filter(|(_, kind, _)| *kind == EntryType::File);
+            let siblings = Vec::from_iter(files.map(|(path, _, size)| json!({"rfilename": path, "size": size})));
+            Ok(json_response(&json!({"id": repository.id(), "sha": snapshot.commit, "siblings": siblings, "tags": []})))
+        }
+        Call::Tree => {
+            let mut query = request.uri().query().unwrap_or_default().split('&');
+            let is_recursive = query.any(|parameter| parameter.eq_ignore_ascii_case("recursive=true"));
+            Ok(json_response(&json!(snapshot.tree(&path, if is_recursive { Depth::All } else { Depth::One }).await?)))
+        }
+        Call::Download => Box::pin(download::answer(calls, &snapshot, &path, request)).await,
+    }
+}
+
+fn json_response(document: &Value) -> HttpResponse {
+    let mut response = HttpResponse::new(document.to_string().into());
+    set_header(&mut response, "content-type", "application/json");
+    response
+}
+
+fn set_header(response: &mut HttpResponse, name: &'static str, value: &str) {
+    let printable = value.replace(|character| !(' '..='~').contains(&character), "?");
+    response.headers_mut().insert(name, HeaderValue::try_from(printable).expect("it is printable"));
+}

@@ -1,0 +1,122 @@
+//! The directory that has a revision of a repository.
+//!
+//! Clients ask for a branch once, and then for its commit. Blocks are cached by path, so both must lead to the same
+//! directory: that of the mount's own branch if it is at this commit, and else `NAME@COMMIT`.
+//!
+//! Invariant: an update can move the branch at any time. So each answer checks the commit after all else.
+
+use super::refusal::{Refusal, Result};
+use crate::error::Error;
+use citius_client::{AsyncClient, AsyncFile, EntryKind};
+use citius_hub::{BRANCH_DEFAULT, COMMIT_ATTRIBUTE, EntryType, Place, Repository, TreeEntry, URI_PREFIX, attribute};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+const ENTRIES_MAX: usize = 100_000;
+const LOOKUPS_IN_FLIGHT_MAX: usize = 32;
+
+pub(super) struct Snapshot<'a> {
+    client: &'a AsyncClient,
+    directory: String,
+    pub(super) commit: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    One,
+    All,
+}
+
+impl<'a> Snapshot<'a> {
+    /// Tries the mounts that could have it, the narrowest first. The refusal is that of the first one.
+    pub(super) async fn find(client: &'a AsyncClient, repository: &Repository) -> Result<Self> {
+        let mut mounts = client.mounts().await?;
+        mounts.sort_by_key(|mount| core::cmp::Reverse(mount.uri.len()));
+        let mut first_refusal = None;
+        for mount in &mounts {
+            let Some(top) = mount.uri.strip_prefix(URI_PREFIX).and_then(Place::parse) else { continue };
+            match Box::pin(Self::find_in(client, &mount.path, &top, repository)).await {
+                Ok(snapshot) => return Ok(snapshot),
+                Err(Refusal::NotMounted(_)) => {}
+                Err(refusal) => first_refusal = first_refusal.or(Some(refusal)),
+            }
+        }
+        Err(first_refusal.unwrap_or_else(|| Refusal::NotMounted(repository.clone())))
+    }
+
+    async fn find_in(client: &'a AsyncClient, mount: &str, top: &Place, repository: &Repository) -> Result<Self> {
+        let directory_of = |revision: &str| top.path_of(&repository.at(revision)).map(|path| format!("{mount}/{path}"));
+        let branch = if let Place::Within(mounted, _) = top { &mounted.revision } else { BRANCH_DEFAULT };
+        let directory = directory_of(branch).ok_or_else(|| Refusal::NotMounted(repository.clone()))?;
+        let usual = Self::at(client, directory).await?.ok_or_else(|| Refusal::NoRepository(repository.clone()))?;
+        if repository.revision == branch || repository.revision == usual.commit {
+            return Ok(usual);
+        }
+        let no_revision = || Refusal::NoRevision(repository.clone());
+        let named = Self::at(client, directory_of(&repository.revision).ok_or_else(no_revision)?).await?;
+        match named.ok_or_else(no_revision)?.commit {
+            commit if commit == usual.commit => Ok(usual),
+            commit => Ok(Self { client, directory: directory_of(&commit).ok_or_else(no_revision)?, commit }),
+        }
+    }
+
+    async fn at(client: &'a AsyncClient, directory: String) -> Result<Option<Self>> {
+        let commit = attribute(&client.extended_attributes(&directory).await?, COMMIT_ATTRIBUTE);
+        Ok(commit.map(|commit| Self { client, directory, commit }))
+    }
+
+    /// The path, the kind and the length of each entry below a directory.
+    pub(super) async fn walk(&self, top: &str, depth: Depth) -> Result<Vec<(String, EntryType, u64)>> {
+        let mut entries = Vec::new();
+        let mut unlisted = vec![top.to_owned()];
+        while let Some(directory) = unlisted.pop() {
+            let mut listing = self.client.list(&self.path_of(&directory)).map_err(|error| self.refusal(error))?;
+            while let Some(info) = listing.next().await {
+                let info = info.map_err(|error| self.refusal(error))?;
+                let path = format!("{directory}/{}", info.path).trim_start_matches('/').to_owned();
+                let kind = if info.kind == EntryKind::Directory { EntryType::Directory } else { EntryType::File };
+                unlisted.extend((kind == EntryType::Directory && depth == Depth::All).then(|| path.clone()));
+                entries.push((path, kind, info.length));
+                if entries.len() > ENTRIES_MAX {
+                    return Err(Refusal::TooManyEntries);
+                }
+            }
+        }
+        self.attributes_of("").await.map(|_| entries)
+    }
+
+    pub(super) async fn tree(&self, top: &str, depth: Depth) -> Result<Vec<TreeEntry>> {
+        let entries = stream::iter(self.walk(top, depth).await?).map(|(path, kind, size)| self.entry(kind, path, size));
+        entries.buffered(LOOKUPS_IN_FLIGHT_MAX).try_collect().await
+    }
+
+    pub(super) async fn open(&self, path: &str) -> Result<(AsyncFile, TreeEntry)> {
+        match self.client.open(&self.path_of(path)).await {
+            Ok(file) => {
+                self.entry(EntryType::File, path.to_owned(), file.info().length).await.map(|entry| (file, entry))
+            }
+            Err(error) => self.attributes_of("").await.and(Err(self.refusal(error))),
+        }
+    }
+
+    pub(super) fn path_of(&self, path: &str) -> String {
+        format!("{}/{path}", self.directory)
+    }
+
+    async fn entry(&self, kind: EntryType, path: String, size: u64) -> Result<TreeEntry> {
+        let attributes = self.attributes_of(&path).await?;
+        Ok(TreeEntry::with_attributes(kind, path, size, &attributes))
+    }
+
+    async fn attributes_of(&self, path: &str) -> Result<Vec<(String, Vec<u8>)>> {
+        let attributes = self.client.extended_attributes(&self.path_of(path)).await?;
+        if attribute(&attributes, COMMIT_ATTRIBUTE).as_ref() != Some(&self.commit) {
+            return Err(Refusal::Failed(format!("{} has just been updated: try again", self.directory)));
+        }
+        Ok(attributes)
+    }
+
+    fn refusal(&self, error: citius_client::Error) -> Refusal {
+        let error = Error::from(error);
+        if error.is_absent() { Refusal::NoEntry(self.commit.clone()) } else { error.into() }
+    }
+}
