@@ -2,6 +2,7 @@
 //!
 //! The command does this, and not the servers: `hf auth login` has stored the token in the home of the person.
 
+use crate::error::CliError;
 use citius_client::Secret;
 use citius_hub::URI_PREFIX;
 use citius_hub_store::{ENDPOINT_OPTION, TOKEN_OPTION};
@@ -20,6 +21,19 @@ pub(crate) fn with_hub_login(uri: &str, mut options: Vec<(String, Secret)>) -> V
     let endpoint = variable("HF_ENDPOINT").filter(|endpoint| !endpoint.ends_with(HUB_PATH));
     options.extend(endpoint.map(|endpoint| (ENDPOINT_OPTION.to_owned(), endpoint.into())));
     options
+}
+
+/// Refuses a change of options that would send the token of a mount to another server. Its owner may not know that the
+/// mount has taken it.
+pub(crate) fn check_token_stays(options: &[(String, Secret)], unset: &[String]) -> Result<(), CliError> {
+    let is_changed =
+        |wanted| options.iter().map(|(name, _)| name).chain(unset).any(|name| name.eq_ignore_ascii_case(wanted));
+    if is_changed(ENDPOINT_OPTION) && !is_changed(TOKEN_OPTION) {
+        return Err(CliError::usage(
+            "another hf_endpoint needs its own token: add --option hf_token=@FILE, or hf_token= for none",
+        ));
+    }
+    Ok(())
 }
 
 fn token() -> Option<Secret> {

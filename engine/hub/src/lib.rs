@@ -13,4 +13,4 @@ mod tree;
 
 pub use hash::{Verifier, is_object_id};
 pub use names::{BRANCH_DEFAULT, Kind, NO_OWNER, Place, Repository, URI_PREFIX};
-pub use tree::{COMMIT_ATTRIBUTE, EntryType, TreeEntry, attribute};
+pub use tree::{BRANCH_ATTRIBUTE, COMMIT_ATTRIBUTE, EntryType, TreeEntry, attribute};

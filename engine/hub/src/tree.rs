@@ -7,6 +7,8 @@ use crate::hash::{is_hex, is_object_id};
 
 /// The extended attribute of each path in a repository that has the commit.
 pub const COMMIT_ATTRIBUTE: &str = "user.hub.commit";
+/// The extended attribute of `NAME@COMMIT` that names a branch or a tag which the mount keeps at this commit.
+pub const BRANCH_ATTRIBUTE: &str = "user.hub.branch";
 const OID_ATTRIBUTE: &str = "user.hub.oid";
 const SHA256_ATTRIBUTE: &str = "user.hub.sha256";
 /// The length of a pointer file of Git LFS, without the digits of the size.

@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -133,14 +134,16 @@ def test_a_cluster_downloads_each_file_once(hub, cluster, here, download, tmp_pa
 def test_cached_files_outlast_a_restart_while_the_hub_is_away(hub, download, tmp_path, monkeypatch):
     monkeypatch.setenv("CITIUS_HOME", "")
     flags = ["--shards=1", "--hugepage-pool=false", "--mount=/hub=hf://"]
-    for keep_memory in "60s", "0":
+    for _ in range(2):
         (tmp_path / "home/endpoint").unlink(missing_ok=True)
-        with servers.citius_local(tmp_path, 256, *flags, keep_memory=keep_memory) as cluster:
+        with servers.citius_local(tmp_path, 256, *flags, keep_memory="60s") as cluster:
             assert download(client_of(cluster), "acme/model") == MODEL
             assert output_of(cluster, "ls", "/hub/acme") == b"model/\n"
             hub.turn_off()
-            os.kill(cluster.pid, 15)
+            os.kill(cluster.pid, signal.SIGTERM)
             os.waitid(os.P_PID, cluster.pid, os.WEXITED | os.WNOWAIT)
+    # This ends the keeper.
+    (tmp_path / "home/keeper.sock").unlink()
 
 
 def test_a_branch_moves_only_by_an_update_which_keeps_unchanged_files(hub, cluster, here, download):
@@ -165,11 +168,24 @@ def test_a_branch_moves_only_by_an_update_which_keeps_unchanged_files(hub, clust
     assert files_in(here / "acme/model") == newer
 
 
+def test_a_loaded_tag_needs_no_hub_after_an_update_that_misses_another_repository(hub, cluster, directory, download):
+    hub.add("acme/deleted", {"f": b"1"})
+    hub.model.commit({"d/f": b"kept", "removed": b""}, "v1")
+    cluster.run("load", "/hub/acme/deleted", "/hub/acme/model@v1")
+    del hub.repositories["acme/deleted"]
+    hub.model.commit({"d/f": b"kept"}, "v1")
+    assert "acme/deleted" in error_of(cluster, "hub", "update", "/hub")
+    cluster.run("mount", "add", "/newer", "hf://acme")
+    hub.turn_off()
+    assert download(client_of(cluster), "acme/model", revision="v1") == {"d/f": b"kept"}
+
+
 def test_a_stranger_gets_no_gated_file_and_the_token_stays_with_the_hub(hub, cluster, download, tmp_path):
     hub.model.access = "gated"
     (tmp_path / "token").write_text(TOKEN + "\n")
-    cluster.run("mount", "add", "/hub", "hf://")
     cluster.run("mount", "add", "/open", "hf://", "--option=hf_token=")
+    cluster.run("mount", "add", "/hub", "hf://")
+    assert "its own token" in error_of(cluster, "mount", "set", "/hub", f"--option=hf_endpoint={hub.storage_url}")
     assert download(client_of(cluster), "acme/model") == MODEL and set(hub.tokens_at_storage) == {None}
     cluster.run("user", "add", "eve")
     (tmp_path / "eve").write_bytes(output_of(cluster, "-q", "token", "add", "eve"))

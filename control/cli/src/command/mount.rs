@@ -22,6 +22,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
         }
         MountCommand::Set(args) => {
             let options = parse_options(&args.options)?;
+            crate::hub_login::check_token_stays(&options, &args.unset)?;
             print_mount(&mut out, global, &client.mount_set(&args.path, options, args.unset.clone())?.into())?;
         }
         MountCommand::Ls => print_list(global, &citius_api::mounts(client)?, as_table)?,

@@ -570,7 +570,11 @@ fn print_ready(
     let path = mounts::first_path(mounts).unwrap_or("/");
     lines.push("Next commands:".to_owned());
     lines.push(format!("  citius{home_flag} ls {path}"));
-    lines.push(format!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/')));
+    if mounts.iter().any(|mount| mount.path == path && mount.uri.starts_with(citius_hub::URI_PREFIX)) {
+        lines.push(format!("  citius{home_flag} hub env"));
+    } else {
+        lines.push(format!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/')));
+    }
     lines.push(format!("  citius{home_flag} cluster"));
     lines.push(format!("  citius{home_flag} ui"));
     print_together(&lines);

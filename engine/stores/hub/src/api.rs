@@ -60,13 +60,7 @@ impl Api {
             Place::Owner(kind, owner) if self.names_of(*kind, owner, 1).await.is_ok_and(|names| names.is_empty()) => {
                 Err(self.missing("a repository of the owner", owner, ADVICE.missing_bucket))
             }
-            Place::Within(repository, _) => {
-                self.commit_of(repository).await?;
-                match self.get(self.url_of(repository, "auth-check"), &repository.id(), Operation::Stat).await {
-                    Err(gated @ (Error::MissingKeys { .. } | Error::WrongKeys { .. })) => Err(gated),
-                    _ => Ok(()),
-                }
-            }
+            Place::Within(repository, _) => self.readable_commit_of(repository).await.map(drop),
             Place::Owner(..) | Place::Owners(_) => Ok(()),
         }
     }
@@ -79,6 +73,15 @@ impl Api {
         let call = format!("revision/{}?expand=sha&expand=lastModified", repository.revision);
         let commit: Commit = parse(&self.get(self.url_of(repository, &call), &shown, Operation::Stat).await?, &shown)?;
         if is_object_id(&commit.sha) { Ok(commit) } else { Err(Error::store(&shown, "the Hub names no commit")) }
+    }
+
+    /// The same, if the files can be read too. The Hub shows the commits of a gated repository to everybody.
+    pub(crate) async fn readable_commit_of(&self, repository: &Repository) -> Result<Commit> {
+        let commit = self.commit_of(repository).await?;
+        match self.get(self.url_of(repository, "auth-check"), &repository.id(), Operation::Stat).await {
+            Err(gated @ (Error::MissingKeys { .. } | Error::WrongKeys { .. })) => Err(gated),
+            _ => Ok(commit),
+        }
     }
 
     pub(crate) async fn entries_of(&self, repository: &Repository, directory: &str) -> Result<Vec<TreeEntry>> {

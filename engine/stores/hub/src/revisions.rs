@@ -9,13 +9,13 @@
 //! A commit never changes, so no record expires. If the catalog is full, the largest tree goes: a walk of a huge data
 //! set must not push out the models that others serve. Revisions are never dropped.
 //!
-//! Budget: one request and one log entry for the first use of a revision, and for each 1,000 entries of a directory.
+//! Budget: two requests and one log entry for the first use of a revision; one of each for 1,000 entries of a directory.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use citius_hub::{EntryType, Place, Repository, TreeEntry};
+use citius_hub::{BRANCH_DEFAULT, EntryType, Place, Repository, TreeEntry, is_object_id};
 use citius_store_http::rfc3339_ms;
 use citius_understore::{Catalog, Error, Result, check_component};
 use parking_lot::RwLock;
@@ -71,12 +71,23 @@ impl Revisions {
         *self.catalog.write() = catalog;
     }
 
-    /// The revisions that have been used.
-    pub(crate) fn known(&self) -> impl Iterator<Item = Repository> + use<> {
-        self.catalog().keys(REVISIONS).into_iter().filter_map(|key| match Place::parse(key.split('\0').nth(1)?)? {
-            Place::Within(repository, _) => Some(repository),
-            _ => None,
+    /// The revisions that have been used, as far as their directories begin with `prefix`.
+    pub(crate) fn known(&self, prefix: &str) -> impl Iterator<Item = Repository> + use<> {
+        self.catalog().keys(&format!("{REVISIONS}{prefix}")).into_iter().filter_map(|key| {
+            match Place::parse(key.split('\0').nth(1)?)? {
+                Place::Within(repository, _) => Some(repository),
+                _ => None,
+            }
         })
+    }
+
+    /// A branch or a tag that is kept at the commit which `repository` names; `main` if that is one of them.
+    pub(crate) fn branch_at(&self, repository: &Repository) -> Option<String> {
+        let branches = self.known(&repository.at(BRANCH_DEFAULT).to_string());
+        let mut branches = branches.filter(|branch| branch.name == repository.name && !is_object_id(&branch.revision));
+        let commit_of =
+            |branch: &Repository| self.record::<Revision>(&revision_key(branch)).map(|revision| revision.commit);
+        Some(branches.find(|branch| commit_of(branch).as_ref() == Some(&repository.revision))?.revision)
     }
 
     /// The commit of a revision, which is chosen now if this is its first use.
@@ -104,8 +115,16 @@ impl Revisions {
         if newest.commit == current {
             return Ok(false);
         }
-        // First, so that a Hub that fails now leaves the old commit in use.
-        self.entries(repository, &newest, "").await?;
+        // First, so that a Hub that fails now leaves the old commit in use, and cached files need no Hub later.
+        let was_listed =
+            |directory: &String| self.catalog().get(&tree_key(repository, &current, directory, "")).is_some();
+        let mut unlisted = vec![String::new()];
+        while let Some(directory) = unlisted.pop() {
+            let entries = self.entries(repository, &newest, &directory).await?.into_iter().map(|listed| listed.entry);
+            unlisted.extend(
+                entries.filter(|entry| entry.kind == EntryType::Directory).map(|entry| entry.path).filter(was_listed),
+            );
+        }
         let key = revision_key(repository);
         self.change(std::slice::from_ref(&key), &[encode(key.clone(), &newest)]).await.map(|()| true)
     }
@@ -192,7 +211,7 @@ impl Revisions {
     }
 
     async fn newest(&self, repository: &Repository) -> Result<Revision> {
-        let commit = self.api.commit_of(repository).await?;
+        let commit = self.api.readable_commit_of(repository).await?;
         Ok(Revision {
             commit: commit.sha,
             modified_ms: commit.last_modified.as_deref().map_or(0, rfc3339_ms),

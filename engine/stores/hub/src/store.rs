@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use citius_hub::{COMMIT_ATTRIBUTE, EntryType, NO_OWNER, Place, Repository, is_object_id};
+use citius_hub::{BRANCH_ATTRIBUTE, COMMIT_ATTRIBUTE, EntryType, NO_OWNER, Place, Repository, is_object_id};
 use citius_understore::{
     Capabilities, Catalog, Condition, ConditionalWrite, Depth, Entry, Error, FileId, OrphanedWrite, PAGE_ENTRIES_MAX,
     PATH_BYTES_MAX, Page, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport,
@@ -67,7 +67,7 @@ impl HubStore {
                 .map(|listed| Ok((listed.name().to_owned(), stat_of(&revision, Some(listed))?)))
                 .collect();
         }
-        let used = self.revisions.known().filter_map(|repository| place.path_of(&repository));
+        let used = self.revisions.known("").filter_map(|repository| place.path_of(&repository));
         let mut names = Vec::from_iter(used.filter_map(|path| path.split('/').next().map(str::to_owned)));
         if let Place::Owner(kind, owner) = &place
             && owner != NO_OWNER
@@ -168,6 +168,14 @@ impl UnderStore for HubStore {
 
     async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
         let Place::Within(repository, path) = self.place_of(path)? else { return Ok(Vec::new()) };
+        if path.is_empty()
+            && let Some(branch) = self.revisions.branch_at(&repository)
+        {
+            return Ok(vec![
+                (BRANCH_ATTRIBUTE.to_owned(), branch.into()),
+                (COMMIT_ATTRIBUTE.to_owned(), repository.revision.into()),
+            ]);
+        }
         let (revision, listed) = self.find(&repository, &path).await?;
         let hashes = listed.into_iter().flat_map(|listed| listed.entry.attributes());
         Ok(hashes.chain([(COMMIT_ATTRIBUTE.to_owned(), revision.commit.into_bytes())]).collect())
@@ -180,16 +188,21 @@ impl UnderStore for HubStore {
     async fn update_revisions(&self, path: &StorePath) -> Result<Vec<StorePath>> {
         let repositories = match self.place_of(path)? {
             Place::Within(repository, _) => vec![repository],
-            place => self.revisions.known().filter(|known| place.path_of(known).is_some()).collect(),
+            place => self.revisions.known("").filter(|known| place.path_of(known).is_some()).collect(),
         };
         let top = self.place_of(&StorePath::root())?;
         let mut moved = Vec::new();
-        for repository in repositories {
-            if !is_object_id(&repository.revision) && self.revisions.update(&repository).await? {
-                moved.push(StorePath::parse(&top.path_of(&repository).unwrap_or_default())?);
+        let mut first_error = None;
+        for repository in repositories.into_iter().filter(|repository| !is_object_id(&repository.revision)) {
+            match self.revisions.update(&repository).await {
+                Ok(true) => moved.push(StorePath::parse(&top.path_of(&repository).unwrap_or_default())?),
+                Ok(false) => {}
+                Err(error) if error.is_transient() => return Err(error),
+                // A repository that was deleted or closed does not hold up the others.
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        Ok(moved)
+        first_error.map_or(Ok(moved), Err)
     }
 
     fn is_personal(&self) -> bool {

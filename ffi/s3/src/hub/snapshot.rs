@@ -1,14 +1,16 @@
 //! The directory that has a revision of a repository.
 //!
 //! Clients ask for a branch once, and then for its commit. Blocks are cached by path, so both must lead to the same
-//! directory: that of the mount's own branch if it is at this commit, and else `NAME@COMMIT`.
+//! directory: that of a branch which is kept at this commit, and else `NAME@COMMIT`.
 //!
 //! Invariant: an update can move the branch at any time. So each answer checks the commit after all else.
 
 use super::refusal::{Refusal, Result};
 use crate::error::Error;
 use citius_client::{AsyncClient, AsyncFile, EntryKind};
-use citius_hub::{BRANCH_DEFAULT, COMMIT_ATTRIBUTE, EntryType, Place, Repository, TreeEntry, URI_PREFIX, attribute};
+use citius_hub::{
+    BRANCH_ATTRIBUTE, BRANCH_DEFAULT, COMMIT_ATTRIBUTE, EntryType, Place, Repository, TreeEntry, URI_PREFIX, attribute,
+};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 const ENTRIES_MAX: usize = 100_000;
@@ -27,16 +29,18 @@ pub(super) enum Depth {
 }
 
 impl<'a> Snapshot<'a> {
-    /// Tries the mounts that could have it, the narrowest first. The refusal is that of the first one.
+    /// Tries the mounts that could have it, the oldest first, so that a new mount changes no answer. Neither must an
+    /// outage, because the next mount may be at another commit.
     pub(super) async fn find(client: &'a AsyncClient, repository: &Repository) -> Result<Self> {
         let mut mounts = client.mounts().await?;
-        mounts.sort_by_key(|mount| core::cmp::Reverse(mount.uri.len()));
+        mounts.sort_by_key(|mount| mount.mount);
         let mut first_refusal = None;
         for mount in &mounts {
             let Some(top) = mount.uri.strip_prefix(URI_PREFIX).and_then(Place::parse) else { continue };
             match Box::pin(Self::find_in(client, &mount.path, &top, repository)).await {
                 Ok(snapshot) => return Ok(snapshot),
                 Err(Refusal::NotMounted(_)) => {}
+                Err(outage @ Refusal::Failed(_)) => return Err(outage),
                 Err(refusal) => first_refusal = first_refusal.or(Some(refusal)),
             }
         }
@@ -46,22 +50,19 @@ impl<'a> Snapshot<'a> {
     async fn find_in(client: &'a AsyncClient, mount: &str, top: &Place, repository: &Repository) -> Result<Self> {
         let directory_of = |revision: &str| top.path_of(&repository.at(revision)).map(|path| format!("{mount}/{path}"));
         let branch = if let Place::Within(mounted, _) = top { &mounted.revision } else { BRANCH_DEFAULT };
-        let directory = directory_of(branch).ok_or_else(|| Refusal::NotMounted(repository.clone()))?;
-        let usual = Self::at(client, directory).await?.ok_or_else(|| Refusal::NoRepository(repository.clone()))?;
-        if repository.revision == branch || repository.revision == usual.commit {
-            return Ok(usual);
+        let usual = directory_of(branch).ok_or_else(|| Refusal::NotMounted(repository.clone()))?;
+        if let Some(named) = directory_of(&repository.revision) {
+            let attributes = client.extended_attributes(&named).await?;
+            if let Some(commit) = attribute(&attributes, COMMIT_ATTRIBUTE) {
+                let of_branch = attribute(&attributes, BRANCH_ATTRIBUTE).and_then(|branch| directory_of(&branch));
+                return Ok(Self { client, directory: of_branch.unwrap_or(named), commit });
+            }
         }
-        let no_revision = || Refusal::NoRevision(repository.clone());
-        let named = Self::at(client, directory_of(&repository.revision).ok_or_else(no_revision)?).await?;
-        match named.ok_or_else(no_revision)?.commit {
-            commit if commit == usual.commit => Ok(usual),
-            commit => Ok(Self { client, directory: directory_of(&commit).ok_or_else(no_revision)?, commit }),
+        match attribute(&client.extended_attributes(&usual).await?, COMMIT_ATTRIBUTE) {
+            Some(commit) if commit == repository.revision => Ok(Self { client, directory: usual, commit }),
+            Some(_) => Err(Refusal::NoRevision(repository.clone())),
+            None => Err(Refusal::NoRepository(repository.clone())),
         }
-    }
-
-    async fn at(client: &'a AsyncClient, directory: String) -> Result<Option<Self>> {
-        let commit = attribute(&client.extended_attributes(&directory).await?, COMMIT_ATTRIBUTE);
-        Ok(commit.map(|commit| Self { client, directory, commit }))
     }
 
     /// The path, the kind and the length of each entry below a directory.
