@@ -48,7 +48,7 @@ pub struct Rights<'a> {
 }
 
 /// The permissions that are in force at a path, without a copy.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct InForce<'a> {
     owner: Option<&'a str>,
     group: Option<&'a str>,
@@ -392,9 +392,25 @@ impl State {
         !mount.has_folder_permissions() && self.in_force(mount.id, "").source.is_none()
     }
 
-    /// The permissions that the log gives a path.
+    /// The permissions that the log gives a path: those at the end of [`Self::walk`]. Each open asks for them, so this
+    /// goes up from the path, and mostly ends at its directory.
     pub(super) fn in_force(&self, mount: MountId, store_path: &str) -> InForce<'_> {
-        self.walk(mount, store_path).last().expect("a walk begins at the root").1
+        let mut found = InForce::default();
+        let mut at = store_path;
+        loop {
+            if let Some(entry) = self.entries.attributes(mount, at) {
+                found.owner = found.owner.or(entry.attributes.owner.as_deref());
+                found.group = found.group.or(entry.attributes.group.as_deref());
+                found.source = found.source.or(entry.attributes.mode.map(|_| entry));
+            }
+            found.is_inherited |= found.source.is_none();
+            if at.is_empty() || found.source.is_some() && found.owner.is_some() && found.group.is_some() {
+                break;
+            }
+            at = if found.source.is_none() && self.inherits_permissions() { split(at).0 } else { "" };
+        }
+        debug_assert!(self.walk(mount, store_path).last().is_some_and(|(_, walked)| walked == found));
+        found
     }
 
     /// The permissions of each path from the root of a mount down to `store_path`, with the length of that path.
