@@ -6,8 +6,8 @@ use clap::Subcommand;
 pub(crate) enum HubCommand {
     /// Print the variables that make huggingface_hub download through Citius.
     ///
-    /// They have the URL of a worker's S3 endpoint, and a token that can only read mounts of the Hub. The token ends with
-    /// your own token, or else with the access key of `citius s3 key`.
+    /// They have the URL of a worker's S3 endpoint, and a token that can only read mounts of the Hub. The token ends
+    /// with your own token, or else with the access key of `citius s3 key`.
     #[command(before_help = "Examples:
   citius hub env
   citius hub env --key serving --json")]

@@ -9,7 +9,7 @@
 //! A commit never changes, so no record expires. If the catalog is full, the largest tree goes: a walk of a huge data
 //! set must not push out the models that others serve. Revisions are never dropped.
 //!
-//! Budget: two requests and one log entry for the first use of a revision; one of each for 1,000 entries of a directory.
+//! Budget: two requests and one log entry for the first use of a revision; one of each for 1,000 listed entries.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
