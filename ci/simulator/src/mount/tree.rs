@@ -143,7 +143,11 @@ impl Tree {
                 Change::RemakeDirectory { path, files }
             }
             11 => Change::SetAttributes { path, attributes },
-            12..14 => Change::Exchange { one: path, other },
+            12..14 => {
+                // It succeeds only if both exist.
+                let other = self.files.keys().find(|file| **file != path).cloned().unwrap_or(other);
+                Change::Exchange { one: path, other }
+            }
             _ => Change::RenameDirectory {
                 from: self.directory(self.subdirectory),
                 to: self.directory(1 - self.subdirectory),
