@@ -41,11 +41,12 @@ fn reference_of_commands_is_current() {
 
 #[test]
 fn reference_of_metrics_is_current() {
-    // Only series show their labels, and some need a user, a disk tier or a remote under-store.
+    // Only series show their labels, and some need a user, a disk tier or a certain kind of mount.
     let (bucket, device) = (Prefix::new("reference"), tempfile::tempdir().unwrap());
     let local = Process::local(&["--tier", &format!("ssd={}:256MiB", device.path().display())]);
     bucket.mount_through(bucket.endpoint(), &local, "/data", &[]);
     local.run(&["ls", "/data"]);
+    local.run(&["mount", "add", "/kv", "scratch:", "--size=1MiB"]);
     local.run(&["user", "add", "ada"]);
     local.run(&["token", "add", "ada"]);
     assert_current("reference/metrics.md", &poll("a series of each metric", || metrics_page(&get(&local, "/metrics"))));

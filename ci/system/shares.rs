@@ -285,6 +285,17 @@ fn large_documents_of_one_user_leave_room() {
         eve.1.contains("--limit s3-buffer-bytes=SIZE") && bo.0 == "ok" && chief.0 == "ok",
         "{eve:?} {bo:?} {chief:?}"
     );
+    let [.., chief] = cluster.takers();
+    poll("the buffers are reported", || reported(&chief, SharedLimit::S3BufferBytes, |row| row.allowance == 1000));
+}
+
+fn reported(
+    chief: &Taker<'_>,
+    limit: SharedLimit,
+    is_expected: fn(&citius_client::LimitUse) -> bool,
+) -> Result<(), String> {
+    let rows = chief.client.limit_uses(Some("eve")).unwrap();
+    rows.iter().any(|row| row.limit == limit.name() && is_expected(row)).then_some(()).ok_or(format!("{rows:?}"))
 }
 
 /// Without a share, the uploads would take all places for slow calls, and the next slow call would be ended.
@@ -301,6 +312,7 @@ fn waiting_http_calls_of_one_user_leave_room() {
     waiting.extend([upload(&bo, 0), upload(&chief, 0)]);
     // This takes as long as a writer waits, so all those calls have become slow.
     assert!(bo.write_stuck("/data/late", 1).is_err());
+    poll("the calls are reported", || reported(&chief, SharedLimit::HttpCalls, |row| row.used > 0));
     chief.client.delete("/stuck/full", false).unwrap();
     for path in ["/stuck/bo-0", "/stuck/chief-0"] {
         poll("the upload ends", || chief.client.stat(path).map_err(|error| error.to_string()));

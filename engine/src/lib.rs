@@ -47,4 +47,4 @@ mod worker;
 pub use error::{Error, Result};
 pub use journal::rescue::{RescuedFile, rescue_journals};
 pub use warm_restart::{KeeperConfig, KeptMemory};
-pub use worker::{MemoryGrant, Pins, Worker, WorkerConfig};
+pub use worker::{CachedFiles, MemoryGrant, Pins, Worker, WorkerConfig};

@@ -19,7 +19,9 @@ use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
 use citius_shares::SharedPool;
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{CacheUsage, ClusterId, Counters, Incarnation, Member, Ring, SharedLimit, Token, WorkerId};
+use citius_wire::{
+    CacheUsage, ClusterId, Counters, FileKey, Incarnation, Member, MountId, Ring, SharedLimit, Token, WorkerId,
+};
 use futures::future::BoxFuture;
 use std::fmt;
 use std::net::SocketAddr;
@@ -137,6 +139,20 @@ impl Pins {
     /// Takes the pin from the blocks that the listing lacks.
     pub fn apply(&self, listing: PinListing) {
         self.0.cache.send([Event::Listed(Box::new(listing))]);
+    }
+}
+
+/// The files in the cache of a worker, for a task that inspects them.
+pub struct CachedFiles(Arc<Node>);
+
+impl CachedFiles {
+    /// The files whose first block this worker owns and has cached with at least `bytes_min` bytes, in the mounts whose
+    /// URIs have this prefix. Each has its version, its mount, and its path in that.
+    pub fn beginning_here(&self, uri_prefix: &str, bytes_min: u64) -> Vec<(FileKey, MountId, Arc<str>)> {
+        let view = self.0.view();
+        let mounts = view.uris().filter(|(_, uri)| uri.starts_with(uri_prefix));
+        let files = mounts.flat_map(|(mount, _)| self.0.cache.ask(|cache| cache.first_blocks(mount, bytes_min)));
+        files.map(|(version, file)| (version, file.mount, file.path)).collect()
     }
 }
 
@@ -291,6 +307,11 @@ impl Worker {
     /// The use of its devices, pins and quotas.
     pub fn cache_usage(&self) -> CacheUsage {
         self.node.cache.usage()
+    }
+
+    /// The files in its cache.
+    pub fn cached_files(&self) -> CachedFiles {
+        CachedFiles(Arc::clone(&self.node))
     }
 
     /// Its pins.

@@ -66,8 +66,8 @@ def citius_local(folder: Path, memory_mib: int, *flags: str, address: str = "127
     return _citius(folder, "local", f"--listen={address}", f"--memory={memory_mib}MiB", f"--keep-memory={keep_memory}", *flags)
 
 
-def citius_master(folder: Path, *flags: str) -> contextlib.AbstractContextManager[Citius]:
-    return _citius(folder, "master", "--listen=127.0.0.1:0", "--http-listen=127.0.0.1:0", *flags)
+def citius_master(folder: Path, *flags: str, address: str = "127.0.0.1:0") -> contextlib.AbstractContextManager[Citius]:
+    return _citius(folder, "master", f"--listen={address}", "--http-listen=127.0.0.1:0", *flags)
 
 
 def citius_worker(cluster: Citius, folder: Path, memory_mib: int, *flags: str) -> contextlib.AbstractContextManager[int]:

@@ -105,6 +105,8 @@ pub fn run(options: &Options) -> Result<Record> {
     violations.extend(crashes(&cluster)?);
     audited.with_context(|| format!("the run with seed {seed} ended early, after these violations: {violations:?}"))?;
 
+    println!("{} pages of the scratch directory were compared", workload.scratch.loads.load(Ordering::Relaxed));
+    violations.extend(workload.scratch.audit(&cluster));
     let first_of_cluster = ended.iter().find(|fault| !fault.kind.is_of_mount());
     let calm_until_us = first_of_cluster.map_or(u64::MAX, |fault| fault.began.as_micros() as u64);
     violations.extend(histories.iter().filter_map(|history| {

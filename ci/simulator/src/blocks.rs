@@ -41,6 +41,10 @@ impl Memory {
         self.0.lock().range(ids_of(file)).map(|(id, block)| (*id, block.bytes.clone())).collect()
     }
 
+    pub(crate) fn block_count(&self) -> usize {
+        self.0.lock().len()
+    }
+
     fn dirty(&self) -> Vec<(Arc<Right>, Instant)> {
         let mut files: Vec<_> = self.0.lock().values().filter_map(|block| block.dirty.clone()).collect();
         files.dedup_by_key(|(right, _)| right.file);

@@ -34,6 +34,7 @@ mod races;
 mod report;
 mod scale;
 mod scenario;
+mod scratch;
 mod socket;
 mod store;
 mod system;
@@ -79,6 +80,8 @@ pub enum Scenario {
     WriteBack,
     /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
     Endpoints,
+    /// Programs store and load pages in a small scratch directory, under the faults of `random`
+    Scratch,
     /// The leader of three masters crashes
     LeaderCrash,
     /// The leader of three masters shuts down
@@ -107,7 +110,10 @@ pub enum Scenario {
 
 impl Scenario {
     fn has_random_faults(self) -> bool {
-        matches!(self, Scenario::Random | Scenario::Mounts | Scenario::WriteBack | Scenario::Endpoints)
+        matches!(
+            self,
+            Scenario::Random | Scenario::Mounts | Scenario::WriteBack | Scenario::Endpoints | Scenario::Scratch
+        )
     }
 }
 

@@ -14,7 +14,7 @@ use crate::log_disk::SYNC_MS;
 use crate::master::Log;
 use crate::model::{LOCK, PATHS, content_of};
 use crate::network::Machine;
-use crate::{Options, Scenario, Violation, endpoint, faults, linearizability, mount, races, scale};
+use crate::{Options, Scenario, Violation, endpoint, faults, linearizability, mount, races, scale, scratch};
 
 pub(crate) const CLIENTS: usize = 4;
 /// One client only reads, so it stays with a leader that can no longer commit.
@@ -32,6 +32,7 @@ pub(crate) async fn run(options: Options, surroundings: Surroundings) {
         Scenario::Random => run_under_faults().await,
         Scenario::Mounts | Scenario::WriteBack => Box::pin(mount::run()).await,
         Scenario::Endpoints => Box::pin(endpoint::run()).await,
+        Scenario::Scratch => Box::pin(scratch::run()).await,
         Scenario::StarvedMasters => starve_masters().await,
         Scenario::Scale => return scale::run().await,
         Scenario::InterruptedDelete => Box::pin(races::interrupted_delete()).await,

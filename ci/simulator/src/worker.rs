@@ -168,6 +168,10 @@ impl Worker {
         Ok(())
     }
 
+    pub(crate) fn block_count(&self) -> usize {
+        self.memory.block_count()
+    }
+
     /// Capabilities do not expire here.
     fn right_of(&self, capability: &[u8]) -> Result<Arc<Right>, Failure> {
         Right::check(capability, &self.agent.keys(), 0).map(Arc::new)

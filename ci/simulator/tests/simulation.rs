@@ -118,6 +118,11 @@ fn the_conditions_of_endpoints_are_atomic() {
 }
 
 #[test]
+fn a_scratch_directory_keeps_its_size_and_never_has_a_wrong_page() {
+    check_histories(Scenario::Scratch, INTERFACE_SEEDS, &["page loaded", "worker crash", "crash"]);
+}
+
+#[test]
 fn a_seed_gives_the_same_run_again_with_and_without_a_trace() {
     for (scenario, few_seeds) in [(Scenario::Random, 4), (Scenario::Mounts, 2), (Scenario::Endpoints, 2)] {
         let seeds = if IS_FULL_SIZE { 5 * few_seeds } else { few_seeds };

@@ -90,6 +90,7 @@ const CASES: &[(&str, Build)] = &[
     ("superuser", |_| op(O::MountCheck { path: "/data".into(), may_write: false })),
     ("administrator", |s| op(O::MountAdd { path: s.fill("/{name}"), uri: s.get("folder"), options: vec![], read_only: false, sync_interval_ms: None, permissions: None })),
     ("administrator", |s| op(O::UpdateRevisions(s.get("mount")))),
+("reader", |_| op(O::UpdateHolds(Vec::new()))),
     ("administrator", |s| op(O::MountSet { path: s.get("mount"), options: vec![], unset: vec![] })),
     ("administrator", |s| op(O::MountRemove { path: s.get("mount") })),
     ("administrator", |s| op(O::SetQuota { path: s.get("dir"), quota_bytes: Some(1 << 30) })),
@@ -370,6 +371,7 @@ fn heartbeat() -> Frame {
         dirty,
         journaled,
         leaving,
+        scratch_excess_bytes: 0,
     }))
 }
 

@@ -629,7 +629,8 @@ pub(crate) enum MountCommand {
 #[derive(Args, Debug)]
 #[command(before_help = "Examples:
   citius mount add /data ./some/folder
-  citius mount add /lake s3://bucket/prefix --option aws_region=eu-central-1 --read-only")]
+  citius mount add /lake s3://bucket/prefix --option aws_region=eu-central-1 --read-only
+  citius mount add /kv scratch: --size 200GiB")]
 pub(crate) struct MountAddArgs {
     /// Path of the new mount in the namespace.
     #[arg(value_name = "PATH")]
@@ -637,6 +638,7 @@ pub(crate) struct MountAddArgs {
     /// Under-store to mount: a folder, or a URI such as s3://bucket/prefix.
     ///
     /// Schemes are s3:, gs:, oss:, abfs:, hf:, hdfs:, webdav:, sftp:, file: and others (docs/under-stores.md).
+    /// scratch: makes a directory that only caches: its files are in no store, and may be lost (docs/models.md).
     #[arg(value_name = "URI")]
     pub(crate) uri: String,
     /// Option of the under-store, such as aws_region=eu-central-1. Can be repeated.
@@ -645,6 +647,9 @@ pub(crate) struct MountAddArgs {
     /// Every mount takes read_type=cache, cache-promote or no-cache.
     #[arg(long = "option", value_name = "KEY=VALUE")]
     pub(crate) options: Vec<String>,
+    /// Size of a scratch directory, such as 200GiB. Its least recently used files are evicted to stay within it.
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) size: Option<String>,
     /// Refuse writes to this mount.
     #[arg(long)]
     pub(crate) read_only: bool,
@@ -664,7 +669,7 @@ pub(crate) struct MountAddArgs {
 #[command(before_help = "Examples:
   citius mount set /lake --option aws_access_key_id=AKIA... --option aws_secret_access_key=@key-file
   citius mount set /lake --unset aws_session_token")]
-#[command(group = clap::ArgGroup::new("change").args(["options", "unset"]).multiple(true).required(true))]
+#[command(group = clap::ArgGroup::new("change").args(["options", "unset", "size"]).multiple(true).required(true))]
 pub(crate) struct MountSetArgs {
     /// Path of the mount to change.
     #[arg(value_name = "PATH")]
@@ -672,6 +677,9 @@ pub(crate) struct MountSetArgs {
     /// Option to set; a value of @FILE is read from that file. Can be repeated.
     #[arg(long = "option", value_name = "KEY=VALUE")]
     pub(crate) options: Vec<String>,
+    /// Size of a scratch directory, such as 200GiB. Its least recently used files are evicted to stay within it.
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) size: Option<String>,
     /// Option to remove. Can be repeated.
     #[arg(long, value_name = "KEY")]
     pub(crate) unset: Vec<String>,

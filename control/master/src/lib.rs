@@ -81,3 +81,4 @@ pub use folders::{is_copy_into_source, mounted_folder, real_path};
 pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub use master::{Master, MasterConfig, RootSpec};
 pub use mounts::checkup::check_under_store;
+pub use stores::directories::SCRATCH;

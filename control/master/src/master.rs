@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use citius_shares::{Pacer, SharedPool};
 use citius_understore::{FOLDERS, Registry};
-use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, Secret, SharedLimit, Status, Token};
+use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, SCRATCH_URI, Secret, SharedLimit, Status, Token};
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -165,7 +165,7 @@ impl MasterConfig {
             tls: citius_tls::Acceptor::new(&token, []),
             token,
             root: None,
-            under_stores: Registry::new(&[FOLDERS]),
+            under_stores: Registry::new(&[FOLDERS, crate::SCRATCH]),
             hosts: Vec::new(),
             http_application: HttpApplicationFactory::default(),
             audit: None,
@@ -247,8 +247,12 @@ impl Master {
         let shared = rpc_shared(&config, &member, unauthenticated_max, stopped.clone());
         let rpc = RpcServer::start(rpc_listener, rpc_threads(config.rpc_threads), shared)
             .map_err(Error::listen("the metadata RPC", rpc_address))?;
+        let application = (config.http_application.0)(addresses);
+        if let Some(calls) = &application.calls {
+            member.config.http_calls.get_or_init(|| calls.clone());
+        }
         let http_state = AppState {
-            application: (config.http_application.0)(addresses),
+            application,
             member: Arc::clone(&member),
             token: config.token.clone(),
             tls: config.tls.clone(),
@@ -434,6 +438,7 @@ pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> Servic
         backlog_bytes_max: config.backlog_bytes_max,
         cache_bytes_max: config.cache_bytes_max,
         connections: SharedPool::new(SharedLimit::Connections, config.rpc_connections_max as u64),
+        http_calls: Arc::default(),
         under_stores: config.under_stores,
         fault: config.fault.clone(),
     }
@@ -575,6 +580,10 @@ pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountS
     let sync_interval_ms =
         spec.sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(resolve_home_root(&uri, home_root)));
     SyncInterval::from_ms(sync_interval_ms).map_err(Error::Refused)?;
+    if uri == SCRATCH_URI {
+        let text = "the root cannot be a scratch directory: add one with `citius mount add /kv scratch: --size SIZE`";
+        return Err(Error::Refused(Failure::new(Status::InvalidArgument, text)));
+    }
     check_options(&uri, &spec.options).map_err(Error::Refused)?;
     Ok(MountSpec { uri, options: MountOptions(spec.options), read_only: false, sync_interval_ms })
 }

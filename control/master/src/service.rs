@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Masters};
 use crate::jobs::Jobs;
 use crate::leader::{Addresses, Leader};
 use crate::mounts::Mounts;
-use crate::namespace::{Reader, Resolver};
+use crate::namespace::{DirectoryTimes, Reader, Resolver};
 use crate::writes::Writes;
 use crate::writes::write_leases::WriteLeases;
 
@@ -28,12 +28,26 @@ pub(crate) struct Service {
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) masters: Arc<Masters>,
     pub(crate) cluster: Arc<Cluster>,
+    /// The same parts once more, for the scratch directories. That service has no further one.
+    pub(crate) scratch: Option<Arc<Self>>,
 }
 
 impl Service {
     pub(crate) fn new(leader: Leader, addresses: Addresses) -> Arc<Self> {
+        // The root of a scratch directory belongs to one service, and the entries that change its time to the other.
+        let times = Arc::default();
+        let scratch = Self::assemble(leader.for_scratch(), addresses.clone(), &times, None);
+        Self::assemble(leader, addresses, &times, Some(scratch))
+    }
+
+    fn assemble(
+        leader: Leader,
+        addresses: Addresses,
+        times: &Arc<DirectoryTimes>,
+        scratch: Option<Arc<Self>>,
+    ) -> Arc<Self> {
         let leader = Arc::new(leader);
-        let resolver = Resolver::new(&leader);
+        let resolver = Resolver::new(&leader, times);
         let reader = Reader::new(&leader, &resolver);
         let access = Access::new(&leader, &resolver, &reader);
         let intents = Intents::new(&leader, &resolver, &reader, &access);
@@ -57,6 +71,7 @@ impl Service {
             jobs,
             masters,
             cluster,
+            scratch,
         })
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// The [format](crate::LOG_FORMAT) of the log that has catalogs.
 pub const CATALOG_FORMAT: u32 = 5;
 /// The keys and values of one mount. That is enough for about 150,000 files of the Hugging Face Hub.
-const CATALOG_BYTES_MAX: usize = if cfg!(test) { 16 } else { 64 << 20 };
+const CATALOG_BYTES_MAX: usize = if cfg!(test) { 1016 } else { 64 << 20 };
 
 /// A change of the catalog of a mount.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]

@@ -51,6 +51,10 @@ impl State {
                 return Err(Failure::new(Status::NoSpace, format!("the masters have no room for the mode of {path}")));
             }
         }
+        if let Some(outer) = self.mount_of(&path).filter(|outer| outer.is_scratch() && outer.path != path) {
+            let text = format!("{path} is in the scratch directory {}: mount outside of it", outer.path);
+            return Err(Failure::new(Status::InvalidArgument, text));
+        }
         if self.mounts.is_full() {
             let text = format!("there are {MOUNTS_MAX} mounts, which is the limit: remove one with `citius mount rm`");
             return Err(Failure::new(Status::NoSpace, text));
@@ -203,7 +207,7 @@ impl State {
     }
 
     /// Aborts the writes whose publisher is gone. Writes with a logged intent stay; the master settles them.
-    fn abort_writes_published_by(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
+    pub(super) fn abort_writes_published_by(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
         self.fail_attempts_of(gone, effects);
         let is_its = |file: &WrittenFile| self.workers.is_publisher(file.epoch, file.place, gone);
         let keys: Vec<FileKey> = self.files.leased().filter(is_its).map(|file| file.key).collect();

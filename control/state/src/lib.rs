@@ -18,6 +18,7 @@
 //! | `exchanges` | the three renames that swap two paths |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
 //! | `catalogs` | the records of under-stores with revisions |
+//! | `scratch/` | the files of scratch directories: a second state, which is not logged and evicts |
 //! | `locks` | advisory locks on files |
 //! | `write_leases` | the trees that mounts change by themselves |
 //! | `reservations` | the names of exclusive creates, which outlast a write that fails |
@@ -76,6 +77,7 @@ mod permissions;
 mod read;
 mod recovery;
 mod reservations;
+mod scratch;
 mod sessions;
 mod shares;
 mod snapshot;
@@ -116,6 +118,7 @@ pub use namespace::{INODES_MAX, Inode};
 pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
 pub use read::{Overlay, Presence, Resolution};
 pub use recovery::{Abandoned, Recovery};
+pub use scratch::ScratchState;
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
 pub use shares::account_of;
 pub use snapshot::NamelessState;
@@ -140,14 +143,17 @@ use workers::Workers;
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
 /// an unknown one. Format 2 keeps attributes in buckets, exchanges paths, and has commands with added fields.
 /// Format 3 defers changes of names, and has write leases.
-/// Format 4 is [`SHARES_FORMAT`], and 5 is [`CATALOG_FORMAT`].
-pub const LOG_FORMAT: u32 = 5;
+/// Format 4 is [`SHARES_FORMAT`], 5 is [`CATALOG_FORMAT`], and 6 is [`SCRATCH_FORMAT`].
+pub const LOG_FORMAT: u32 = 6;
+/// The format of the log from which on mounts can be scratch directories.
+pub const SCRATCH_FORMAT: u32 = 6;
 /// The format of the log from which on users have shares, and paths inherit the permissions of their directories.
 pub const SHARES_FORMAT: u32 = 4;
 /// The format of the log from which on files keep their attributes in their under-stores.
 pub const ATTRIBUTES_FORMAT: u32 = 2;
 
 /// The cluster's id and keys.
+#[derive(Clone)]
 struct Identity {
     cluster: ClusterId,
     keys: Vec<MacKey>,
@@ -182,6 +188,8 @@ pub struct State {
     time_of_day_offset_ms: i64,
     log_format: u32,
     applied_commands: u64,
+    /// False for the state inside a [`ScratchState`].
+    is_logged: bool,
 }
 
 impl Default for State {
@@ -221,6 +229,7 @@ impl State {
             time_of_day_offset_ms: 0,
             log_format: 1,
             applied_commands: 0,
+            is_logged: true,
         }
     }
 

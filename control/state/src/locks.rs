@@ -74,6 +74,10 @@ impl LockTable {
         Ok(Reply::Done)
     }
 
+    pub(super) fn is_locked(&self, path: &str, now_ms: u64) -> bool {
+        self.0.values().any(|held| held.path.as_deref() == Some(path) && now_ms < held.until_ms)
+    }
+
     /// Lets locks stay with their files.
     pub(super) fn names_changed(&mut self, action: &Action) {
         let (moved, gone) = match action {
@@ -112,6 +116,11 @@ impl State {
         let changed =
             self.check_share(SharedLimit::Locks, 1).or(Err(refusal)).and_then(|()| self.locks.change(change, now_ms));
         changed.inspect_err(|_| self.locks.0.extend(expired))
+    }
+
+    /// Whether this holder has locks on this file, wherever that is now.
+    pub fn has_locks(&self, file: &LockedFile) -> bool {
+        self.locks.0.contains_key(&(file.holder, file.number))
     }
 
     /// The advisory locks on a file.

@@ -1,7 +1,7 @@
 //! Mounts: under-stores at paths of the namespace. Ids are never reused.
 
 use super::command::MountOptions;
-use citius_wire::{MountId, NamespacePath};
+use citius_wire::{MountId, NamespacePath, SCRATCH_SIZE_OPTION, SCRATCH_URI, units};
 use std::collections::BTreeMap;
 
 /// Limit for mounts.
@@ -37,6 +37,17 @@ impl Mount {
             .0
             .iter()
             .any(|(name, value)| name.eq_ignore_ascii_case(Self::PERMISSIONS_OPTION) && value.expose() == "folder")
+    }
+
+    /// Whether it is a scratch directory.
+    pub fn is_scratch(&self) -> bool {
+        self.uri == SCRATCH_URI
+    }
+
+    /// The size of a scratch directory. No other mount has this option.
+    pub(crate) fn scratch_bytes(&self) -> Option<u64> {
+        let (_, size) = self.options.0.iter().find(|(name, _)| name.eq_ignore_ascii_case(SCRATCH_SIZE_OPTION))?;
+        units::parse_size(size.expose()).ok()
     }
 }
 

@@ -81,6 +81,8 @@ pub(super) struct Users {
     by_account: BTreeMap<Account, Arc<User>>,
     tokens: BTreeMap<TokenId, TokenInfo>,
     owners: BTreeMap<Work, String>,
+    /// Grows with each change of a user or a token. It is not in snapshots.
+    pub(super) version: u64,
 }
 
 /// An entry of a table, in a snapshot.
@@ -103,6 +105,11 @@ impl UserRecord {
 }
 
 impl Users {
+    /// Takes over the users and tokens of another table.
+    pub(super) fn follow(&mut self, other: &Self) {
+        *self = Self { owners: core::mem::take(&mut self.owners), ..other.clone() };
+    }
+
     pub(super) fn records(self) -> impl Iterator<Item = UserRecord> {
         let users = self.by_name.into_values().map(|user| UserRecord::User(Arc::unwrap_or_clone(user)));
         let owners = self.owners.into_iter().map(|(work, user)| UserRecord::Owner(work, user));
@@ -209,6 +216,14 @@ impl State {
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
+        if let AccessChange::AddUser(_)
+        | AccessChange::SetUser(_)
+        | AccessChange::RemoveUser(_)
+        | AccessChange::IssueToken(_)
+        | AccessChange::RevokeToken(_) = change
+        {
+            self.users.version += 1;
+        }
         let concerns_workers = match change {
             AccessChange::AddUser(user) | AccessChange::SetUser(user) if is_exceptional(user) => true,
             AccessChange::SetUser(User { name, .. }) | AccessChange::RemoveUser(name) => {

@@ -162,6 +162,20 @@ impl Workers {
         true
     }
 
+    /// Takes over the workers and the current ring of another table, and returns the incarnations that this ends. A
+    /// draining worker counts as gone.
+    pub(super) fn follow(&mut self, other: &Self) -> Vec<WorkerIncarnation> {
+        let before = Arc::clone(self.ring());
+        self.workers.clone_from(&other.workers);
+        self.workers.iter_mut().for_each(|(id, worker)| worker.live &= !other.is_draining(*id));
+        if self.epoch != other.epoch {
+            self.begin_epoch(other.epoch);
+        }
+        let incarnation =
+            |member: &Member| WorkerIncarnation { worker: member.worker, incarnation: member.incarnation };
+        before.members.iter().map(incarnation).filter(|worker| !self.is_live(*worker)).collect()
+    }
+
     /// Counts a new file on the current ring, and returns its epoch.
     pub(super) fn pin_current_ring(&mut self) -> Epoch {
         self.rings.get_mut(&self.epoch).expect("the current ring is kept").files += 1;

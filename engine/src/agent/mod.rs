@@ -6,6 +6,7 @@
 mod access;
 mod clock;
 mod copy;
+mod dirty_files;
 mod drain;
 mod group_commit;
 mod handover;
@@ -32,7 +33,7 @@ pub(crate) use publish::{Publisher, Step};
 pub use storage::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
 pub(crate) use view::View;
 
-use crate::cache::{Event, FilePath};
+use crate::cache::{Cache, Event, FilePath};
 use crate::error::{Error, Result};
 use crate::index::verify_sectors;
 use crate::shard::{SharedCache, keeps_blocks};
@@ -45,6 +46,7 @@ use citius_wire::{
     WorkerId,
 };
 use clock::MasterClock;
+use dirty_files::DirtyFiles;
 use master::{MasterClient, unexpected_outcome};
 use peers::{PeerRequest, Peers, shard_for};
 use publication::SharedSyncs;
@@ -52,11 +54,11 @@ use round_robin::RoundRobin;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Interval between attempts to register.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -64,10 +66,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a read from another worker.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
+/// After a reply with this many tasks, the master probably has more.
+const MANY_TASKS: usize = 1_000;
 /// Rings of past epochs that are cached.
 const RINGS_MAX: usize = 64;
-/// How long a file may be dirty here before the master is asked whether it still exists.
-const DIRTY_AGE_MIN: Duration = Duration::from_secs(60);
 
 /// The state of a worker that its agent's tasks share.
 pub(crate) struct Node {
@@ -107,9 +109,12 @@ pub(crate) struct Node {
     is_leaving: AtomicBool,
     /// When the last refresh of the view ended. Held during a refresh, so that concurrent requests share one.
     last_refresh: tokio::sync::Mutex<Option<Instant>>,
-    /// Selects the dirty files for the next heartbeat.
-    dirty_round_robin: Mutex<RoundRobin>,
-    /// The same for the files in the journal.
+    /// Notified when the next heartbeat should not wait for its time.
+    pub(crate) heartbeat_due: Notify,
+    /// The bytes of scratch files that were written since that happened last.
+    pub(crate) scratch_written_bytes: AtomicU64,
+    dirty_files: Mutex<DirtyFiles>,
+    /// Selects the files in the journal for the next heartbeat.
     journal_round_robin: Mutex<RoundRobin>,
 }
 
@@ -163,7 +168,9 @@ impl Node {
             clock: MasterClock::default(),
             is_leaving: AtomicBool::new(false),
             last_refresh: tokio::sync::Mutex::new(None),
-            dirty_round_robin: Mutex::default(),
+            heartbeat_due: Notify::new(),
+            scratch_written_bytes: AtomicU64::new(0),
+            dirty_files: Mutex::default(),
             journal_round_robin: Mutex::default(),
         })
     }
@@ -215,13 +222,21 @@ impl Node {
     /// Sends heartbeats until the worker leaves. Registers again if the master does not know this worker (any more).
     pub(crate) async fn run_heartbeats(&self, mut interval: Duration) {
         let mut version_reported = 0;
+        let mut timed_at = Instant::now() + interval;
         while !self.is_leaving.load(Ordering::Relaxed) {
             // A new view is confirmed at once: `citius pin` waits until all workers have its rule.
             if self.view().version == version_reported {
-                sleep(interval).await;
+                drop(timeout_at(timed_at, self.heartbeat_due.notified()).await);
             }
             version_reported = self.view().version;
-            match self.send_heartbeat(false).await {
+            let is_timed = Instant::now() >= timed_at;
+            let is_urgent = self.dirty_files().is_urgent();
+            let dirty = if is_timed || is_urgent { self.next_dirty_files().await } else { Vec::new() };
+            let sent = self.send_heartbeat(dirty, false).await;
+            if is_timed {
+                timed_at = Instant::now() + interval;
+            }
+            match sent {
                 Ok(()) => {}
                 Err(_) if self.is_leaving.load(Ordering::Relaxed) => {}
                 Err(failure) if failure.status == Status::NotFound => match self.register().await {
@@ -238,7 +253,7 @@ impl Node {
         if self.is_leaving.swap(true, Ordering::Relaxed) {
             return;
         }
-        let sent = timeout(LEAVE_TIMEOUT, self.send_heartbeat(true)).await;
+        let sent = timeout(LEAVE_TIMEOUT, self.send_heartbeat(Vec::new(), true)).await;
         if let Err(failure) = sent.unwrap_or_else(|_| Err(Failure::new(Status::TimedOut, "it does not answer"))) {
             tracing::warn!(%failure, "cannot tell the master that this worker leaves");
         }
@@ -258,7 +273,7 @@ impl Node {
         if last_refresh.is_some_and(|at| at > started) {
             return Ok(());
         }
-        let result = self.send_heartbeat(false).await;
+        let result = self.send_heartbeat(Vec::new(), false).await;
         *last_refresh = Some(Instant::now());
         // The master no longer knows this worker. A client would take that status for a missing file.
         result.map_err(|failure| match failure.status {
@@ -277,7 +292,7 @@ impl Node {
         self.view().store(mount).cloned()
     }
 
-    async fn send_heartbeat(&self, is_leaving: bool) -> Result<(), Failure> {
+    async fn send_heartbeat(&self, dirty: Vec<FileKey>, is_leaving: bool) -> Result<(), Failure> {
         let heartbeat = Heartbeat {
             worker: self.worker,
             incarnation: self.incarnation,
@@ -286,7 +301,9 @@ impl Node {
             counters: self.shards.counters().await,
             cache: self.cache.usage(),
             traffic: self.traffic(),
-            dirty: self.dirty_files().await,
+            dirty,
+            // After the counters, for which the shards have finished their earlier tasks.
+            scratch_excess_bytes: self.cache.ask(Cache::scratch_room).excess_bytes(),
             journaled: self.journaled_files(),
             leaving: is_leaving,
         };
@@ -301,7 +318,11 @@ impl Node {
             self.wake_backlog_tasks();
         }
         // A task that did not reach every shard is sent again with the next reply.
-        let _ = reply.tasks.iter().try_for_each(|task| self.run_task(task).then_some(()));
+        let has_run_all = reply.tasks.iter().all(|task| self.run_task(task));
+        self.dirty_files().follow_master(reply.inventory);
+        if has_run_all && (reply.tasks.len() >= MANY_TASKS || self.dirty_files().is_urgent()) {
+            self.heartbeat_due.notify_one();
+        }
         self.cache.send(reply.renamed.iter().map(|it| Event::Renamed(it.file, FilePath::new(it.mount, &it.path))));
         Ok(())
     }
@@ -351,10 +372,17 @@ impl Node {
         self.access_changed.notify_one();
     }
 
-    async fn dirty_files(&self) -> Vec<FileKey> {
-        let files = self.shards.dirty_files(DIRTY_AGE_MIN).await;
-        let mut round_robin = self.dirty_round_robin.lock().unwrap_or_else(PoisonError::into_inner);
-        round_robin.next_page(files, DIRTY_FILES_MAX)
+    fn dirty_files(&self) -> MutexGuard<'_, DirtyFiles> {
+        self.dirty_files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn next_dirty_files(&self) -> Vec<FileKey> {
+        let age = self.dirty_files().age_of_next_round();
+        if let Some(age) = age {
+            let files = self.shards.dirty_files(age).await;
+            self.dirty_files().begin_round(age, files);
+        }
+        self.dirty_files().next_page()
     }
 
     fn journaled_files(&self) -> Vec<FileKey> {

@@ -6,9 +6,10 @@
 use super::access::Access;
 use super::shared_bucket::SharedBucket;
 use citius_understore::{MountSpec, Registry, Traffic, UnderStore};
+use citius_wire::units::parse_size;
 use citius_wire::{
-    CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, Status, User, UserRole,
-    WorkerId,
+    CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, SCRATCH_SIZE_OPTION,
+    Status, User, UserRole, WorkerId,
 };
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,6 +25,7 @@ pub(crate) struct Mounted {
     /// Traffic so far, summed over all under-stores that this mount had. `None` if none was ever open.
     traffic: Option<Traffic>,
     access: Arc<Access>,
+    scratch_bytes: Option<u64>,
 }
 
 /// One version of the cluster.
@@ -116,6 +118,16 @@ impl View {
         mounted.store.as_ref().map_err(|why| Failure::new(Status::UnderStore, why.clone()))
     }
 
+    /// The URI of each mount.
+    pub(crate) fn uris(&self) -> impl Iterator<Item = (MountId, &str)> {
+        self.mounts.iter().map(|(mount, mounted)| (*mount, mounted.secret.uri.as_str()))
+    }
+
+    /// The size of a mount, if it is a scratch directory.
+    pub(crate) fn scratch_bytes(&self, mount: MountId) -> Option<u64> {
+        self.mounts.get(&mount)?.scratch_bytes
+    }
+
     /// The bucket that contains two mounts, if there is one.
     pub(super) fn shared_bucket(&self, mounts @ [from, to]: [MountId; 2]) -> Option<Arc<SharedBucket>> {
         let (from, to, target) = (self.mounts.get(&from)?, self.mounts.get(&to)?, self.store(to).ok()?);
@@ -174,7 +186,14 @@ impl Mounted {
             error.to_string()
         });
         let traffic = store.as_ref().ok().map(|store| store.traffic()).or(before).cloned();
-        Self { secret, store, traffic, access: old.map(|old| Arc::clone(&old.access)).unwrap_or_default() }
+        let scratch_bytes = spec.options.get(SCRATCH_SIZE_OPTION).and_then(|size| parse_size(size.expose()).ok());
+        Self {
+            secret,
+            store,
+            scratch_bytes,
+            traffic,
+            access: old.map(|old| Arc::clone(&old.access)).unwrap_or_default(),
+        }
     }
 }
 

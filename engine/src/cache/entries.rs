@@ -131,6 +131,8 @@ pub(super) struct Totals {
     pub(super) busy_extra_bytes: u64,
     /// Bytes of the extra copies that are victims once they are not held.
     pub(super) extra_bytes: u64,
+    /// The part of the pinned bytes that belongs to scratch files.
+    pub(super) scratch_bytes: u64,
 }
 
 impl Totals {
@@ -140,6 +142,11 @@ impl Totals {
 
     pub(super) fn in_file_maps(&self, class: Class) -> u64 {
         self.file_map_bytes[class as usize]
+    }
+
+    /// The bytes that rules have pinned.
+    pub(super) fn pinned_by_rules(&self) -> u64 {
+        self.of(Class::Pinned) - self.scratch_bytes
     }
 
     pub(super) fn all(&self) -> u64 {
@@ -167,6 +174,9 @@ impl Totals {
         add(&mut self.leaving, u64::from(class == Class::Leaving));
         let busy_bytes = if entry.is_held && entry.requests == 0 { entry.size.bytes } else { 0 };
         add(&mut self.busy_bytes, busy_bytes);
+        if entry.key == Key::Scratch && class == Class::Pinned {
+            add(&mut self.scratch_bytes, entry.size.bytes);
+        }
         if entry.is_extra {
             add(&mut self.busy_extra_bytes, busy_bytes);
             add(&mut self.extra_bytes, if can_be_victim(entry) { entry.size.bytes } else { 0 });
@@ -197,7 +207,7 @@ pub(super) struct Entries {
     spaces: Vec<Space>,
     /// Pinned blocks in memory that could leave it: first those that a device has already, and the least recently used first.
     pinned: BTreeSet<(bool, u64, EntryId)>,
-    /// All pinned blocks in memory, by [`Entry::pinned_at`].
+    /// The blocks in memory that a rule has pinned, by [`Entry::pinned_at`].
     pins_by_age: BTreeSet<(u64, EntryId)>,
     pin_state: PinState,
     /// The possible victims in memory, by [`Entry::idle_from_ms`].
@@ -218,6 +228,10 @@ fn space_of(location: Location) -> usize {
 
 fn is_pin_in_memory(entry: &Entry) -> bool {
     entry.class() == Class::Pinned && matches!(entry.location, Location::Memory { .. })
+}
+
+fn can_lose_pin(entry: &Entry) -> bool {
+    is_pin_in_memory(entry) && entry.key != Key::Scratch
 }
 
 fn is_movable_pin(entry: &Entry) -> bool {
@@ -340,6 +354,7 @@ impl Entries {
         entry.rules = self.rules.covering(&entry.file);
         let is_current = self.versions.get(&entry.file).is_none_or(|current| *current == entry.block.file);
         entry.is_pinned = self.rules.is_pinned(&entry.rules) && (is_current || entry.key != Key::Final);
+        entry.is_pinned |= entry.key == Key::Scratch;
         if entry.is_pinned {
             number_pin(&mut entry, &mut self.pin_state);
         }
@@ -351,6 +366,7 @@ impl Entries {
         let Some(entry) = self.by_id.get_mut(&id) else { return };
         let old = entry.clone();
         change(entry);
+        entry.is_pinned |= entry.key == Key::Scratch;
         if entry.is_pinned && (!old.is_pinned || entry.size.bytes > old.size.bytes) {
             number_pin(entry, &mut self.pin_state);
         }
@@ -362,7 +378,7 @@ impl Entries {
         let entry = self.by_id.remove(&id)?;
         self.replace(id, Some(&entry), None);
         self.spaces[space_of(entry.location)].first_victims.remove(&id);
-        let is_wanted = entry.is_pinned || entry.is_over_pin_limit;
+        let is_wanted = (entry.is_pinned || entry.is_over_pin_limit) && entry.key != Key::Scratch;
         self.pin_state.losses += u64::from(is_wanted && entry.has_unstored_bytes && self.stored(entry.block).is_none());
         if self.of_file(entry.block.file).next().is_none() {
             self.forget_version(&entry.file, entry.block.file);
@@ -504,7 +520,7 @@ impl Entries {
                 set_member(&mut self.by_idle_time, (entry.idle_from_ms, id), sign > 0);
                 set_member(&mut self.extras, (entry.used_at, id), sign > 0 && entry.is_extra);
             }
-            if is_pin_in_memory(entry) {
+            if can_lose_pin(entry) {
                 set_member(&mut self.pins_by_age, (entry.pinned_at, id), sign > 0);
             }
             if is_movable_pin(entry) {
@@ -529,7 +545,7 @@ impl Entries {
             totals[space_of(entry.location)].count(entry, 1);
             assert!(self.by_block.contains(&(entry.block, *id)));
             assert_eq!(self.pinned.contains(&(entry.has_unstored_bytes, entry.used_at, *id)), is_movable_pin(entry));
-            assert_eq!(self.pins_by_age.contains(&(entry.pinned_at, *id)), is_pin_in_memory(entry));
+            assert_eq!(self.pins_by_age.contains(&(entry.pinned_at, *id)), can_lose_pin(entry));
             assert_eq!(self.by_idle_time.contains(&(entry.idle_from_ms, *id)), can_become_idle(entry));
             assert_eq!(self.extras.contains(&(entry.used_at, *id)), can_become_idle(entry) && entry.is_extra);
             if entry.stored_on().is_some() {

@@ -85,6 +85,9 @@ pub(crate) enum Key {
     Provisional,
     /// It names a write with an unusual block size. The persisted file has other blocks, so this one stays off the devices.
     Temporary,
+    /// It names a file of a scratch directory. The block is always pinned: it may move to a device, but only the master
+    /// evicts it.
+    Scratch,
 }
 
 /// The use of requested memory. It determines how long the request may wait.

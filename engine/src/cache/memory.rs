@@ -284,7 +284,7 @@ impl Cache {
     }
 
     /// Whether a pinned block is on a device, or could move to one.
-    fn can_leave_memory(&self, entry: &Entry) -> bool {
+    pub(super) fn can_leave_memory(&self, entry: &Entry) -> bool {
         !entry.has_unstored_bytes || self.fits_below(entry)
     }
 

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `memory` | who gets pages, when blocks are evicted, who is refused |
 //! | `writers` | which unfinished block may grow |
+//! | `scratch` | the room for the files of scratch directories |
 //! | `spill` | which unfinished block moves to disk |
 //! | [`policy`] | which block is the next victim |
 //! | `extras` | how much room the copies of other workers' blocks may take |
@@ -44,6 +45,7 @@ mod pins;
 pub mod policy;
 mod preload;
 mod rules;
+mod scratch;
 #[cfg(test)]
 mod simulation;
 mod spill;
@@ -58,8 +60,9 @@ pub(crate) use event::{
 pub use event::{ListedFile, PinListing, PinState};
 pub(crate) use heat::{DeviceRead, Heat};
 pub use pin_schedule::{PinRound, PinSchedule};
+pub(crate) use scratch::ScratchRoom;
 
-use citius_wire::{BlockId, FileKey, RuleUsage};
+use citius_wire::{BlockId, FileKey, MountId, RuleUsage};
 use entries::{Entries, Entry, FirstVictim, Location, State};
 use memory::Budget;
 use policy::Eviction;
@@ -118,6 +121,17 @@ impl Cache {
         self.entries.of_file(file).any(|(_, entry)| entry.is_pinned)
     }
 
+    /// The current versions in a mount whose first block is here with at least this many bytes, and no extra copy.
+    pub(crate) fn first_blocks(&self, mount: MountId, bytes_min: u64) -> Vec<(FileKey, FilePath)> {
+        let first_block = |file| {
+            let mut copies = self.entries.of_block(BlockId { file, index: 0 }).map(|(_, entry)| entry);
+            copies
+                .find(|entry| !entry.is_extra && entry.size.bytes >= bytes_min)
+                .map(|entry| (file, entry.file.clone()))
+        };
+        self.entries.versions_within(&FilePath::new(mount, "")).into_iter().filter_map(first_block).collect()
+    }
+
     /// The bytes and the number of the files on a device.
     pub(crate) fn device_usage(&self, device: usize) -> (u64, u64) {
         let totals = self.entries.device(device);
@@ -160,6 +174,7 @@ impl Cache {
         loop {
             self.enforce_quotas();
             self.grant();
+            self.demote_scratch();
             self.make_room();
             if self.start_moves() || self.limit_pins() {
                 continue;

@@ -30,12 +30,12 @@ impl Cache {
         let mut share = FairShare {
             limit: SharedLimit::PinnedBytes,
             size: self.budget.capacity_bytes,
-            used_by_all: self.entries.memory().of(Class::Pinned),
+            used_by_all: self.entries.memory().pinned_by_rules(),
             used,
         };
         for (device, capacity_bytes) in self.tiers.capacities().enumerate() {
             share.size += capacity_bytes;
-            share.used_by_all += self.entries.device(device).of(Class::Pinned);
+            share.used_by_all += self.entries.device(device).pinned_by_rules();
         }
         if entry.class() == Class::Pinned {
             share.used = share.used.saturating_sub(entry.size.bytes);
@@ -46,7 +46,7 @@ impl Cache {
 
     /// The memory that no eviction frees.
     pub(crate) fn fixed_memory_bytes(&self) -> u64 {
-        self.budget.capacity_bytes - self.room_max()
+        (self.budget.capacity_bytes - self.room_max()).saturating_sub(self.entries.memory().scratch_bytes)
     }
 
     /// A quota over a file that `must-cache` files would exceed with `more_bytes`.
@@ -64,7 +64,7 @@ impl Cache {
     /// user has no room for it. Returns whether it did.
     pub(super) fn limit_pins(&mut self) -> bool {
         let Some(id) = self.entries.newest_pin() else { return false };
-        let is_over = self.entries.memory().of(Class::Pinned) > self.pinned_bytes_max() && !self.can_move_pins()
+        let is_over = self.entries.memory().pinned_by_rules() > self.pinned_bytes_max() && !self.can_move_pins()
             || self.check_pin_share(id).is_err();
         if is_over {
             self.entries.update(id, |entry| (entry.is_pinned, entry.is_over_pin_limit) = (false, true));

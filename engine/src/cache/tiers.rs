@@ -53,6 +53,11 @@ impl Tiers {
         self.devices.iter().map(|device| device.capacity_bytes)
     }
 
+    /// The same, but less for a device whose file system is full.
+    pub(super) fn limits(&self) -> impl Iterator<Item = u64> {
+        self.devices.iter().map(|device| device.limit_bytes)
+    }
+
     /// `devices` has the tier and the capacity in bytes of each.
     pub(super) fn new(devices: impl Iterator<Item = (usize, u64)>) -> Self {
         let device =

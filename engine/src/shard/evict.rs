@@ -183,14 +183,15 @@ impl Shard {
         self.cache.send(self.own_stored_blocks(file).iter().map(|(_, stored)| Event::Removed(stored.id)));
         Freed { bytes }
     }
-}
 
-/// The kind of key that a block of `length` bytes has.
-pub(super) fn key_of(right: &Right, index: u32, length: u32) -> Key {
-    match right.origin {
-        Origin::UnderStore { .. } | Origin::Handover(_) => Key::Final,
-        _ if survives_rekey(right.block_bytes, index, length) => Key::Provisional,
-        _ => Key::Temporary,
+    /// The kind of key that a block of `length` bytes has.
+    pub(super) fn key_of(&self, right: &Right, index: u32, length: u32) -> Key {
+        match right.origin {
+            Origin::UnderStore { .. } | Origin::Handover(_) => Key::Final,
+            _ if self.is_scratch(right) => Key::Scratch,
+            _ if survives_rekey(right.block_bytes, index, length) => Key::Provisional,
+            _ => Key::Temporary,
+        }
     }
 }
 

@@ -14,7 +14,6 @@
 
 use super::cached_block::{CachedBlock, Hold};
 use super::disk::DiskFile;
-use super::evict::key_of;
 use super::files::{self, OpenFile};
 use super::join::Layout;
 use super::relay::explain;
@@ -92,7 +91,7 @@ impl Shard {
     ) -> Result<Hold, Failure> {
         self.verify_kept(wanted.block).await;
         for _ in 0..FETCH_ROUNDS_MAX {
-            if !file.has_source() && !self.is_cached(wanted) {
+            if !file.has_source() && !self.is_in_a_tier(wanted) {
                 return Err(no_source_failure(file, wanted.block));
             }
             // Before the block is added, because a packed one takes all of its memory then.
@@ -164,7 +163,7 @@ impl Shard {
         Ok(find().unwrap_or_else(|| {
             let hold = self.cache.insert_fetched(
                 wanted.block,
-                key_of(&file.right, wanted.block.index, wanted.block_length),
+                self.key_of(&file.right, wanted.block.index, wanted.block_length),
                 file.right.place,
                 FilePath::new(file.right.mount, &file.right.path),
                 &memory,

@@ -121,7 +121,7 @@ impl Shard {
         attempt: impl AsyncFn() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let written_bytes = || self.cache.shared.ask(|cache| cache.memory_usage()).written_bytes();
-        let full = match attempt().await {
+        let full = match self.retry_after_evictions(&attempt).await {
             Err(full) if full.status == Status::NoSpace => full,
             other => return other,
         };
@@ -135,7 +135,7 @@ impl Shard {
     }
 
     /// Waits until all shards have handled the messages that they have now. An inbox keeps their order.
-    async fn wait_for_inboxes(&self) {
+    pub(super) async fn wait_for_inboxes(&self) {
         for inbox in self.cache.shared.shards() {
             let (reply, answer) = oneshot::channel();
             if inbox.send(ShardMessage::Counters { reply }).is_ok() {

@@ -22,6 +22,7 @@
 //! | `kept` | records blocks for the next worker, and verifies those of the previous one |
 //! | `write` | receives blocks of files being written, and hands them to the publisher |
 //! | `put` | all steps of a write at once, for a small file |
+//! | `scratch` | admits the blocks of scratch files |
 //! | `must_cache` | keeps files that cannot be evicted within quotas and the shares of users |
 //! | `spill` | keeps unfinished blocks on disk while memory is short |
 //! | `backlog` | journals and fetches blocks of `async-through` files |
@@ -57,6 +58,7 @@ mod peer_fetch;
 mod put;
 mod read;
 mod relay;
+mod scratch;
 mod shared_block;
 mod shared_cache;
 mod spill;

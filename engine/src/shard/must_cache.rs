@@ -33,6 +33,9 @@ impl Shard {
     /// `NoSpace` if its file is `must-cache`, and a quota or the share of its user is used up.
     pub(super) fn charge(&self, right: &Right, index: u32, length: usize) -> Result<(), Failure> {
         let Origin::Writer { write_type: WriteType::MustCache, .. } = right.origin else { return Ok(()) };
+        if self.is_scratch(right) {
+            return Ok(());
+        }
         let shared = &self.cache.shared;
         let view = self.view();
         if !view.rules.is_empty()

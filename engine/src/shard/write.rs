@@ -16,13 +16,12 @@
 
 use super::AttachedFile;
 use super::cached_block::{CachedBlock, OpenWrite};
-use super::evict::key_of;
 use super::join::Layout;
 use super::must_cache::Charges;
 use super::spill::{self, SpillFile};
 use super::{Shard, SharedBlock, add};
 use crate::agent::{CopiedRange, CopySource, Step, subject_of};
-use crate::cache::{Arrival, FilePath, Purpose, Retention, WriterId};
+use crate::cache::{Arrival, FilePath, Key, Purpose, Retention, WriterId};
 use crate::executor::STEP_BYTES_MAX;
 use crate::fault;
 use crate::index::{BlockState, SectorCrcs};
@@ -146,7 +145,8 @@ impl BlockWrites {
 
     /// Files that have been written here for longer than `age` and are not published yet.
     pub(super) fn older_than(&self, age: Duration, now_ms: u64) -> Vec<FileKey> {
-        let limit = now_ms.saturating_sub(age.as_millis() as u64);
+        // No age means all files: the master's clock goes back when it restarts.
+        let limit = if age.is_zero() { u64::MAX } else { now_ms.saturating_sub(age.as_millis() as u64) };
         self.files.borrow().iter().filter(|(_, writes)| writes.started_ms <= limit).map(|(file, _)| *file).collect()
     }
 
@@ -245,6 +245,9 @@ impl Shard {
         if self.blocks.borrow().stat(block).is_some() {
             return Err(refuse("the block is already sealed"));
         }
+        if start == 0 {
+            self.admit_block(right, index).await?;
+        }
         let allocate_range = async || {
             let written = self.writes.open.borrow().get(&block).map(|open| open.written);
             if written.is_none() && start > 0 {
@@ -293,13 +296,15 @@ impl Shard {
             Some(Storage::Spilled(_)) => unreachable!("a locked block is spilled only by its own request"),
             None => self.writes.check_limit().map(|()| None)?,
         };
-        let is_short = short.is_none() && next.end < SHORT_BLOCK_BYTES_MAX;
+        // Most scratch files come in one frame.
+        let is_short =
+            short.is_none() && (next.end < SHORT_BLOCK_BYTES_MAX || block.index == 0 && self.is_scratch(right));
         let (length, write) = (if is_short { next.end } else { right.block_bytes as usize }, self.cache.begin_write());
         let purpose = write.purpose(if is_short { 0 } else { length });
         let memory = self.new_block_memory(right, block, purpose, length, next.end).await?;
         let storage = Storage::Memory(memory.clone(), write);
         if let Some(short) = short {
-            // The block is longer than its first write suggested. This copies less than 1 MiB, once.
+            // The block is longer than its first write suggested. This copies that write, once.
             self.copy_memory(&short, &memory, next.start).await?;
             self.writes.open.borrow_mut().get_mut(&block).ok_or_else(|| write_aborted(right))?.storage = storage;
         } else {
@@ -419,6 +424,13 @@ impl Shard {
             ));
         }
         let Storage::Memory(memory, _write) = open.storage else { unreachable!("it was restored, and is locked") };
+        let memory = match memory {
+            // Scratch files are too many to have a memfd each.
+            Memory::Block(own) if is_packed(length as usize) && self.is_scratch(right) => {
+                self.shrink(own, length as usize).await?
+            }
+            memory => memory,
+        };
         self.insert_written(right, block, length, memory, &open.crcs.finish());
         Ok(())
     }
@@ -439,6 +451,7 @@ impl Shard {
         }
         let is_mapped = self.writes.local_writes.borrow().contains_key(&block);
         if !is_mapped {
+            self.admit_block(right, index).await?;
             self.writes.check_limit()?;
             if self.cache.shared.memory_bytes < MAP_WRITE_MEMORY_BYTES_MIN {
                 let words = "the memory tier is too small to map whole blocks for writing: write in frames";
@@ -496,6 +509,10 @@ impl Shard {
         if memory.bytes_allocated() <= needed {
             return Ok(Memory::Block(memory));
         }
+        self.shrink(memory, length).await
+    }
+
+    async fn shrink(&self, memory: Rc<BlockMem>, length: usize) -> Result<Memory, Failure> {
         let small = match self.new_memory(length, Purpose::Read(None)).await {
             Ok(small) => {
                 self.with_pages(Purpose::Read(None), async || small.allocate(0..length).await).await.map(|()| small)
@@ -534,8 +551,16 @@ impl Shard {
             fault::inject(&mut [run]);
         }
         let is_immutable = matches!(&memory, Memory::Block(memory) if memory.is_exported());
-        let retention = if is_write_through(right) { Retention::Draining } else { Retention::Kept };
-        let arrival = Arrival::Written(key_of(right, block.index, length), retention);
+        let key = self.key_of(right, block.index, length);
+        let retention = match key {
+            Key::Scratch => {
+                self.count_scratch_block(length);
+                Retention::Clean
+            }
+            _ if is_write_through(right) => Retention::Draining,
+            _ => Retention::Kept,
+        };
+        let arrival = Arrival::Written(key, retention);
         let entry = self.cache.insert(block, right.place, FilePath::new(right.mount, &right.path), &memory, arrival);
         let mut blocks = self.blocks.borrow_mut();
         let replaced = blocks.remove(block);
@@ -551,6 +576,10 @@ impl Shard {
         // Recorded again, because the file may have been forgotten meanwhile. Then the master is eventually asked about
         // these blocks.
         self.writes.record_file(right, self.now_ms());
+        if key == Key::Scratch {
+            // Nobody needs to be warned of its loss.
+            self.writes.files.borrow_mut().entry(right.file).and_modify(|file| file.memory_only_name = None);
+        }
     }
 
     /// Shares a sealed block with the publisher.

@@ -300,6 +300,7 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                         renamed: Vec::new(),
                         has_backlog: false,
                         now_ms: now_ms(),
+                        inventory: 0,
                     };
                     encoder.reply::<Heartbeat>(&mut out, id, &Ok(reply));
                 }

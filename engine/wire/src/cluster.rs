@@ -107,6 +107,9 @@ pub struct Heartbeat {
     pub journaled: Vec<FileKey>,
     /// Set in the last heartbeat before a planned shutdown.
     pub leaving: bool,
+    /// The bytes of scratch files that the master should evict from this worker.
+    #[rkyv(with = crate::Added<72>)]
+    pub scratch_excess_bytes: u64,
 }
 
 /// Answers [`Heartbeat`].
@@ -124,6 +127,9 @@ pub struct HeartbeatReply {
     /// To be applied after the tasks. They are sent once: if they are lost, their blocks are only evicted early.
     #[rkyv(with = crate::Added<12>)]
     pub renamed: Vec<RenamedFile>,
+    /// It changes when the master may have forgotten many files. The worker then reports all dirty files at once.
+    #[rkyv(with = crate::Added<73>)]
+    pub inventory: u64,
 }
 
 /// Cached blocks that serve another path now.

@@ -124,6 +124,10 @@ id_number! {
     /// have no such id, so the log keeps it, and only for paths whose id was asked for. Numbers are never reused.
     StableId(u64)
 }
+id_number! {
+    /// Identifies the hold that one open has on a file of a scratch directory.
+    HoldId(u64)
+}
 
 impl StableId {
     /// Limit for ids. Beyond it the oldest ends, because nothing tells the log of files that other programs delete.

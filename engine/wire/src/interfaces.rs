@@ -33,6 +33,12 @@ pub struct InterfaceTraffic {
     /// The number of an S3 endpoint's turns for changes, and those that each account holds now.
     #[rkyv(with = crate::Added<69>)]
     pub turns: Option<(u64, Vec<(crate::Account, u64)>)>,
+    /// The same for the bytes of its unverified request bodies.
+    #[rkyv(with = Added<74>)]
+    pub buffers: Option<(u64, Vec<(crate::Account, u64)>)>,
+    /// The largest users of a mount's spool. They are uids or volumes, not users of the cluster.
+    #[rkyv(with = Added<75>)]
+    pub spool: Vec<crate::LimitUse>,
 }
 
 impl Interface {
@@ -60,6 +66,8 @@ impl InterfaceTraffic {
             written_bytes: 0,
             reread_bytes: 0,
             turns: None,
+            buffers: None,
+            spool: Vec::new(),
         }
     }
 }

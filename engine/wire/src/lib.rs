@@ -30,6 +30,8 @@
 //! | `write_leases` | write leases, under which a mount changes trees by itself |
 //! | `deferrable` | changes of names that a bucket may get later |
 //! | `locks` | advisory locks on files |
+//! | `mounts` | a mount as users see it |
+//! | `scratch` | scratch directories, and the holds on their open files |
 //! | `open_files` | names that are reserved, and closes that are announced, for the files of a mount |
 //! | `writes` | a write, from the reply to its create until its close |
 //! | `objects` | properties, conditions, multipart uploads and access keys |
@@ -74,6 +76,7 @@ mod listing;
 mod locks;
 mod masters;
 mod meta;
+mod mounts;
 mod objects;
 mod open_files;
 mod path;
@@ -81,6 +84,7 @@ mod protection;
 mod report;
 mod ring;
 mod rules;
+mod scratch;
 mod secret;
 mod shares;
 mod sign_in;
@@ -134,8 +138,8 @@ pub use hello::{
     MOUNT_INTERFACE, Nonce, Proof, ServerHandshake, Target, USER_BYTES_MAX, Welcome,
 };
 pub use ids::{
-    BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, LineageId, MountId, Place, Serial, StableId,
-    UploadId, WorkerId, stable_hash,
+    BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, HoldId, Incarnation, LineageId, MountId, Place, Serial,
+    StableId, UploadId, WorkerId, stable_hash,
 };
 pub use interfaces::{Interface, InterfaceTraffic};
 pub use jobs::{
@@ -154,9 +158,10 @@ pub use masters::{
     MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
 };
 pub use meta::{
-    Batch, BatchReply, EntryKind, FileInfo, MountInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation, Outcome,
-    Persistence, WRITERS_LISTED_MAX,
+    Batch, BatchReply, EntryKind, FileInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation, Outcome, Persistence,
+    WRITERS_LISTED_MAX,
 };
+pub use mounts::MountInfo;
 pub use objects::{
     AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX,
     PARTS_PROPERTY, Part, Properties, TAGS_PROPERTY, TagLookup, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload,
@@ -168,6 +173,7 @@ pub use protection::{ChannelBinding, Protection};
 pub use report::{ClusterInfo, WorkerInfo};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use rules::{Callers, Rule};
+pub use scratch::{HOLD_TIMEOUT, HoldUpdate, NEW_HOLD_TIMEOUT, SCRATCH_SIZE_OPTION, SCRATCH_URI, ScratchUsage};
 pub use secret::Secret;
 pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};

@@ -20,13 +20,13 @@ use crate::leases::{LeaseGrant, RecallPoll, Recalls};
 use crate::lineage::{LineageInfo, LineageOperation};
 use crate::locks::{FileLocks, LockChange, LockedFile};
 use crate::masters::{MastersOperation, MastersOutcome};
+use crate::mounts::MountInfo;
 use crate::objects::{ObjectOperation, ObjectOutcome, Properties, WriteTerms};
 use crate::open_files::ReservedCreate;
 use crate::report::ClusterInfo;
 use crate::ring::Ring;
 use crate::secret::Secret;
 use crate::status::Failure;
-use crate::traffic::MountTraffic;
 use crate::users::{AccessOperation, AccessOutcome};
 use crate::workers::{WorkersOperation, WorkersOutcome};
 use crate::writes::{Created, WriterAttributes, WriterInfo};
@@ -394,6 +394,8 @@ pub enum Operation {
     WriteLease(Box<crate::WriteLeaseRequest>),
     /// Moves the branches around a path to their newest commits. Returns [`Outcome::Updated`].
     UpdateRevisions(String),
+    /// Renews or ends holds on files of scratch directories. Returns [`Outcome::Done`].
+    UpdateHolds(Vec<crate::HoldUpdate>),
 }
 
 /// A file as its reader has opened it.
@@ -437,6 +439,7 @@ impl Operation {
                 | Self::OpenIfCached(_)
                 | Self::ReportEvents { .. }
                 | Self::UpdateRevisions(_)
+                | Self::UpdateHolds(_)
                 | Self::ReportTraffic(_)
                 | Self::LinkTarget { .. }
                 | Self::AbortWrites(_)
@@ -509,6 +512,7 @@ impl fmt::Debug for Operation {
             Self::CompareFolder(comparison) => ("CompareFolder", &comparison.mount),
             Self::ReportAccess(report) => ("ReportAccess", &report.worker),
             Self::Access(operation) => ("Access", operation),
+            Self::UpdateHolds(_) => return f.write_str("UpdateHolds"),
             Self::CacheRules => return f.write_str("CacheRules"),
             Self::Lineage(_) => return f.write_str("Lineage"),
             Self::Workers(_) => return f.write_str("Workers"),
@@ -706,6 +710,9 @@ pub struct Opened {
     /// Whether it is an object of a bucket, which may have further properties: see [`ObjectOperation::StoredMetadata`].
     #[rkyv(with = Added<21>)]
     pub is_in_bucket: bool,
+    /// In a scratch directory: the hold that keeps the file from being evicted.
+    #[rkyv(with = Added<70>)]
+    pub hold: Option<crate::HoldId>,
 }
 
 impl fmt::Debug for Opened {
@@ -718,43 +725,6 @@ impl fmt::Debug for Opened {
             .field("expires_ms", &self.expires_ms)
             .field("read_type", &self.read_type)
             .finish()
-    }
-}
-
-/// A mount as users see it, without secrets.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct MountInfo {
-    /// Its id.
-    pub mount: MountId,
-    /// The mount point.
-    pub path: String,
-    /// The URI of the under-store, without user and password.
-    pub uri: String,
-    /// Its options, with secrets masked.
-    pub options: Vec<(String, String)>,
-    /// Whether writes are refused.
-    pub read_only: bool,
-    /// The sync interval; see [`Operation::MountAdd`].
-    pub sync_interval_ms: i64,
-    /// The requests of all workers and masters to its under-store, since each of them started. It is boxed to keep
-    /// [`Outcome`] small: every result of a batch takes as much memory as the largest variant.
-    pub traffic: Box<MountTraffic>,
-    /// The number of paths whose attributes only the masters keep, so that they end with the mount.
-    #[rkyv(with = Added<20>)]
-    pub attributed_paths: u64,
-    /// Whether it is a bucket with room in its backlog, so that files with temporary names can wait for their rename.
-    #[rkyv(with = Added<42>)]
-    pub holds_back: bool,
-    /// Whether a path without permissions has those of its directory. Otherwise it has those of the root.
-    #[rkyv(with = Added<61>)]
-    pub inherits_permissions: bool,
-}
-
-impl MountInfo {
-    /// Whether the URIs of both mounts name the same bucket or server.
-    pub fn shares_bucket_with(&self, other: &Self) -> bool {
-        let [one, other] = [self, other].map(|it| it.uri.split_once("://").and_then(|it| it.1.split('/').next()));
-        one == other && one.is_some_and(|name| !name.is_empty())
     }
 }
 

@@ -6,7 +6,7 @@ use crate::cache::DeviceUsage;
 use crate::cluster::Counters;
 use crate::ids::{ClusterId, Epoch, Incarnation, WorkerId};
 use crate::interfaces::InterfaceTraffic;
-use crate::meta::MountInfo;
+use crate::mounts::MountInfo;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The cluster, as `citius cluster` shows it.

@@ -98,6 +98,7 @@ impl Operation {
             // The rights on the new path are checked when it is known.
             Self::OpenMoved(_) => query("open-moved", Reader),
             Self::Lease { path, .. } => query("lease", Reader).on(path),
+            Self::UpdateHolds(_) => query("update-holds", Reader),
             Self::PollRecalls(_) => query("poll-recalls", Reader),
             Self::LinkTarget { path } => query("readlink", Reader).on(path),
             Self::ExtendedAttributes { path } => query("getxattr", Reader).on(path).needs(READ),

@@ -272,6 +272,11 @@ pub struct LimitUse {
     pub size: u64,
 }
 
+impl LimitUse {
+    /// The name of the limit of a mount's spool, which is no [`SharedLimit`] because the mount sets it.
+    pub const SPOOL: &str = "spool-bytes";
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -72,6 +72,33 @@ pub const fn block_length(length: u64, block_bytes: u32, index: u32) -> u32 {
     if rest < block_bytes as u64 { rest as u32 } else { block_bytes }
 }
 
+/// Parses a size in bytes: 512, 4KiB, 64MiB, 1GiB, 1GB.
+///
+/// # Errors
+/// A sentence that says what is wrong.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    let digits = text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
+    let (number, unit) = text.split_at(digits);
+    let number: f64 = number.parse().map_err(|_| "expected a size such as 512, 64MiB or 8GiB".to_owned())?;
+    let scale: u64 = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" | "kib" => 1 << 10,
+        "m" | "mib" => 1 << 20,
+        "g" | "gib" => 1 << 30,
+        "t" | "tib" => 1 << 40,
+        "kb" => 1000,
+        "mb" => 1_000_000,
+        "gb" => 1_000_000_000,
+        "tb" => 1_000_000_000_000,
+        _ => return Err(format!("unknown unit {unit:?}: use KiB, MiB, GiB or TiB")),
+    };
+    let bytes = number * scale as f64;
+    if bytes >= 2_f64.powi(63) {
+        return Err("must be less than 8 EiB".to_owned());
+    }
+    Ok(bytes as u64)
+}
+
 /// Formats a size for people: 1536 as 1.5 KiB.
 pub fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];

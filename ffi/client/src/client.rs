@@ -12,6 +12,7 @@ use crate::mapped::recall::RecallListeners;
 use crate::namespace::cache::MetadataCache;
 use crate::prefetch::Prefetcher;
 use crate::read::ahead::map_queue::MapQueue;
+use crate::read::holds::Holds;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
 use crate::write::lease::LeaseRenewer;
@@ -54,6 +55,7 @@ pub(crate) struct ClientInner {
     pub(crate) unfinished_blocks: Arc<()>,
     pub(crate) file_maps: FileMaps,
     pub(crate) leases: Arc<LeaseRenewer>,
+    pub(crate) holds: Arc<Holds>,
     pub(crate) map_queue: Arc<MapQueue>,
     pub(crate) prefetcher: Mutex<Prefetcher>,
     pub(crate) recall_listeners: RecallListeners,
@@ -85,7 +87,7 @@ impl AsyncClient {
         let mut id = [0; 16];
         config.runtime.fill_random(&mut id).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
         let dialer = Arc::new(config.dialer(endpoint.token, dead.unwrap_or(ClientId(id))));
-        let shared = Arc::new(ClientInner {
+        let shared = Arc::new_cyclic(|client| ClientInner {
             renewal: Mutex::new(endpoint.renewal),
             masters: Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master))),
             metadata: Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max))),
@@ -99,6 +101,7 @@ impl AsyncClient {
             unfinished_blocks: Arc::default(),
             file_maps: FileMaps::default(),
             leases: Arc::default(),
+            holds: Holds::new(client.clone()),
             map_queue: Arc::default(),
             prefetcher: Mutex::default(),
             recall_listeners: RecallListeners::default(),

@@ -83,10 +83,10 @@ pub use citius_wire::{
     ClusterInfo, DeviceUsage, EntryKind, ExitCode, Expected, FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec,
     JobState, LimitUse, LineageId, LineageInfo, LineageSpec, LineageState, MEMORY_TIER, MasterHealth, MasterInfo,
     MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence,
-    ReadType, ResidentBlock, RunInfo, Secret, SharedLimit, StableId, StateDigest, Status, StepResult, Tally, TierUsage,
-    Time, Token, TokenId, TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState, WorkerStatus,
-    WriteTerms, WriteType, WriterInfo,
-    units::{block_count, block_length},
+    ReadType, ResidentBlock, RunInfo, SCRATCH_SIZE_OPTION, Secret, SharedLimit, StableId, StateDigest, Status,
+    StepResult, Tally, TierUsage, Time, Token, TokenId, TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo,
+    WorkerState, WorkerStatus, WriteTerms, WriteType, WriterInfo,
+    units::{block_count, block_length, parse_size},
 };
 
 /// Single connections, for tools that measure or probe a worker or the master.

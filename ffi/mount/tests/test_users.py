@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import re
 import resource
 import subprocess
 
@@ -258,6 +259,8 @@ def test_a_user_who_fills_the_spool_leaves_room_for_others_also_after_a_crash(cl
     hold = "exec 3>{0}; rm {0}; head -c {1} /dev/zero >&3".format
     with start(ada, f"{hold('a', '7M')}; echo full; read", shared.path) as holder:
         assert holder.stdout.readline() == "full\n"
+        report = lambda: subprocess.check_output([cluster.program, "user", "show", "--all"], text=True)  # noqa: E731
+        wait_until(lambda: re.search(rf"uid {ada} at \S+ +spool-bytes +7.0 MiB +7.0 MiB +16 MiB", report()))
         for attempt in range(2):
             assert "No space left" in start(ada, hold("more", "1"), shared.path).communicate()[0]
             run(bo, hold("b", "1M"), shared.path)

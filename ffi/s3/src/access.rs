@@ -240,10 +240,7 @@ impl Access {
 #[async_trait::async_trait]
 impl S3Auth for Access {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
-        if let Some(id) = token_id(id) {
-            return Ok(self.0.client.endpoint().token.for_user(id).to_hex().into());
-        }
-        Ok(self.read_key(id, |key| key.secret.expose().into()).await?)
+        Ok(self.secret_of(id).await?.0.expose().into())
     }
 }
 

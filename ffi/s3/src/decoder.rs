@@ -40,7 +40,7 @@ const CALLS_WITH_CONTENT: [&str; 3] = ["PutObject", "PostObject", "UploadPart"];
 #[derive(Clone)]
 pub(crate) struct Decoder {
     service: S3Service,
-    unparsed_budget: SharedPool,
+    pub(crate) unparsed_budget: SharedPool,
     form_budget: SharedPool,
 }
 

@@ -87,6 +87,7 @@ impl Server {
         let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
         let calls = Calls::new(client, threads, TrafficMeter::new(Interface::S3, Some(url.clone())));
         let decoder = Decoder::new(calls.clone(), access.clone(), access.clone(), domains.clone());
+        let buffers = decoder.unparsed_budget.clone();
         let endpoint = Arc::new(Endpoint { calls: calls.clone(), access: access.clone(), decoder, domains, tls });
 
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -100,9 +101,10 @@ impl Server {
         handle.spawn(endpoint.accept(TcpListener::from_std(listener)?, server.stopping.subscribe()));
         handle.spawn(async move {
             let turns = &access.callers().turns;
-            let reports = calls
-                .meter
-                .keep_reporting_after(&calls.client, || calls.meter.note_turns(turns.size(), &turns.usage()));
+            let reports = calls.meter.keep_reporting(&calls.client, || {
+                calls.meter.note_turns(turns.size(), &turns.usage());
+                calls.meter.note_buffers(buffers.size(), &buffers.usage());
+            });
             tokio::join!(reports, access.keep_reporting_counts(), calls.keep_expiring_uploads(upload_timeout))
         });
         Ok(server)

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `scenarios` | the work of Rust clients in one directory |
 //! | `mounts`, `endpoints` | the same for programs on mounts, and for S3 clients |
+//! | `scratch` | programs that share pages in a scratch directory |
 //! | `session` | the calls of one client, and their outcomes |
 //! | `program` | the same for the system calls of one program |
 //! | `content`, `format` | the bytes of files; the lists that programs keep |
@@ -16,6 +17,7 @@ mod format;
 mod mounts;
 mod program;
 mod scenarios;
+mod scratch;
 mod session;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,6 +30,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::audit::{audit, await_backlog};
 use self::scenarios::{RACE, SCENARIOS, Scenario};
+use self::scratch::Scratch;
 pub(crate) use self::session::Directory;
 use self::session::Session;
 use crate::cluster::{CLIENTS, Cluster, Host, Mount, OPERATOR};
@@ -93,6 +96,7 @@ pub(crate) struct Workload<'a> {
     cues: &'a Cues,
     clients: Vec<Clients>,
     operator: Client,
+    pub(crate) scratch: Scratch,
     /// The directories whose scenarios have ended.
     pub(crate) directories: Mutex<Vec<Directory>>,
     pub(crate) acknowledged: AtomicU64,
@@ -121,6 +125,7 @@ impl<'a> Workload<'a> {
             cues,
             clients,
             operator,
+            scratch: Scratch::mount(&cluster.connect(LONG_TIMEOUT)?)?,
             directories: Mutex::default(),
             acknowledged: AtomicU64::new(0),
             written_us: Default::default(),
@@ -138,6 +143,10 @@ impl<'a> Workload<'a> {
     /// Starts scenarios until `is_over` is set, and returns when all have ended.
     pub(crate) fn run(&self, random: &mut Random, is_over: &AtomicBool) {
         thread::scope(|scope| {
+            for fuse in self.cluster.fuses().iter().filter(|_| self.interfaces.contains(&Interface::Mounts)) {
+                let random = random.fork();
+                scope.spawn(move || self.scratch.use_pages(fuse, random, is_over));
+            }
             let mut running: Vec<Running<'_>> = Vec::new();
             let mut number = 0;
             while !is_over.load(Ordering::Relaxed) {

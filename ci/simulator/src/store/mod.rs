@@ -19,7 +19,8 @@ use crate::executor::{Process, WORLD, chance, choose, event, fail, sleep_ms};
 use crate::network::Machine;
 
 pub(crate) const URI: &str = "simulated://bucket";
-pub(crate) const REGISTRY: Registry = Registry::new(&[&[Backend::new(&["simulated"], protocol::open)]]);
+pub(crate) const REGISTRY: Registry =
+    Registry::new(&[&[Backend::new(&["simulated"], protocol::open)], citius_control::SCRATCH]);
 
 /// The timeout of a request, and so its lifetime.
 const REQUEST_TIMEOUT_MS: u64 = 1500;

@@ -95,6 +95,11 @@ impl Api {
         api
     }
 
+    /// The slots that the calls of users take.
+    pub fn turns(&self) -> &SharedPool {
+        &self.turns
+    }
+
     /// The routes of the API and of the web UI.
     pub fn router(self: &Arc<Self>) -> Router {
         let wrong_method = ApiError::invalid("this path does not take this method: see the header Allow");

@@ -68,7 +68,11 @@ pub struct LimitUse {
 
 impl From<citius_client::LimitUse> for LimitUse {
     fn from(citius_client::LimitUse { user, limit, used, allowance, size }: citius_client::LimitUse) -> Self {
-        Self { user, description: limit.parse().map_or("", SharedLimit::description), limit, used, allowance, size }
+        let description = match limit.as_str() {
+            citius_client::LimitUse::SPOOL => "drafts in the spool of one mount or node",
+            name => name.parse().map_or("", SharedLimit::description),
+        };
+        Self { user, description, limit, used, allowance, size }
     }
 }
 

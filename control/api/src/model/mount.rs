@@ -22,6 +22,30 @@ pub struct Mount {
     pub sync_interval_ms: i64,
     /// The requests to its under-store.
     pub under_store: Traffic,
+    /// Its use, if it is a scratch directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scratch: Option<ScratchUsage>,
+}
+
+/// The use of a scratch directory.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+pub struct ScratchUsage {
+    /// The most bytes that its files may have together.
+    pub size_bytes: u64,
+    /// The bytes that they have. Each file counts as at least 4 KiB.
+    pub used_bytes: u64,
+    /// The number of its files.
+    pub files: u64,
+    /// The files that were evicted or lost since the leading master took over.
+    pub evicted_files: u64,
+}
+
+impl From<citius_wire::ScratchUsage> for ScratchUsage {
+    fn from(
+        citius_wire::ScratchUsage { size_bytes, used_bytes, files, evicted_files }: citius_wire::ScratchUsage,
+    ) -> Self {
+        Self { size_bytes, used_bytes, files, evicted_files }
+    }
 }
 
 /// Requests of all processes to an under-store, since each of them started.
@@ -117,6 +141,7 @@ impl From<MountInfo> for Mount {
             read_only: info.read_only,
             sync_interval_ms: info.sync_interval_ms,
             under_store: (*info.traffic).into(),
+            scratch: info.scratch.map(Into::into),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Parsers of the values of flags: sizes, durations and counts.
 
+pub(crate) use citius_client::parse_size;
 use std::time::Duration;
 
 /// Parses the size of the file that `bench` writes and reads. The throughput of a smaller file cannot be measured.
@@ -8,30 +9,6 @@ pub(super) fn parse_bench_size(text: &str) -> Result<u64, String> {
         bytes if bytes >= 1 << 20 => Ok(bytes),
         _ => Err("must be at least 1MiB, to measure its throughput".to_owned()),
     }
-}
-
-/// Parses a size in bytes: 512, 4KiB, 64MiB, 1GiB, 1GB.
-pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| "expected a size such as 512, 64MiB or 8GiB".to_owned())?;
-    let scale: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
-        "kb" => 1000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        _ => return Err(format!("unknown unit {unit:?}: use KiB, MiB, GiB or TiB")),
-    };
-    let bytes = number * scale as f64;
-    if bytes >= 2_f64.powi(63) {
-        return Err("must be less than 8 EiB".to_owned());
-    }
-    Ok(bytes as u64)
 }
 
 /// Parses a duration: 500ms, 30s, 5m, 1h.

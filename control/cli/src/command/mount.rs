@@ -3,7 +3,7 @@
 use crate::args::{GlobalArgs, MountCommand};
 use crate::error::CliError;
 use crate::output::{escape_unprintable, human_bytes, json_line, print_list, print_warnings, table};
-use crate::serve::mounts::{parse_add_args, parse_options};
+use crate::serve::mounts::{parse_add_args, parse_options, with_size};
 use citius_api::Mount;
 use citius_client::{Client, Error, NamespacePath};
 use citius_jobs::settings_below;
@@ -21,7 +21,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
             print_mount(&mut out, global, &client.mount_add(&path, &uri, options)?.into())?;
         }
         MountCommand::Set(args) => {
-            let options = parse_options(&args.options)?;
+            let options = parse_options(&with_size(&args.options, args.size.as_deref()))?;
             crate::hub_login::check_token_stays(&options, &args.unset)?;
             print_mount(&mut out, global, &client.mount_set(&args.path, options, args.unset.clone())?.into())?;
         }
@@ -70,7 +70,12 @@ pub(crate) fn as_table(mounts: &[Mount]) -> String {
             let traffic = &mount.under_store;
             vec![
                 escape_unprintable(&mount.path),
-                escape_unprintable(&mount.uri),
+                match mount.scratch {
+                    Some(usage) => {
+                        format!("{} {} of {}", mount.uri, human_bytes(usage.used_bytes), human_bytes(usage.size_bytes))
+                    }
+                    None => escape_unprintable(&mount.uri),
+                },
                 if mount.read_only { "read-only" } else { "read-write" }.to_owned(),
                 match mount.sync_interval_ms {
                     -1 => "never".to_owned(),

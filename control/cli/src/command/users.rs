@@ -2,9 +2,9 @@
 
 use crate::args::{GlobalArgs, TokenCommand, UserArgs, UserCommand};
 use crate::error::CliError;
-use crate::output::{eprint_line, escape_unprintable, format_time, json_line, print_list, table};
+use crate::output::{eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_list, table};
 use citius_api::LimitUse;
-use citius_client::{Client, SharedLimit, TokenInfo, User, UserRole};
+use citius_client::{Client, TokenInfo, User, UserRole};
 use std::io::Write;
 
 pub(crate) fn user(client: &Client, global: &GlobalArgs, command: &UserCommand) -> Result<(), CliError> {
@@ -69,8 +69,7 @@ fn print_uses(client: &Client, global: &GlobalArgs, user: Option<&str>) -> Resul
         )?);
     }
     let row = |row: &LimitUse| {
-        let shown =
-            |amount: u64| row.limit.parse().map_or(amount.to_string(), |limit: SharedLimit| limit.format(amount));
+        let shown = |amount: u64| if row.limit.ends_with("-bytes") { human_bytes(amount) } else { amount.to_string() };
         vec![
             row.user.clone(),
             row.limit.clone(),

@@ -196,6 +196,11 @@ fn options(mount: &StartupMount) -> MountOptions {
     MountOptions { options: with_hub_login(&mount.uri, mount.options.clone()), ..MountOptions::default() }
 }
 
+/// Adds the option that `--size` stands for.
+pub(crate) fn with_size(options: &[String], size: Option<&str>) -> Vec<String> {
+    options.iter().cloned().chain(size.map(|size| format!("{}={size}", citius_client::SCRATCH_SIZE_OPTION))).collect()
+}
+
 /// Parses the arguments of `citius mount add` into path, URI and options.
 pub(crate) fn parse_add_args(args: &MountAddArgs) -> Result<(String, String, MountOptions), CliError> {
     let sync_interval_ms = match args.sync_interval.as_deref() {
@@ -213,7 +218,7 @@ pub(crate) fn parse_add_args(args: &MountAddArgs) -> Result<(String, String, Mou
     let permissions = Attributes { mode, ..args.owner.clone().unwrap_or_default() };
     let uri = absolute_uri(&args.uri)?;
     let options = MountOptions {
-        options: with_hub_login(&uri, parse_options(&args.options)?),
+        options: with_hub_login(&uri, parse_options(&with_size(&args.options, args.size.as_deref()))?),
         read_only: args.read_only,
         sync_interval_ms,
         permissions,

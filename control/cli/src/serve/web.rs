@@ -16,7 +16,11 @@ pub(super) fn application(token: Token, settings: Vec<Setting>) -> HttpApplicati
             settings: settings.clone(),
             site_dir: std::env::var_os("CITIUS_UI_DIR").map(Into::into),
         });
-        HttpApplication { router: api.router(), token_of: Box::new(move |request| api.token_of(request)) }
+        HttpApplication {
+            router: api.router(),
+            calls: Some(api.turns().clone()),
+            token_of: Box::new(move |request| api.token_of(request)),
+        }
     }))
 }
 

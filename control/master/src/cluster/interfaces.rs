@@ -1,26 +1,37 @@
 //! The traffic and the URLs that the servers of interfaces report. Pure: the time is an argument.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
-use citius_wire::{Interface, InterfaceTraffic, Outcome, Usage, WORKERS_MAX};
+use citius_wire::{Interface, InterfaceTraffic, LimitUse, NAME_BYTES_MAX, Outcome, SharedLimit, Usage, WORKERS_MAX};
+use lru::LruCache;
+
+use crate::callers::Principal;
 
 /// A URL that has not been reported for this long is no longer served.
 const URL_TIMEOUT_MS: u64 = 5000;
+const SPOOL_HOLDERS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
 
 pub(crate) struct Interfaces {
     totals: [InterfaceTraffic; Interface::ALL.len()],
     /// With their last report, and its time.
     urls: BTreeMap<String, (InterfaceTraffic, u64)>,
+    /// The last reported use of each holder of a spool, and its time.
+    spools: LruCache<String, (LimitUse, u64)>,
 }
 
 impl Default for Interfaces {
     fn default() -> Self {
-        Self { totals: Interface::ALL.map(InterfaceTraffic::none), urls: BTreeMap::new() }
+        Self {
+            totals: Interface::ALL.map(InterfaceTraffic::none),
+            urls: BTreeMap::new(),
+            spools: LruCache::sparse(SPOOL_HOLDERS_MAX),
+        }
     }
 }
 
 impl Interfaces {
-    pub(crate) fn record(&mut self, growth: &InterfaceTraffic, now_ms: u64) -> Outcome {
+    pub(crate) fn record(&mut self, sender: &Principal, growth: &InterfaceTraffic, now_ms: u64) -> Outcome {
         let total = &mut self.totals[growth.interface as usize];
         total.requests = total.requests.saturating_add(growth.requests);
         total.failures = total.failures.saturating_add(growth.failures);
@@ -28,6 +39,12 @@ impl Interfaces {
         total.written_bytes = total.written_bytes.saturating_add(growth.written_bytes);
         total.reread_bytes = total.reread_bytes.saturating_add(growth.reread_bytes);
         self.urls.extend(growth.urls.iter().map(|url| (url.clone(), (growth.clone(), now_ms))));
+        for reported in &growth.spool {
+            // Any user can send a report, so the row says who did.
+            let holder: String = reported.user.chars().filter(|char| !char.is_control()).take(NAME_BYTES_MAX).collect();
+            let user = format!("{holder} at {}@{}", sender.user.name, sender.peer.address);
+            self.spools.put(user.clone(), (LimitUse { user, limit: LimitUse::SPOOL.to_owned(), ..*reported }, now_ms));
+        }
         if self.urls.len() > WORKERS_MAX {
             self.forget_silent(now_ms);
         }
@@ -41,10 +58,22 @@ impl Interfaces {
         totals
     }
 
-    /// The size and the usage of the turns of each endpoint.
-    pub(crate) fn turns(&mut self, now_ms: u64) -> Vec<(u64, Usage)> {
+    /// The recent uses of the spools of all mounts.
+    pub(crate) fn spool_uses(&self, now_ms: u64) -> Vec<LimitUse> {
+        let recent = self
+            .spools
+            .iter()
+            .map(|(_, report)| report)
+            .take_while(|(_, reported_ms)| now_ms < reported_ms + URL_TIMEOUT_MS);
+        recent.map(|(row, _)| row.clone()).collect()
+    }
+
+    /// The size and the usage of the turns or the buffers of each endpoint.
+    pub(crate) fn usages(&mut self, limit: SharedLimit, now_ms: u64) -> Vec<(u64, Usage)> {
         self.forget_silent(now_ms);
-        let reported = self.urls.values().filter_map(|(report, _)| report.turns.clone());
+        let reported = self.urls.values().filter_map(|(report, _)| {
+            if limit == SharedLimit::S3Changes { report.turns.clone() } else { report.buffers.clone() }
+        });
         reported.map(|(size, held)| (size, Usage::from_iter(held))).collect()
     }
 

@@ -243,6 +243,7 @@ impl Cluster {
             traffic: Box::new(traffic),
             inherits_permissions: self.leader.state(State::inherits_permissions),
             holds_back: self.writes.can_hold_back(mounted),
+            scratch: self.leader.state(|state| self.leader.scratch.files.read().report(state.mount(mounted.id)?)),
             attributed_paths: self.leader.state(|state| {
                 match state.is_bucket(mounted.id) && mounted.stores_attributes() {
                     true => 0,

@@ -59,6 +59,7 @@ impl Cluster {
                 tasks: Vec::new(),
                 renamed: Vec::new(),
                 has_backlog: false,
+                inventory: 0,
                 now_ms: self.leader.now_ms(),
             });
         }
@@ -68,12 +69,25 @@ impl Cluster {
             held.filter_map(|key| work_for_dirty_file(state, *key)).collect()
         });
         self.masters.spare_unknown_files(heartbeat.worker, &mut work);
-        let tasks = self.leader.registry.heartbeat(&heartbeat, work.into_iter(), Instant::now());
+        work.retain(
+            |work| !matches!(work, Work::Drop { file } if self.leader.scratch.files.read().needs_blocks(*file)),
+        );
+        let mut tasks = self.leader.registry.heartbeat(&heartbeat, work.into_iter(), Instant::now());
+        // Files that are to be dropped anyway may make enough room.
+        if heartbeat.scratch_excess_bytes > 0 && !tasks.iter().any(|task| matches!(task.work, Work::Drop { .. })) {
+            self.leader.change_scratch(|files, now_ms| {
+                files.evict_from(heartbeat.worker, heartbeat.scratch_excess_bytes, now_ms)
+            });
+            tasks = self.leader.registry.next_tasks(&heartbeat);
+        }
+        // A new leader knows no scratch file of the last one.
+        let seed = if self.leader.stores.has_scratch() { self.leader.scratch.seed } else { 0 };
+        let inventory = seed.wrapping_add(self.leader.registry.overflows(heartbeat.worker));
         let is_behind = self.leader.state(|state| state.view_version() != heartbeat.view_version);
         let view = is_behind.then(|| Box::new(self.cluster_view()));
         let has_backlog = self.leader.state(|state| state.backlog().files() > 0 || !state.is_in_ring(heartbeat.worker));
         let renamed = self.leader.registry.take_renamed(heartbeat.worker);
-        Ok(HeartbeatReply { view, tasks, renamed, has_backlog, now_ms: self.leader.now_ms() })
+        Ok(HeartbeatReply { view, tasks, renamed, has_backlog, inventory, now_ms: self.leader.now_ms() })
     }
 
     /// Removes a worker from the ring.

@@ -14,6 +14,8 @@ pub struct HttpApplication {
     pub router: Router,
     /// The token that a request has proven by a credential of the application, such as a session.
     pub token_of: Box<Authenticator>,
+    /// The slots that its calls take, whose use the master reports.
+    pub calls: Option<citius_shares::SharedPool>,
 }
 
 /// The addresses on which a master listens.
@@ -31,7 +33,7 @@ pub struct HttpApplicationFactory(pub Arc<dyn Fn(ListenAddresses) -> HttpApplica
 
 impl Default for HttpApplicationFactory {
     fn default() -> Self {
-        Self(Arc::new(|_| HttpApplication { router: Router::new(), token_of: Box::new(|_| None) }))
+        Self(Arc::new(|_| HttpApplication { router: Router::new(), token_of: Box::new(|_| None), calls: None }))
     }
 }
 

@@ -8,8 +8,8 @@
 use std::fmt::Write;
 
 use citius_wire::{
-    BacklogInfo, DeviceUsage, InterfaceTraffic, LATENCY_BUCKETS, Latency, LimitUse, MountInfo, MountTraffic, TierUsage,
-    WorkerInfo,
+    BacklogInfo, DeviceUsage, InterfaceTraffic, LATENCY_BUCKETS, Latency, LimitUse, MountInfo, MountTraffic,
+    ScratchUsage, TierUsage, WorkerInfo,
 };
 
 use crate::callers::Viewer;
@@ -335,6 +335,7 @@ impl MetricsPage {
         let breaker =
             "State of the circuit breaker: 0 closed, 1 half-open (one probe is sent), 2 open (no requests are sent)";
         self.by_mount("citius_mount_breaker", breaker, "gauge", mounts, |it| it.breaker as u64);
+        self.scratch(mounts);
         self.failures(mounts);
         self.latencies(mounts);
     }
@@ -354,6 +355,21 @@ impl MetricsPage {
         }
     }
 
+    fn scratch(&mut self, mounts: &[MountInfo]) {
+        let mut series = |name, help, kind, value: fn(ScratchUsage) -> u64| {
+            self.head(name, help, kind);
+            for (path, usage) in mounts.iter().filter_map(|mount| Some((escaped(&mount.path), mount.scratch?))) {
+                self.line(format_args!("{name}{{mount=\"{path}\"}} {}", value(usage)));
+            }
+        };
+        series("citius_scratch_size_bytes", "Size of a scratch directory", "gauge", |usage| usage.size_bytes);
+        series("citius_scratch_used_bytes", "Bytes of its files", "gauge", |usage| usage.used_bytes);
+        series("citius_scratch_files", "Number of its files", "gauge", |usage| usage.files);
+        series("citius_scratch_evicted_files_total", "Files that it has evicted or lost", "counter", |usage| {
+            usage.evicted_files
+        });
+    }
+
     fn failures(&mut self, mounts: &[MountInfo]) {
         let name = "citius_mount_failures_total";
         self.head(name, "Failed requests", "counter");
@@ -369,7 +385,12 @@ impl MetricsPage {
         let mut series = |name, help, value: fn(&LimitUse) -> u64| {
             self.head(name, help, "gauge");
             for row in uses {
-                self.line(format_args!("{name}{{user=\"{}\",limit=\"{}\"}} {}", row.user, row.limit, value(row)));
+                self.line(format_args!(
+                    "{name}{{user=\"{}\",limit=\"{}\"}} {}",
+                    escaped(&row.user),
+                    row.limit,
+                    value(row)
+                ));
             }
         };
         series("citius_user_usage", "Amount that each of the 20 largest users holds of a shared limit", |row| row.used);

@@ -4,13 +4,15 @@
 //! |---|---|
 //! | `rights` | the user of a connection, and the permissions that are in force at a path |
 //! | `leases` | lets clients cache metadata, and recalls it before a change |
+//! | `scratch` | the second leader, whose state has the scratch directories and is not logged |
 //! | `registry` | the workers that send heartbeats, with their task queues |
 
 pub(crate) mod leases;
 pub(crate) mod registry;
 mod rights;
+mod scratch;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -28,6 +30,7 @@ use crate::state_machine::StateMachine;
 use crate::stores::table::MountTable;
 use leases::Leases;
 use registry::WorkerRegistry;
+use scratch::Scratch;
 
 /// How long a starting master waits for its mounts to open.
 const MOUNT_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,6 +59,8 @@ pub(crate) struct ServiceConfig {
     pub(crate) cache_bytes_max: usize,
     /// The slots of the connections of the metadata RPC.
     pub(crate) connections: SharedPool,
+    /// The slots of the calls of the HTTP API, once that has started.
+    pub(crate) http_calls: Arc<OnceLock<SharedPool>>,
     /// The URI of the folder that `HOME_ROOT` stands for.
     pub(crate) home_root: String,
     pub(crate) under_stores: Registry,
@@ -69,6 +74,13 @@ pub(crate) struct Addresses {
     pub(crate) http: String,
 }
 
+/// The state that a [`Leader`] reads and changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Logged,
+    Scratch,
+}
+
 /// The log and the tables that all parts of the service share. A new leader starts with another one.
 pub(crate) struct Leader {
     pub(crate) raft: Raft<StateMachine>,
@@ -78,7 +90,9 @@ pub(crate) struct Leader {
     pub(crate) runtime: Handle,
     pub(crate) stores: Arc<MountTable>,
     pub(crate) leases: Leases,
-    pub(crate) registry: WorkerRegistry,
+    pub(crate) registry: Arc<WorkerRegistry>,
+    pub(crate) scope: Scope,
+    pub(crate) scratch: Arc<Scratch>,
     /// Notified when an under-store has a publication to settle or an aborted write to clean up.
     pub(crate) recovery_needed: Notify,
     /// Notified when a task may be due, or a job may have ended.
@@ -95,7 +109,9 @@ impl Leader {
             runtime,
             stores: Arc::new(MountTable::new(config.under_stores, config.home_root.clone(), Some(raft.for_term(term)))),
             leases: raft.with_state(|machine| Leases::new(&machine.state)),
-            registry: WorkerRegistry::default(),
+            registry: Arc::default(),
+            scope: Scope::Logged,
+            scratch: Arc::default(),
             recovery_needed: Notify::new(),
             jobs_changed: Notify::new(),
             config,
@@ -109,7 +125,10 @@ impl Leader {
 
     /// Reads the state under a short lock.
     pub(crate) fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        self.raft.with_state(|machine| read(&machine.state))
+        match self.scope {
+            Scope::Logged => self.raft.with_state(|machine| read(&machine.state)),
+            Scope::Scratch => read(self.scratch.files.read().state()),
+        }
     }
 
     /// Checks that reads are linearizable now.
@@ -143,11 +162,18 @@ impl Leader {
     }
 
     async fn append(&self, caller: Option<Caller>, change: Change) -> Result<Applied, Failure> {
-        let _recalled = self.recall_for_changes(std::iter::once(&change)).await;
         let command = Command { caller, change };
+        if self.scope == Scope::Scratch {
+            return self.apply_unlogged(&command);
+        }
+        let _recalled = self.recall_for_changes(std::iter::once(&command.change)).await;
         let encoded = command.encode();
         self.check_format(&command, &encoded)?;
         self.raft.propose(encoded).await.map_err(|error| failure::of_log(&error))?
+    }
+
+    fn apply_unlogged(&self, command: &Command) -> Result<Applied, Failure> {
+        self.scratch.files.write().apply(command, self.now_ms())
     }
 
     /// Refuses a command that would stop a master of an earlier release.
@@ -162,6 +188,9 @@ impl Leader {
     /// Logs changes in order, in as few entries as their size allows, and applies their effects. If the log fails, all
     /// changes without a reply fail with the same error.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Failure>> {
+        if self.scope == Scope::Scratch {
+            return commands.iter().map(|command| self.apply_effects(self.apply_unlogged(command))).collect();
+        }
         let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change)).await;
         let mut replies = Vec::with_capacity(commands.len());
         let encoded: Vec<_> = encode_all(commands).collect();
@@ -257,7 +286,7 @@ impl Leader {
 
     /// The first bytes of the keys of the files that this cluster writes.
     pub(crate) fn key_prefix(&self) -> KeyPrefix {
-        self.state(State::key_prefix)
+        self.raft.with_state(|machine| machine.state.key_prefix())
     }
 
     /// Whether a test crashes the master at this point.

@@ -49,6 +49,8 @@ struct WorkerEntry {
     /// The number of the first task in the queue; `None` until the worker has reported how many it has done.
     next_number: Option<u64>,
     renamed: VecDeque<Arc<RenamedFile>>,
+    /// The tasks for files that did not fit into the queue.
+    overflows: u64,
 }
 
 /// The last contact with a worker.
@@ -74,6 +76,7 @@ impl WorkerEntry {
             queued: HashSet::new(),
             next_number: None,
             renamed: VecDeque::new(),
+            overflows: 0,
         }
     }
 
@@ -82,6 +85,7 @@ impl WorkerEntry {
         let can_repeat = matches!(work, Work::Free { .. });
         // A storm of deletes must not delay the tasks that release unpersisted blocks by more than one reply.
         let queued_max = if can_repeat { TASKS_PER_REPLY_MAX } else { TASKS_MAX };
+        self.overflows += u64::from(!can_repeat && self.queue.len() >= queued_max);
         if self.queue.len() < queued_max && (can_repeat || self.queued.insert(work.clone())) {
             self.queue.push_back(work);
         }
@@ -135,6 +139,19 @@ impl WorkerRegistry {
         entry.acknowledge(heartbeat.task_done);
         dirty_work.for_each(|work| entry.push(work));
         entry.acknowledge(heartbeat.task_done)
+    }
+
+    /// The tasks for the reply to a heartbeat that is recorded already.
+    pub(crate) fn next_tasks(&self, heartbeat: &Heartbeat) -> Vec<Task> {
+        self.workers
+            .lock()
+            .get_mut(&heartbeat.worker)
+            .map_or_else(Vec::new, |entry| entry.acknowledge(heartbeat.task_done))
+    }
+
+    /// The number of tasks for files that a worker has missed, because its queue was full.
+    pub(crate) fn overflows(&self, worker: WorkerId) -> u64 {
+        self.workers.lock().get(&worker).map_or(0, |entry| entry.overflows)
     }
 
     /// Queues work for every member of a ring, if its incarnation is still the same.
@@ -230,6 +247,7 @@ mod tests {
             dirty: Vec::new(),
             journaled: Vec::new(),
             leaving: false,
+            scratch_excess_bytes: 0,
         }
     }
 

@@ -37,7 +37,11 @@ impl SyncInterval {
     /// The default for a mount. A local directory answers fast and may change at any time, so it is always asked. So is
     /// the Hugging Face Hub, whose answers are in the log, and whose listings leave out names that exist.
     pub(crate) fn default_ms(uri: &str) -> i64 {
-        if ["/", "file:", "hf:"].iter().any(|start| uri.starts_with(start)) { 0 } else { OBJECT_STORE_DEFAULT_MS }
+        if ["/", "file:", "hf:", citius_wire::SCRATCH_URI].iter().any(|start| uri.starts_with(start)) {
+            0
+        } else {
+            OBJECT_STORE_DEFAULT_MS
+        }
     }
 
     /// The length in milliseconds.

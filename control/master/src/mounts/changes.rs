@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use citius_understore::MountSpec as StoreSpec;
-use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, Secret, Status};
+use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, SCRATCH_URI, Secret, Status};
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::timeout;
 
@@ -12,7 +12,7 @@ use super::Mounts;
 use crate::failure;
 use crate::namespace::resolve::{PathEntry, parse_store_path};
 use crate::path_locks::{LockRequest, LockScope};
-use crate::state::{Caller, Change, MountOptions, Overlay, Reply};
+use crate::state::{Caller, Change, MountOptions, Overlay, Reply, SCRATCH_FORMAT, State};
 use crate::stored_attributes::Use;
 use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, store_spec};
 
@@ -42,6 +42,12 @@ impl Mounts {
                 self.check_no_file(&path).await?;
                 self.settings.check_mount_keeps_settings(&path)?;
                 let spec = mount_spec(&uri, options.clone(), read_only, sync_interval_ms)?;
+                if spec.uri == SCRATCH_URI && self.leader.state(State::log_format) < SCRATCH_FORMAT {
+                    return Err(Failure::new(
+                        Status::Unavailable,
+                        "not all masters are known to run this release: upgrade or start them",
+                    ));
+                }
                 let store =
                     open_checked(self.leader.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
                 self.check_outside_home(&uri).await?;

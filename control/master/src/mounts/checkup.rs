@@ -31,6 +31,8 @@ impl Mounts {
             Failure::new(Status::NotFound, words)
         };
         let mounted = self.mount_at(path).and_then(|id| self.leader.stores.get(id)).ok_or_else(not_a_mount)?;
+        // The store of a scratch directory takes no files.
+        let may_write = may_write && !mounted.is_scratch();
         let diagnosis = match mounted.open() {
             Some(store) => diagnose_open(store, mounted.read_only, probe(may_write)).await,
             // Finds out why it does not open.

@@ -53,7 +53,7 @@ use crate::metadata_cache::MetadataCache;
 use crate::path_locks::PathLocks;
 use crate::stored_attributes::StoredAttributes;
 use closes::ClosingFiles;
-use directory_times::DirectoryTimes;
+pub(crate) use directory_times::DirectoryTimes;
 use outputs::OutputReaders;
 use pending_intents::PendingIntents;
 use renamed::RenamedFiles;
@@ -68,7 +68,7 @@ pub(crate) struct Resolver {
     weak: Weak<Self>,
     pub(crate) cache: MetadataCache,
     pub(crate) stored: Arc<StoredAttributes>,
-    pub(crate) directory_times: DirectoryTimes,
+    pub(crate) directory_times: Arc<DirectoryTimes>,
     revalidations: Revalidations,
     walks: SharedWalks,
     pub(crate) locks: PathLocks,
@@ -78,13 +78,13 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    pub(crate) fn new(leader: &Arc<Leader>) -> Arc<Self> {
+    pub(crate) fn new(leader: &Arc<Leader>, directory_times: &Arc<DirectoryTimes>) -> Arc<Self> {
         Arc::new_cyclic(|weak| Self {
             leader: Arc::clone(leader),
             weak: Weak::clone(weak),
             cache: MetadataCache::new(leader.config.cache_bytes_max),
             stored: StoredAttributes::new(leader),
-            directory_times: DirectoryTimes::default(),
+            directory_times: Arc::clone(directory_times),
             revalidations: Revalidations::new(leader.config.cache_bytes_max),
             walks: SharedWalks::default(),
             locks: PathLocks::default(),

@@ -227,6 +227,8 @@ impl Reader {
             Epoch(0) => Some(Ring::clone(state.ring())),
             epoch => state.ring_of(epoch).map(|ring| Ring::clone(ring)),
         });
+        let ring =
+            ring.or_else(|| self.leader.scratch.files.read().state().ring_of(epoch).map(|ring| Ring::clone(ring)));
         ring.map(|ring| Outcome::Ring(Box::new(ring))).ok_or_else(|| {
             let message = format!(
                 "the ring of epoch {epoch} was deleted because no file uses it: open the file again, or restart its write"
@@ -316,6 +318,7 @@ impl Reader {
                 && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),
             read_type: resolved.mounted.read_type,
             may_prefetch: resolved.mounted.may_prefetch && resolved.mounted.is_remote(),
+            hold: None,
         })
     }
 }

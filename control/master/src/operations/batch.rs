@@ -93,10 +93,9 @@ enum Prepared {
 }
 
 impl Service {
-    /// Executes a batch. Each operation has its own result.
-    pub(crate) async fn batch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
+    /// Executes a batch whose operations are all for this service.
+    pub(super) async fn execute_batch(&self, principal: &Principal, batch: Batch) -> Result<BatchReply, Failure> {
         let client = principal.client;
-        batch.operations.iter_mut().for_each(|operation| principal.translate(operation));
         // `Cluster` is answered also without a lease, from the last known state: its warnings say what is wrong.
         if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
             self.leader.check_read_lease()?;
@@ -105,9 +104,7 @@ impl Service {
         self.mounts.wait_for_first_comparisons(&batch.operations).await;
         let first = batch.first.0;
         let count = batch.operations.len();
-        let serials = first.checked_add(count as u64).map(|end| first..end);
-        let overflow = || Failure::new(Status::InvalidArgument, "the serial numbers of the batch overflow");
-        let serials = serials.ok_or_else(overflow)?;
+        let serials = first..first + count as u64;
         let created =
             self.create_many(&principal.user, Caller { client, serial: batch.first }, &batch.operations).await;
         let mut results = created.unwrap_or_else(|| Vec::with_capacity(count));

@@ -2,6 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `routing` | separates the operations on scratch directories from the others |
 //! | `description` | how each operation runs in a batch |
 //! | `batch` | batches, executed in groups that share one log entry |
 //! | `create_many` | a shortcut for batches that create many files in one directory |
@@ -14,4 +15,5 @@ mod create_many;
 mod description;
 mod outcomes;
 mod reads;
+mod routing;
 mod usage;

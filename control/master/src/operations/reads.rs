@@ -1,6 +1,6 @@
 //! Hands each read-only operation to the part of the service that answers it.
 
-use citius_wire::{AccessOperation, Failure, NamespacePath, ObjectOperation, Operation, Outcome};
+use citius_wire::{AccessOperation, ClientId, Failure, HoldUpdate, NamespacePath, ObjectOperation, Operation, Outcome};
 
 use crate::callers::{Links, Principal, Viewer};
 use crate::service::Service;
@@ -44,6 +44,20 @@ impl Service {
         Ok(())
     }
 
+    async fn abort_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
+        if let Some(scratch) = &self.scratch {
+            scratch.writes.abort_writes_of(client).await?;
+        }
+        self.writes.abort_writes_of(client).await
+    }
+
+    fn update_holds(&self, client: ClientId, updates: &[HoldUpdate]) -> Outcome {
+        self.leader.change_scratch(|files, now_ms| {
+            updates.iter().flat_map(|update| files.update_hold(client, *update, now_ms)).collect()
+        });
+        Outcome::Done
+    }
+
     /// Answers a read-only operation. It may wait for an under-store.
     async fn read(&self, principal: &Principal, caller: Caller, operation: &Operation) -> Result<Outcome, Failure> {
         let now_ms = self.leader.now_ms();
@@ -77,7 +91,8 @@ impl Service {
             }
             Operation::Writers { path } => Ok(Outcome::Writers(self.writes.writers(&NamespacePath::parse(path)?))),
             Operation::LinkTarget { path } => Box::pin(self.resolver.link_target(&NamespacePath::parse(path)?)).await,
-            Operation::AbortWrites(client) => Box::pin(self.writes.abort_writes_of(*client)).await,
+            Operation::AbortWrites(client) => Box::pin(self.abort_writes_of(*client)).await,
+            Operation::UpdateHolds(updates) => Ok(self.update_holds(caller.client, updates)),
             Operation::AnnounceClose { path, is_closing } => {
                 Box::pin(self.reader.announce_close(caller.client, &NamespacePath::parse(path)?, *is_closing)).await
             }
@@ -112,7 +127,7 @@ impl Service {
                 }
                 other => self.intents.read_objects(principal.restricted_name(), other, now_ms),
             },
-            Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(growth, now_ms)),
+            Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(principal, growth, now_ms)),
             Operation::MountList => Ok(Outcome::Mounts(self.cluster.mount_infos(viewer))),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster.cluster_info(viewer)))),
             other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),

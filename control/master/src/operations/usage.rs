@@ -44,7 +44,10 @@ impl Service {
             let users = accounts.iter().filter_map(user_of).take(REPORTED_USERS_MAX);
             Vec::from_iter(users.filter_map(|user| use_of(&user, *limit, &usages)))
         };
-        SharedLimit::ALL.iter().filter(|_| has_users).flat_map(of_limit).collect()
+        let mut spools = self.cluster.interfaces.lock().spool_uses(self.leader.now_ms());
+        spools.sort_by_key(|row| Reverse(row.used));
+        spools.truncate(REPORTED_USERS_MAX);
+        SharedLimit::ALL.iter().filter(|_| has_users).flat_map(of_limit).chain(spools).collect()
     }
 
     /// The size and the usage of a limit: once, or for each mount, worker or endpoint that has it.
@@ -69,9 +72,10 @@ impl Service {
             SharedLimit::Tasks | SharedLimit::LineageCommands => self.jobs.with_board(|board, state, now_ms| {
                 state.ring().members.iter().map(|member| board.usage(state, limit, member.worker, now_ms)).collect()
             }),
-            SharedLimit::S3Changes => self.cluster.interfaces.lock().turns(now_ms),
-            // They are held for moments, and no master hears of them.
-            SharedLimit::HttpCalls | SharedLimit::S3BufferBytes => Vec::new(),
+            SharedLimit::S3Changes | SharedLimit::S3BufferBytes => self.cluster.interfaces.lock().usages(limit, now_ms),
+            SharedLimit::HttpCalls => {
+                Vec::from_iter(leader.config.http_calls.get().map(|calls| (calls.size(), calls.usage())))
+            }
             _ => {
                 leader.state(|state| Vec::from_iter(state.usage(limit).map(|(size, usage)| (size, usage.into_owned()))))
             }

@@ -518,7 +518,12 @@ impl<'a> Dispatcher<'a> {
         self.deferred += 1;
         self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
         // Waking another thread and being woken by it would cost a tenth of such a batch.
-        let is_quick = matches!(&request, DeferredRequest::Batch(_, batch) if self.service.is_quick(&batch.operations));
+        let is_quick = match &request {
+            DeferredRequest::Batch(principal, batch) => {
+                self.service.is_quick(&batch.operations) || self.service.is_for_scratch(principal, batch)
+            }
+            _ => false,
+        };
         let task = request.run(request_id, Arc::clone(&self.service), Arc::clone(self.shared), self.replies.clone());
         if is_quick {
             tokio::spawn(task);

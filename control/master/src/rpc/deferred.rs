@@ -102,15 +102,16 @@ impl DeferredRequest {
             Self::List(principal, list) => {
                 let _timer = slow::time("list", &list.path, 0);
                 let path = list.path.clone();
-                let mut pages = Pages {
-                    request_id,
-                    replies,
-                    encoder: Encoder::default(),
-                    access: &service.access,
-                    principal: &principal,
-                    path: &path,
-                };
                 let listed = async {
+                    let service = service.route_listing(&principal, &path).await?;
+                    let mut pages = Pages {
+                        request_id,
+                        replies,
+                        encoder: Encoder::default(),
+                        access: &service.access,
+                        principal: &principal,
+                        path: &path,
+                    };
                     service.write_leases.recall(principal.client, &path, Reach::Path).await?;
                     service.access.authorize_listing(&principal, &path).await?;
                     let last =

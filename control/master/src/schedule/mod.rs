@@ -14,6 +14,7 @@
 //! | read the queues with the change events of stores | all the time |
 //! | store attributes in their buckets, and evict them from the log | several times a second |
 //! | give buckets the changes that were deferred | several times a second |
+//! | expire holds and writes in scratch directories, and save their upper directories | every second |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -30,13 +31,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::service::Service;
-use crate::state::JobChange;
+use crate::state::{Change, JobChange, ScratchState};
 use crate::stores::table::REOPEN_INTERVAL;
 
 /// How often writer leases and workers are checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two searches for files that need new copies.
 const COPIES_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two steps of removing many scratch files.
+const SCRATCH_STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// How often recovery runs without a notification.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Interrupted intents that are looked into at the same time. Most of that time they wait for late requests.
@@ -62,6 +65,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("copies", Box::pin(run_copies(Arc::clone(service)))),
         ("events", Box::pin(Arc::clone(&service.mounts).read_event_queues())),
         ("attributes", Box::pin(keep_attributes(Arc::clone(service)))),
+        ("scratch", Box::pin(tend_scratch(Arc::clone(service)))),
         ("mounts", Box::pin(reopen_mounts(Arc::clone(service)))),
     ];
     for (name, task) in tasks {
@@ -95,6 +99,23 @@ async fn run_expiry(service: Arc<Service>) {
             service.mounts.prune_access();
             service.jobs.tend_jobs().await;
             service.masters.drop_idle_backups();
+        }
+    }
+}
+
+async fn tend_scratch(service: Arc<Service>) {
+    let Some(scratch) = &service.scratch else { return };
+    loop {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        while scratch.leader.follow_log() {
+            tokio::time::sleep(SCRATCH_STEP_INTERVAL).await;
+        }
+        scratch.leader.change_scratch(ScratchState::tick);
+        leases::expire(scratch).await;
+        for change in scratch.leader.tend_directories() {
+            if let Err(failure) = service.leader.propose(None, Change::Catalog(Box::new(change))).await {
+                tracing::debug!(%failure, "cannot save the directories of a scratch mount; retrying");
+            }
         }
     }
 }

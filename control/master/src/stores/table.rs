@@ -12,7 +12,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use citius_understore::{Folder, KeptAttributes, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
-use citius_wire::{Failure, MountId, NamespacePath, ReadType, Secret, Status};
+use citius_wire::units::{SECTOR_BYTES, parse_size};
+use citius_wire::{Failure, MountId, NamespacePath, ReadType, SCRATCH_SIZE_OPTION, SCRATCH_URI, Secret, Status};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
@@ -90,6 +91,7 @@ pub(crate) struct MountTable {
     has_folder_permissions: AtomicBool,
     /// Whether any mount is of something else than a folder.
     has_remote: AtomicBool,
+    has_scratch: AtomicBool,
 }
 
 /// The mount specification that the under-store crate takes.
@@ -103,7 +105,13 @@ pub(crate) fn store_options(options: &[(String, Secret)], read_only: bool) -> im
     let acts_for_users =
         !read_only && OwnOptions::of(options).is_ok_and(|own| own.permissions.as_deref() == Some("folder"));
     let others = options.iter().filter(|(name, _)| !OwnOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own)));
-    others.cloned().chain(acts_for_users.then(|| (Mount::PERMISSIONS_OPTION.to_owned(), Secret::new("folder"))))
+    // Workers must know the size of a scratch directory.
+    let size =
+        OwnOptions::of(options).ok().and_then(|own| Some((SCRATCH_SIZE_OPTION.to_owned(), Secret::new(own.size?))));
+    others
+        .cloned()
+        .chain(size)
+        .chain(acts_for_users.then(|| (Mount::PERMISSIONS_OPTION.to_owned(), Secret::new("folder"))))
 }
 
 /// The options of a mount that are for Citius itself, as far as they are set.
@@ -112,17 +120,19 @@ struct OwnOptions {
     may_prefetch: Option<bool>,
     permissions: Option<String>,
     attributes: Option<String>,
+    size: Option<String>,
 }
 
 impl OwnOptions {
-    const NAMES: [&str; 4] = [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION, "attributes"];
+    const NAMES: [&str; 5] =
+        [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION, "attributes", SCRATCH_SIZE_OPTION];
 
     /// # Errors
     /// `InvalidArgument` for an unknown value.
     fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
-        let [read_type, prefetch, permissions, attributes] = Self::NAMES.map(find);
+        let [read_type, prefetch, permissions, attributes, size] = Self::NAMES.map(find);
         let invalid = |text: String| Failure::new(Status::InvalidArgument, text);
         let no_boolean = |_| invalid("the option prefetch must be true or false".to_owned());
         if !matches!(permissions, None | Some("mount" | "folder")) {
@@ -133,6 +143,7 @@ impl OwnOptions {
         }
         Ok(Self {
             attributes: attributes.map(str::to_owned),
+            size: size.map(str::to_owned),
             permissions: permissions.map(str::to_owned),
             read_type: read_type.map(str::parse).transpose().map_err(invalid)?,
             may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
@@ -145,6 +156,7 @@ impl OwnOptions {
             self.may_prefetch.map(|it| it.to_string()),
             self.permissions.clone(),
             self.attributes.clone(),
+            self.size.clone(),
         ];
         Self::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
@@ -245,7 +257,11 @@ impl Mounted {
 
     /// Whether the store is open, and is not a file system of this machine.
     pub(crate) fn is_remote(&self) -> bool {
-        self.open().is_some_and(|store| store.local().is_none())
+        self.open().is_some_and(|store| store.local().is_none()) && !self.is_scratch()
+    }
+
+    pub(crate) fn is_scratch(&self) -> bool {
+        self.spec.uri == SCRATCH_URI
     }
 
     /// The attributes that its under-store keeps on its own files.
@@ -379,6 +395,7 @@ impl MountTable {
             mounts: RwLock::default(),
             has_folder_permissions: false.into(),
             has_remote: false.into(),
+            has_scratch: false.into(),
         }
     }
 
@@ -388,6 +405,10 @@ impl MountTable {
 
     pub(crate) fn has_remote(&self) -> bool {
         self.has_remote.load(Relaxed)
+    }
+
+    pub(crate) fn has_scratch(&self) -> bool {
+        self.has_scratch.load(Relaxed)
     }
 
     /// The URI of a mount's under-store.
@@ -451,7 +472,10 @@ impl MountTable {
         }
         self.has_folder_permissions
             .store(updated.values().chain(&unopened).any(|it| it.folder_permissions.is_some()), Relaxed);
-        self.has_remote.store(updated.values().any(|mounted| !folder_of(&mounted.spec.uri).starts_with('/')), Relaxed);
+        let is_remote =
+            |mounted: &Arc<Mounted>| !folder_of(&mounted.spec.uri).starts_with('/') && !mounted.is_scratch();
+        self.has_remote.store(updated.values().any(is_remote), Relaxed);
+        self.has_scratch.store(updated.values().any(|mounted| mounted.is_scratch()), Relaxed);
         *table = updated;
         unopened
     }
@@ -472,6 +496,8 @@ pub(crate) fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(
         let message = "permissions=folder needs a folder: write /path/to/folder";
         return Err(Failure::new(Status::InvalidArgument, message));
     }
+    check_size(uri, OwnOptions::of(options)?.size.as_deref())
+        .map_err(|text| Failure::new(Status::InvalidArgument, text))?;
     let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -480,6 +506,20 @@ pub(crate) fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(
             Err(Failure::new(Status::InvalidArgument, message))
         }
         None => Ok(()),
+    }
+}
+
+/// A scratch directory needs a size, and no other mount has one.
+fn check_size(uri: &str, size: Option<&str>) -> Result<(), String> {
+    let is_scratch = citius_understore::with_lowercase_scheme(uri).starts_with(SCRATCH_URI);
+    match size.map(parse_size) {
+        None if is_scratch => Err("a scratch directory needs a size: add --size 200GiB, or the option size".to_owned()),
+        Some(_) if !is_scratch => {
+            Err("only a mount of scratch: has a size: limit others with `citius quota set`".to_owned())
+        }
+        Some(Err(reason)) => Err(format!("the size is invalid: {reason}")),
+        Some(Ok(bytes)) if bytes < SECTOR_BYTES as u64 => Err("the size must be at least 4KiB".to_owned()),
+        _ => Ok(()),
     }
 }
 
@@ -497,6 +537,12 @@ pub(crate) fn mount_spec(
     let uri = citius_understore::with_lowercase_scheme(uri).into_owned();
     let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));
     SyncInterval::from_ms(sync_interval_ms)?;
+    if uri == SCRATCH_URI && (read_only || sync_interval_ms != 0) {
+        return Err(Failure::new(
+            Status::InvalidArgument,
+            "a scratch directory cannot be read-only, and has no sync interval",
+        ));
+    }
     Ok(MountSpec { uri, options: crate::state::MountOptions(options), read_only, sync_interval_ms })
 }
 

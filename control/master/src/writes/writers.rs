@@ -34,7 +34,7 @@ impl CompletedWrites {
         files.push_front(file);
     }
 
-    pub(super) fn contains(&self, file: FileKey) -> bool {
+    pub(crate) fn contains(&self, file: FileKey) -> bool {
         self.0.lock().contains(&file)
     }
 }

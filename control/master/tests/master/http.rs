@@ -135,6 +135,7 @@ fn the_last_response_of_a_connection_is_complete() {
     let application = |_| HttpApplication {
         router: axum::Router::new().route("/large", axum::routing::post(async || "x".repeat(BYTES))),
         token_of: Box::new(|_| None),
+        calls: None,
     };
     let rig =
         Rig::with(move |config| config.http_application = HttpApplicationFactory(std::sync::Arc::new(application)));

@@ -144,6 +144,7 @@ pub(crate) fn heartbeat(worker: u64, incarnation: u64) -> Heartbeat {
         dirty: vec![],
         journaled: Vec::new(),
         leaving: false,
+        scratch_excess_bytes: 0,
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) type MountPath = (MountId, String);
 #[derive(Default)]
 pub(crate) struct Entries {
     pub(super) by_mount: BTreeMap<MountId, CowMap<Entry>>,
-    pub(super) last_id: StableId,
+    pub(crate) last_id: StableId,
     pub(super) buckets: BTreeMap<MountId, Bucket>,
     /// The account that pays for the command which is being applied. Between commands it is the cluster's.
     pub(crate) payer: Account,

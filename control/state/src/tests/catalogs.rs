@@ -14,8 +14,8 @@ fn a_catalog_keeps_first_values_within_its_limit_and_ends_with_its_mount() {
     };
     fixture.done(change(&[], &[("a1", "x"), ("a2", "x"), ("b", "x")]));
     fixture.done(change(&["a"], &[("a1", "y"), ("b", "y")]));
-    assert_eq!(fixture.refused(change(&["b"], &[("c", "0123456789a")])), Status::NoSpace);
-    fixture.done(change(&[], &[("c", "0123456789")]));
+    assert_eq!(fixture.refused(change(&["b"], &[("c", &"x".repeat(1011))])), Status::NoSpace);
+    fixture.done(change(&[], &[("c", &"x".repeat(1010))]));
     fixture.restart();
     let catalog = fixture.state.catalog(mount).unwrap();
     assert_eq!(catalog.keys(""), ["a1", "b", "c"]);

@@ -20,6 +20,7 @@ mod random;
 mod recovery;
 mod reference_model;
 mod reservations;
+mod scratch;
 mod sessions;
 mod snapshot;
 mod stable_ids;

@@ -10,6 +10,7 @@ mod files;
 mod jobs;
 mod lineage;
 mod objects;
+mod posix;
 mod users;
 mod workers;
 
@@ -179,7 +180,7 @@ fn master_samples(s: &mut Samples) {
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     members_and_writers(s);
     leases(s);
-    posix(s);
+    posix::samples(s);
     objects::samples(s);
     let operations = vec![
         Operation::WallClock { worker: WorkerId(1), time_ms: NOW_MS },
@@ -208,6 +209,7 @@ fn master_samples(s: &mut Samples) {
             dirty: vec![file],
             journaled: vec![FileKey([2; 16])],
             leaving: true,
+            scratch_excess_bytes: 0,
         },
         &[],
     );
@@ -223,12 +225,20 @@ fn master_samples(s: &mut Samples) {
                 Task { number: 5, work: Work::Free { mount: MountId(1), path: "a b".into() } },
             ],
             now_ms: NOW_MS,
+            inventory: 0,
         }),
         &[],
     );
     s.answer::<Heartbeat>(
         "heartbeat.nothing",
-        Ok(HeartbeatReply { view: None, tasks: vec![], renamed: Vec::new(), has_backlog: false, now_ms: NOW_MS }),
+        Ok(HeartbeatReply {
+            view: None,
+            tasks: vec![],
+            renamed: Vec::new(),
+            has_backlog: false,
+            now_ms: NOW_MS,
+            inventory: 0,
+        }),
         &[],
     );
 }
@@ -492,6 +502,7 @@ fn mount_info() -> MountInfo {
         attributed_paths: 0,
         holds_back: false,
         inherits_permissions: false,
+        scratch: None,
     }
 }
 
@@ -683,6 +694,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
             capability: capability(),
             expires_ms: 1_900_000_000_000,
             read_type: ReadType::CachePromote,
+            hold: None,
         })),
         Outcome::Created(Box::new(Created {
             copies_within: None,
@@ -746,50 +758,4 @@ fn leases(s: &mut Samples) {
         Ok(Outcome::Recalls(Recalls { count: 3, directories: Some(vec!["/a".into()]) })),
     ];
     s.answer::<Batch>("batch.leases", Ok(BatchReply { results }), &[]);
-}
-
-fn posix(s: &mut Samples) {
-    let lock = Lock { owner: 1, first: 2, last: 3, pid: 4, is_exclusive: true, is_flock: false };
-    let file = LockedFile { holder: ClientId([5; 16]), number: 6, path: "/a".into() };
-    let change = ExtendedChange { path: "/a".into(), name: "user.b".into(), value: Some(vec![7]) };
-    let operations = vec![
-        Operation::ExtendedAttributes { path: "/a".into() },
-        Operation::SetExtendedAttribute(Box::new(change)),
-        Operation::LinkTarget { path: "/a".into() },
-        Operation::AbortWrites(file.holder),
-        Operation::Locks(Box::new(file.clone())),
-        Operation::SetLocks(Box::new(LockChange { file, locks: vec![lock], is_held: true })),
-    ];
-    s.ask("batch.posix", &Batch { first: Serial(1), operations }, &[]);
-    let results = vec![
-        Ok(Outcome::ExtendedAttributes(vec![("user.b".into(), vec![7])])),
-        Ok(Outcome::LinkTarget(Some("../b".into()))),
-        Ok(Outcome::Locks(Box::new(FileLocks { own: vec![lock], others: Vec::new() }))),
-    ];
-    s.answer::<Batch>("batch.posix", Ok(BatchReply { results }), &[]);
-    let write_type = WriteType::CacheThrough;
-    let holder = ClientId([5; 16]);
-    let operations = vec![
-        Operation::CreateReserved(Box::new(citius_wire::ReservedCreate { path: "/a".into(), write_type, holder })),
-        Operation::RestartWrite { file: FileKey([2; 16]) },
-        Operation::AnnounceClose { path: "/a".into(), is_closing: true },
-    ];
-    s.ask("batch.open-files", &Batch { first: Serial(1), operations }, &[]);
-    let operations = vec![Operation::Identify("/a".into()), Operation::Locate(StableId(3))];
-    s.ask("stable-ids", &Batch { first: Serial(1), operations }, &[]);
-    let results = vec![Ok(Outcome::Identified(StableId(3))), Ok(Outcome::Located(Some("/b".into())))];
-    s.answer::<Batch>("stable-ids", Ok(BatchReply { results }), &[]);
-    let operations = vec![
-        Operation::OpenMoved(Box::new(OpenVersion { path: "/a".into(), version: FileKey([2; 16]), place: Place(3) })),
-        Operation::OpenIfCached("/a".into()),
-        Operation::ReportEvents { path: "/a".into(), message: "{}".into() },
-        Operation::CommittedBacklog { path: "/a".into(), until_ms: NOW_MS },
-    ];
-    s.ask("batch.distant", &Batch { first: Serial(1), operations }, &[]);
-    let renamed = vec![RenamedFile { file: FileKey([2; 16]), mount: MountId(1), path: "b".into() }];
-    s.answer::<Heartbeat>(
-        "heartbeat.renamed",
-        Ok(HeartbeatReply { view: None, tasks: vec![], renamed, has_backlog: false, now_ms: NOW_MS }),
-        &[],
-    );
 }

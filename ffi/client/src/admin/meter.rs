@@ -1,6 +1,7 @@
 //! Counts the traffic of an interface, and reports it to the leader.
 
 use crate::client::AsyncClient;
+use crate::draft::SpoolSpace;
 use crate::mapped::mapping::Touch;
 use crate::mapped::view::ReadBytes;
 use citius_wire::{Interface, InterfaceTraffic, Operation, Usage};
@@ -52,6 +53,16 @@ impl TrafficMeter {
         self.0.lock().turns = Some((size, usage.users().collect()));
     }
 
+    /// The same for the bytes of its unverified request bodies.
+    pub fn note_buffers(&self, size: u64, usage: &Usage) {
+        self.0.lock().buffers = Some((size, usage.users().collect()));
+    }
+
+    /// The same for the spool of a mount.
+    pub fn note_spool(&self, spool: &SpoolSpace) {
+        self.0.lock().spool = spool.largest_uses();
+    }
+
     /// Reports once. The counts are lost if no leader answers, as they are when it changes.
     pub async fn report(&self, client: &AsyncClient) {
         let growth = {
@@ -64,13 +75,8 @@ impl TrafficMeter {
         }
     }
 
-    /// Reports every second, and never returns.
-    pub async fn keep_reporting(&self, client: &AsyncClient) {
-        self.keep_reporting_after(client, || ()).await
-    }
-
-    /// The same, and calls `prepare` before each report.
-    pub async fn keep_reporting_after(&self, client: &AsyncClient, prepare: impl Fn()) {
+    /// Reports every second, and never returns. Calls `prepare` before each report.
+    pub async fn keep_reporting(&self, client: &AsyncClient, prepare: impl Fn()) {
         loop {
             client.config().runtime.sleep(REPORT_INTERVAL).await;
             prepare();

@@ -404,6 +404,7 @@ impl Draft {
         let error = match self.writer().await?.complete(attributes).await {
             Ok(written) => {
                 self.writer = None;
+                self.file.may_be_evicted = written.write_type == WriteType::MustCache;
                 return Ok(written.version);
             }
             Err(error) => self.soften(error),

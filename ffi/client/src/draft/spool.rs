@@ -3,6 +3,7 @@
 use super::spool_file::{DraftFolder, Loaded, SpoolFile, descriptors_max};
 use super::spool_usage::{Holder, Usage};
 use crate::{Error, Status};
+use citius_wire::LimitUse;
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use parking_lot::Mutex;
@@ -99,6 +100,15 @@ impl SpoolSpace {
     /// Whether a draft could keep a spare copy of this many further bytes.
     pub fn has_spare_room(&self, bytes: u64) -> bool {
         self.has_room(bytes, Need::SpareCopy)
+    }
+
+    /// The uids that hold most of the space, or the volume that this is the share of.
+    pub(crate) fn largest_uses(&self) -> Vec<LimitUse> {
+        let is_own = |holder: &Holder| match self.holder {
+            Holder::Volume(_) => *holder == self.holder,
+            _ => matches!(holder, Holder::User(_)),
+        };
+        self.shared.bytes.lock().largest_uses(is_own, self.shared.bytes_max)
     }
 
     /// The numbers of the saved drafts.

@@ -2,6 +2,7 @@
 //!
 //! The rule is that of [`citius_wire::FairShare`], for holders who need not be users of the cluster.
 
+use citius_wire::LimitUse;
 use core::cmp::Reverse;
 use core::fmt;
 use std::collections::BTreeMap;
@@ -71,10 +72,25 @@ impl Usage {
     /// Tells the use and the share of a holder, and the use of the largest other holders.
     pub(super) fn describe(&self, holder: &Holder, limit: u64) -> String {
         let own = format!("{holder} uses {} and may use {}", self.held_by(holder), self.share(holder, limit));
-        let mut others: Vec<_> = self.by_holder.iter().filter(|(other, _)| *other != holder).collect();
-        others.sort_by_key(|(_, amount)| Reverse(**amount));
-        let others = others.iter().take(LISTED_HOLDERS_MAX).map(|(other, amount)| format!(", {other} uses {amount}"));
+        let others = self
+            .largest_uses(|other| other != holder, limit)
+            .into_iter()
+            .map(|other| format!(", {} uses {}", other.user, other.used));
         [own].into_iter().chain(others).collect()
+    }
+
+    /// The uses of the largest among the chosen holders.
+    pub(super) fn largest_uses(&self, is_chosen: impl Fn(&Holder) -> bool, limit: u64) -> Vec<LimitUse> {
+        let mut chosen: Vec<_> = self.by_holder.iter().filter(|(holder, _)| is_chosen(holder)).collect();
+        chosen.sort_by_key(|(_, amount)| Reverse(**amount));
+        let describe = |(holder, used): (&Holder, &u64)| LimitUse {
+            user: holder.to_string(),
+            limit: LimitUse::SPOOL.to_owned(),
+            used: *used,
+            allowance: self.share(holder, limit),
+            size: limit,
+        };
+        chosen.into_iter().take(LISTED_HOLDERS_MAX).map(describe).collect()
     }
 
     fn held_by(&self, holder: &Holder) -> u64 {

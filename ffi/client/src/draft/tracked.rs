@@ -21,6 +21,8 @@ pub struct TrackedFile {
     pub(super) base: Option<Base>,
     /// See [`TrackedFile::take_moved`].
     has_moved: bool,
+    /// Whether it was last written as `must-cache`, as all files of scratch directories are.
+    pub(super) may_be_evicted: bool,
 }
 
 impl TrackedFile {
@@ -48,6 +50,7 @@ impl TrackedFile {
             stable_id,
             base: version.map(Base::new),
             has_moved: false,
+            may_be_evicted: false,
         }
     }
 
@@ -99,6 +102,10 @@ impl TrackedFile {
 
     /// Prepares for renames by other clients, as when they rotate a log. A file that has left its path gets no id.
     pub async fn identify(&mut self) -> Result<(), Error> {
+        if self.may_be_evicted {
+            // Only a file that is open for reading is safe from eviction. The next read or write reports a failure.
+            drop(Box::pin(self.content()).await);
+        }
         if self.stable_id.is_none() && self.base.is_some() && self.presence == Presence::AtPath {
             self.stable_id = self.id_at_path().await?;
         }

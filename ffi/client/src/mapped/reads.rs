@@ -8,7 +8,7 @@ use crate::mapped::blocks::Slot;
 use crate::mapped::mapping::{BadSector, MapError, MappedBlock};
 use crate::mapped::view::View;
 use crate::read::ahead::Outlook;
-use crate::read::ahead::method::{BlockRead, MAP_BYTES_MIN, ReadMethod, wastes_memory};
+use crate::read::ahead::method::{BlockRead, MAP_BYTES_MIN, ReadMethod};
 use crate::read::dispatch::{Target, Tracked, dispatch};
 use crate::read::file::{BlockSpan, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
@@ -118,7 +118,7 @@ impl FileState {
         .read_method();
         budget.is_block_late |= slot.is_late();
         if method == ReadMethod::Inline
-            || wastes_memory(version.block_length(0), reads)
+            || version.should_stay_packed(reads)
             || slot.is_unmappable()
             || !self.is_local(version, span.index, budget.deadline).await?
         {
@@ -214,7 +214,7 @@ impl FileState {
     ) -> Result<Option<View>, Error> {
         let wanted = version.info.length.saturating_sub(offset).min(length as u64);
         if wanted == 0
-            || wastes_memory(version.block_length(0), 1)
+            || version.should_stay_packed(1)
             || !self.client.config.map
             || version.read_type == ReadType::NoCache
         {
@@ -253,10 +253,7 @@ impl FileState {
         let index = version.block_index(offset);
         let deadline = self.client.deadline_after(PROBE_TIMEOUT);
         let may_map = self.client.config.map && version.read_type != ReadType::NoCache && length > 0;
-        if !may_map
-            || wastes_memory(version.block_length(0), 1)
-            || u64::from(version.block_length(index)) <= MAP_BYTES_MIN
-        {
+        if !may_map || version.should_stay_packed(1) || u64::from(version.block_length(index)) <= MAP_BYTES_MIN {
             return None;
         }
         let slot = version.slots.get_or_make(index, &self.client.blocks).filter(|slot| !slot.is_unmappable())?;

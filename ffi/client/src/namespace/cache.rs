@@ -406,6 +406,7 @@ mod tests {
             properties: Properties::default(),
             may_prefetch: false,
             is_in_bucket: false,
+            hold: None,
         };
         Answer::Opened(opened.into())
     }

@@ -396,6 +396,14 @@ impl FileState {
             }
             let deadline = retry.deadline();
             match error.status() {
+                Status::DataLost if let Some(hold) = &version.hold => {
+                    hold.report_loss(&self.client).await;
+                    Err(Error::new(
+                        Status::NotFound,
+                        "the scratch file is gone with its worker, its disk or the leading master",
+                    )
+                    .with_path(&version.path))
+                }
                 _ if self.follow(version, &error, retry).await => Ok(()),
                 Status::VersionChanged => self.reopen(version, error, retry).await,
                 Status::DataLost => self.replace_lost_version(version, error, deadline).await,

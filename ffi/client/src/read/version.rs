@@ -5,10 +5,12 @@ use crate::cluster::routes::Routes;
 use crate::error::Error;
 use crate::mapped::blocks::SlotTable;
 use crate::namespace::cache::Query;
+use crate::read::ahead::method::wastes_memory;
+use crate::read::holds::Hold;
 use crate::read::route::Route;
 use crate::stats::add;
 use citius_rpc::Deadline;
-use citius_wire::units::{block_count, block_length, is_block_bytes};
+use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed};
 use citius_wire::{
     EntryKind, Epoch, FileInfo, FileKey, NamespacePath, OpenVersion, Opened, Operation, Outcome, Persistence, Place,
     Properties, ReadType, Status, WorkerId,
@@ -27,6 +29,8 @@ pub(crate) struct Version {
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
     pub(crate) is_in_bucket: bool,
+    /// Only a file of a scratch directory has one.
+    pub(crate) hold: Option<Hold>,
     pub(crate) slots: SlotTable,
     /// Whether bytes of this version were returned. From then on, reads return this version or fail.
     pub(crate) is_pinned: AtomicBool,
@@ -96,6 +100,7 @@ impl Version {
             read_type: client.config.read_type.unwrap_or(opened.read_type),
             may_prefetch: opened.may_prefetch,
             is_in_bucket: opened.is_in_bucket,
+            hold: opened.hold.map(|id| client.holds.adopt(id, client.config.runtime)),
             is_pinned: AtomicBool::new(false),
             replacement: OnceLock::new(),
             redirections: Mutex::default(),
@@ -128,6 +133,13 @@ impl Version {
 
     pub(crate) fn is_mapped(&self, index: u32) -> bool {
         self.slots.get(index).is_some_and(|slot| slot.is_mapped())
+    }
+
+    /// Whether mapping it would cost its worker too much, after this many reads. Scratch files are too many to have a
+    /// memfd each.
+    pub(crate) fn should_stay_packed(&self, reads: u32) -> bool {
+        let first_block_bytes = self.block_length(0);
+        wastes_memory(first_block_bytes, reads) || self.hold.is_some() && is_packed(first_block_bytes as usize)
     }
 
     pub(crate) fn block_length(&self, index: u32) -> u32 {

@@ -252,6 +252,11 @@ impl Vfs {
         self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_private)
     }
 
+    /// The room for its drafts.
+    pub(crate) fn spool(&self) -> &SpoolSpace {
+        &self.config.spool
+    }
+
     /// Whether the end of this process would lose content, because the spool has no room for it or it is being sent.
     pub fn has_unsaved_drafts(&self) -> bool {
         self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_unsaved())
@@ -293,6 +298,16 @@ impl Vfs {
             *self.store_mounts.lock() = mounts.collect();
         }
         Ok(self.store_mounts.lock().get(&mount).copied())
+    }
+
+    /// The paths of all scratch directories; none if the master does not answer.
+    async fn scratch_mounts(&self) -> Vec<String> {
+        let mounts = Box::pin(self.client().mounts()).await.unwrap_or_default();
+        mounts.into_iter().filter(|mount| mount.scratch.is_some()).map(|mount| mount.path).collect()
+    }
+
+    fn is_in_any(&self, id: NodeId, directories: &[String]) -> bool {
+        self.last_path(id).is_some_and(|path| directories.iter().any(|top| citius_wire::is_at_or_below(&path, top)))
     }
 
     fn now(&self) -> Instant {

@@ -165,6 +165,27 @@ impl Vfs {
             drop(self.edit_even_if_queued(id).await);
         };
         futures::future::join_all(saved.into_iter().map(resume)).await;
+        if self.is_taken_over() {
+            Box::pin(self.reopen_scratch_files()).await;
+        }
+    }
+
+    /// The holds of the previous process end soon, and the master would then evict these files.
+    async fn reopen_scratch_files(&self) {
+        let open: Vec<_> = self.nodes.lock().open().map(|node| node.record.id).collect();
+        let mounts = if open.is_empty() { Vec::new() } else { self.scratch_mounts().await };
+        for id in open {
+            if !self.is_in_any(id, &mounts) {
+                continue;
+            }
+            let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+            if let Ok(mut file) = self.edit(id).await
+                && let Ok(tracked) = file.tracked()
+            {
+                // The next read reports a failure.
+                drop(tracked.content().await);
+            }
+        }
     }
 
     /// Removes the file that the previous process has created for a call without answering it.

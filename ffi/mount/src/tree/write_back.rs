@@ -294,6 +294,11 @@ impl Vfs {
         if !self.config.writes_back {
             let could = self.config.kernel_checks_modes && !self.config.acts_for_callers;
             if could && self.write_back.pace.lock().note_change(self.now()) {
+                // Scratch directories have no write leases.
+                if self.is_in_any(id, &self.scratch_mounts().await) {
+                    *self.write_back.pace.lock() = Pace::default();
+                    return Ok(false);
+                }
                 tracing::warn!(
                     "programs create or delete many files here, which is several times faster with --write-back"
                 );

@@ -152,6 +152,7 @@ mod tests {
                 read_only: false,
                 sync_interval_ms: 0,
                 under_store: citius_api::Traffic { latencies, ..traffic.into() },
+                scratch: None,
             }))
         };
         assert_eq!(advise(REQUESTS_MIN - 1, 50, None), "");

@@ -34,7 +34,7 @@ use citius_rpc::{Deadline, yield_now};
 use citius_wire::units::is_block_bytes;
 use citius_wire::{
     Attributes, ClientId, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation, Outcome,
-    PUT_BYTES_MAX, Persistence, Properties, ReservedCreate, Status, WriteTerms, WriteType,
+    PUT_BYTES_MAX, Persistence, Properties, ReservedCreate, Status, TRANSFER_BYTES_MAX, WriteTerms, WriteType,
 };
 use core::fmt;
 use parking_lot::Mutex;
@@ -485,7 +485,11 @@ impl AsyncWriter {
                 break;
             }
             if self.buffer.is_empty() && bytes.len() >= WRITE_PIECE_BYTES {
-                let (piece, rest) = bytes.split_at(WRITE_PIECE_BYTES);
+                // These may be all bytes of a file that stays in memory. One frame tells the worker how much it needs.
+                let is_whole = self.created.write_type == WriteType::MustCache
+                    && self.length == bytes.len() as u64
+                    && self.length <= TRANSFER_BYTES_MAX.into();
+                let (piece, rest) = bytes.split_at(if is_whole { bytes.len() } else { WRITE_PIECE_BYTES });
                 self.send(piece, true, deadline).await?;
                 bytes = rest;
                 // The worker may keep taking bytes for long.

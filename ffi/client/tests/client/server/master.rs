@@ -66,6 +66,7 @@ impl State {
                     expires_ms: right.expires_ms,
                     read_type: citius_wire::ReadType::Cache,
                     capability: right.sign(&KEY),
+                    hold: None,
                 })))
             }
             Operation::OpenMoved(_) => Err(Failure::new(Status::NotFound, "nothing is renamed")),

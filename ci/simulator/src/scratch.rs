@@ -1,0 +1,107 @@
+//! Programs share pages in a scratch directory, as the KV caches of language models do, first without faults and then
+//! with them. A page may be missing at any time, but it is never wrong.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use citius_client::{AsyncClient, CreateOptions, Endpoint, Error, MountOptions, Status};
+use citius_wire::units::SECTOR_BYTES;
+use citius_wire::{SCRATCH_SIZE_OPTION, SCRATCH_URI};
+use futures::TryStreamExt;
+use futures::future::join_all;
+
+use crate::client::Client;
+use crate::cluster::{TOKEN, cluster};
+use crate::executor::{chance, choose, event, fail, random, sleep_ms};
+use crate::model::content_of;
+use crate::network::Machine;
+use crate::scenario::{CLIENTS, LONG_TIMEOUT, Size, form, wait_for, wait_until_quiet};
+use crate::{Violation, faults};
+
+const DIRECTORY: &str = "/kv/model";
+/// The name of a page is its length, which determines its bytes.
+const PAGES: std::ops::Range<u64> = 1..25;
+const FITTING_PAGES: u64 = 10;
+
+static HAS_FAULTS: AtomicBool = AtomicBool::new(false);
+static IS_OVER: AtomicBool = AtomicBool::new(false);
+
+pub(crate) async fn run() {
+    let config = form(Size::random()).await.0.config().clone();
+    let operator = AsyncClient::connect(Endpoint::new(cluster().master_addresses(), TOKEN), config).await;
+    let operator = operator.expect("no fault has begun");
+    let size = (SCRATCH_SIZE_OPTION.to_owned(), (FITTING_PAGES * SECTOR_BYTES as u64).to_string().into());
+    let options = MountOptions { options: vec![size], ..MountOptions::default() };
+    operator.mount_add("/kv", SCRATCH_URI, options).await.expect("no fault has begun");
+    operator.mkdir(DIRECTORY, false).await.expect("no fault has begun");
+
+    let programs = join_all((0..CLIENTS).map(|number| cluster().start(Machine::Client(number)).run(use_pages())));
+    sleep_ms(8000..12_000).await;
+    HAS_FAULTS.store(true, Relaxed);
+    faults::inject().await;
+    IS_OVER.store(true, Relaxed);
+    programs.await;
+    wait_until_quiet().await;
+    Box::pin(check_recovery())
+        .await
+        .unwrap_or_else(|error| fail(Violation::DataLost(format!("after the faults: {error}"))));
+}
+
+async fn use_pages() {
+    let Client(client) = Client::connect(LONG_TIMEOUT).await;
+    while !IS_OVER.load(Relaxed) {
+        let page = random(PAGES);
+        let used = if chance(60) {
+            Box::pin(store(&client, page)).await
+        } else {
+            Box::pin(load(&client, page)).await.map(drop)
+        };
+        if let Err(error) = used
+            && !HAS_FAULTS.load(Relaxed)
+        {
+            fail(Violation::DataLost(format!("without any fault: {error}")));
+        }
+        sleep_ms(0..300).await;
+    }
+}
+
+async fn store(client: &AsyncClient, page: u64) -> Result<(), Error> {
+    let temporary = format!("{DIRECTORY}/{}.tmp", random(0..u64::MAX));
+    client.write_file(&temporary, &content_of(page), CreateOptions::default()).await?;
+    client.rename(&temporary, &format!("{DIRECTORY}/{page}"), true).await
+}
+
+/// Returns whether the page was there. Some stay open while the others turn the whole directory over.
+async fn load(client: &AsyncClient, page: u64) -> Result<bool, Error> {
+    let file = match client.open(&format!("{DIRECTORY}/{page}")).await {
+        Err(error) if error.status() == Status::NotFound => return Ok(false),
+        opened => opened?,
+    };
+    let mut content = vec![0; file.len() as usize];
+    sleep_ms(0..choose(&[1, 1, 4000])).await;
+    file.read_exact_at(&mut content, 0).await?;
+    if content != content_of(page) {
+        fail(Violation::DataLost(format!("page {page} has wrong bytes")));
+    }
+    event("page loaded", format_args!("{page}"));
+    Ok(true)
+}
+
+/// The directory still exists, each name in it can be read, the size holds, and workers keep no other blocks.
+async fn check_recovery() -> Result<(), Error> {
+    let Client(client) = Client::connect(LONG_TIMEOUT).await;
+    for page in PAGES {
+        load(&client, page).await?;
+    }
+    for page in PAGES {
+        store(&client, page).await?;
+    }
+    let names: Vec<_> = client.list(DIRECTORY)?.into_stream().try_collect().await?;
+    if names.len() as u64 > FITTING_PAGES || !load(&client, PAGES.end - 1).await? {
+        fail(Violation::DataLost(format!("{} files are left, or not the newest", names.len())));
+    }
+    let blocks = || {
+        cluster().workers.lock().iter().flat_map(|host| &host.worker).map(|worker| worker.block_count()).sum::<usize>()
+    };
+    wait_for(|| (blocks() <= names.len()).then_some(())).await;
+    Ok(())
+}

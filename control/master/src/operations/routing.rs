@@ -1,0 +1,225 @@
+//! Hands each operation to the service that has its files: that of the log, or that of the scratch directories.
+//!
+//! The root of a scratch directory belongs to the log, so its mode outlasts the term. Its entries do not.
+
+use citius_wire::{
+    Batch, BatchReply, Failure, JobKind, JobOperation, LineageOperation, MountId, NamespacePath, ObjectChange,
+    ObjectOperation, Operation, Outcome, Serial, Status, WriteType,
+};
+
+use crate::callers::Principal;
+use crate::namespace::reading::INLINE_OPERATIONS_MAX;
+use crate::service::Service;
+use crate::state::Caller;
+
+/// The way of an operation.
+#[derive(PartialEq)]
+enum Route {
+    Logged,
+    /// It names a path in this scratch directory, whose root the caller must be able to reach.
+    ScratchPath(ScratchMount),
+    /// It names something else that only the scratch state has, such as a write.
+    ScratchId,
+    Refused(Failure),
+}
+
+#[derive(PartialEq)]
+struct ScratchMount {
+    id: MountId,
+    root: NamespacePath,
+}
+
+/// Whether the root of a scratch directory counts as a part of it.
+#[derive(Clone, Copy, PartialEq)]
+enum Root {
+    Included,
+    Excluded,
+}
+
+impl Service {
+    /// Executes a batch. Each operation has its own result.
+    pub(crate) async fn batch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
+        batch.operations.iter_mut().for_each(|operation| principal.translate(operation));
+        let overflow = || Failure::new(Status::InvalidArgument, "the serial numbers of the batch overflow");
+        batch.first.0.checked_add(batch.operations.len() as u64).ok_or_else(overflow)?;
+        match self.scratch_service() {
+            None => self.execute_batch(principal, batch).await,
+            Some(scratch) => Box::pin(self.route_batch(scratch, principal, batch)).await,
+        }
+    }
+
+    /// The service that lists a directory.
+    pub(crate) async fn route_listing(&self, principal: &Principal, path: &str) -> Result<&Self, Failure> {
+        let Some(scratch) = self.scratch_service() else { return Ok(self) };
+        let Some(mount) = self.scratch_around(path, Root::Included) else { return Ok(self) };
+        self.enter(scratch, principal, &mount).await.map(|()| scratch)
+    }
+
+    /// Whether a batch is short and ends in a scratch directory, so that it will hardly have to wait.
+    pub(crate) fn is_for_scratch(&self, principal: &Principal, batch: &Batch) -> bool {
+        let caller = Caller { client: principal.client, serial: batch.first };
+        let last = batch.operations.last().filter(|_| batch.operations.len() <= INLINE_OPERATIONS_MAX);
+        let last = last.filter(|operation| !matches!(operation, Operation::Delete { recursive: true, .. }));
+        self.scratch_service()
+            .zip(last)
+            .is_some_and(|(scratch, last)| self.route(scratch, caller, last) != Route::Logged)
+    }
+
+    fn scratch_service(&self) -> Option<&Self> {
+        self.scratch.as_deref().filter(|_| self.leader.stores.has_scratch())
+    }
+
+    /// Executes each run of operations with the same route as a batch of its own.
+    async fn route_batch(&self, scratch: &Self, principal: &Principal, batch: Batch) -> Result<BatchReply, Failure> {
+        let mut runs: Vec<(Route, Batch)> = Vec::new();
+        for (operation, serial) in batch.operations.into_iter().zip((batch.first.0..).map(Serial)) {
+            let route = self.route(scratch, Caller { client: principal.client, serial }, &operation);
+            match runs.last_mut() {
+                Some((last, run)) if *last == route => run.operations.push(operation),
+                _ => runs.push((route, Batch { first: serial, operations: vec![operation] })),
+            }
+        }
+        let mut results = Vec::new();
+        for (route, run) in runs {
+            let entered = match &route {
+                Route::ScratchPath(mount) => self.enter(scratch, principal, mount).await,
+                Route::Refused(refusal) => Err(refusal.clone()),
+                Route::Logged | Route::ScratchId => Ok(()),
+            };
+            results.extend(match entered {
+                Err(refusal) => vec![Err(refusal); run.operations.len()],
+                Ok(()) if route == Route::Logged => self.execute_batch(principal, run).await?.results,
+                Ok(()) => scratch.execute_in_scratch(principal, run).await?.results,
+            });
+        }
+        Ok(BatchReply { results })
+    }
+
+    /// Checks the rights on the way to a scratch directory, which only the log knows.
+    async fn enter(&self, scratch: &Self, principal: &Principal, mount: &ScratchMount) -> Result<(), Failure> {
+        if !principal.user.is_superuser() {
+            Box::pin(self.access.authorize(principal, &Operation::Stat { path: mount.root.to_string() })).await?;
+        }
+        scratch.leader.follow_log();
+        scratch.leader.stores.find(mount.id).map(drop)
+    }
+
+    /// Here every file is `must-cache`, whatever its writer has asked for, and every open gets a hold.
+    async fn execute_in_scratch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
+        self.leader.follow_log();
+        for operation in &mut batch.operations {
+            match operation {
+                Operation::Create { write_type, .. } => *write_type = WriteType::MustCache,
+                Operation::CreateReserved(create) => create.write_type = WriteType::MustCache,
+                _ => {}
+            }
+        }
+        let mut reply = self.execute_batch(principal, batch).await?;
+        for result in &mut reply.results {
+            // The search for the files of a lost worker has not reached this one yet.
+            if result.as_ref().is_err_and(|failure| failure.status == Status::DataLost) {
+                *result = Err(Failure::new(Status::NotFound, "the scratch file is gone with its worker"));
+            }
+            let Ok(Outcome::Opened(opened)) = result else { continue };
+            match self.leader.scratch.files.write().hold(principal.client, opened.info.version, self.leader.now_ms()) {
+                Ok(hold) => opened.hold = Some(hold),
+                Err(failure) => *result = Err(failure),
+            }
+        }
+        Ok(reply)
+    }
+
+    fn route(&self, scratch: &Self, caller: Caller, operation: &Operation) -> Route {
+        if scratch.has_subject_of(caller, operation) {
+            return Route::ScratchId;
+        }
+        if let Some(refusal) = self.refusal_of(operation) {
+            return Route::Refused(refusal);
+        }
+        let by_path = |path: &str, root| self.scratch_around(path, root).map_or(Route::Logged, Route::ScratchPath);
+        match operation {
+            // The log's answers are right: there is nothing to cache, to lease, to persist or to mount.
+            Operation::OpenIfCached(_)
+            | Operation::WriteLease(_)
+            | Operation::Persist { .. }
+            | Operation::Job(_)
+            | Operation::ReportEvents { .. }
+            | Operation::UpdateRevisions(_)
+            | Operation::MountAdd { .. }
+            | Operation::MountSet { .. }
+            | Operation::MountCheck { .. }
+            | Operation::MountRemove { .. } => Route::Logged,
+            Operation::OpenMoved(open) => by_path(&open.path, Root::Excluded),
+            Operation::Writers { path } => by_path(path, Root::Included),
+            Operation::Object(object) if let ObjectOperation::OpenUploads(prefix, _) = &**object => {
+                by_path(prefix.rsplit_once('/').map_or("/", |(directory, _)| directory), Root::Included)
+            }
+            _ => match operation.rule().paths {
+                [Some(from), Some(to)] if by_path(from, Root::Excluded) != by_path(to, Root::Excluded) => {
+                    let status =
+                        if let Operation::Link(..) = operation { Status::Unsupported } else { Status::CrossMount };
+                    Route::Refused(Failure::new(status, format!("{from} and {to} are in different mounts: copy it")))
+                }
+                [path, _] => path.map_or(Route::Logged, |path| by_path(path, Root::Excluded)),
+            },
+        }
+    }
+
+    /// Whether this service has the write, id, lock or upload that an operation is about, or has answered it before.
+    fn has_subject_of(&self, caller: Caller, operation: &Operation) -> bool {
+        let now_ms = self.leader.now_ms();
+        self.leader.state(|state| {
+            let has_write = |file| state.file(file).is_some() || state.write_outcome(file).is_some();
+            match operation {
+                Operation::Complete { file, .. } => has_write(*file) || matches!(state.answer(caller), Ok(Some(_))),
+                Operation::Renew { file } | Operation::Abort { file } | Operation::RestartWrite { file } => {
+                    has_write(*file)
+                }
+                Operation::PersistedKey { file } => has_write(*file) || self.writes.completed.contains(*file),
+                Operation::Locate(id) => state.locate(*id).is_some(),
+                Operation::Locks(file) => state.has_locks(file),
+                Operation::SetLocks(change) => change.is_held && state.has_locks(&change.file),
+                Operation::UpdateHolds(_) => true,
+                Operation::Object(object) => match &**object {
+                    ObjectOperation::Change(ObjectChange::SetTerms(file, _)) => has_write(*file),
+                    ObjectOperation::ExpiredUploads(idle_ms) => !state.expired_uploads(*idle_ms, now_ms).is_empty(),
+                    _ => false,
+                },
+                _ => false,
+            }
+        })
+    }
+
+    /// Refuses the settings that the log would have to keep for scratch files, and moves, which promise a safe copy.
+    fn refusal_of(&self, operation: &Operation) -> Option<Failure> {
+        let (paths, reason): (Vec<&String>, _) = match operation {
+            Operation::SetPinned { path, is_pinned: true } => (vec![path], "has no pins: keep the file open instead"),
+            Operation::SetQuota { path, quota_bytes: Some(_) } => (vec![path], "has no quotas, only its --size"),
+            Operation::Persist { path } if self.scratch_around(path, Root::Excluded).is_some() => {
+                (vec![path], "has no store: save it with `citius cp`")
+            }
+            Operation::Job(job) => match &**job {
+                JobOperation::SetTtl(path, Some(_)) => (vec![path], "has no TTLs: its oldest files go by themselves"),
+                JobOperation::Submit(spec) if spec.kind == JobKind::Move => {
+                    (spec.paths.iter().chain(&spec.targets).collect(), "may lose files: use `citius cp`, then `rm`")
+                }
+                _ => return None,
+            },
+            Operation::Lineage(lineage) if let LineageOperation::Create(spec) = &**lineage => {
+                (spec.inputs.iter().chain(&spec.outputs).collect(), "has no lineage: use another mount")
+            }
+            _ => return None,
+        };
+        let path = paths.into_iter().find(|path| self.scratch_around(path, Root::Included).is_some())?;
+        Some(Failure::new(Status::Unsupported, format!("{path} is in a scratch directory, which {reason}")))
+    }
+
+    fn scratch_around(&self, path: &str, root: Root) -> Option<ScratchMount> {
+        let path = NamespacePath::parse(path).ok()?;
+        self.leader.state(|state| {
+            let mount = state.mount_of(&path).filter(|mount| mount.is_scratch())?;
+            (root == Root::Included || mount.path != path)
+                .then(|| ScratchMount { id: mount.id, root: mount.path.clone() })
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! Chooses the least recently used files: for the size of a mount, for a full worker, or for the master's own memory.
+
+use super::ScratchState;
+use super::recency::{UseNumber, counted_bytes};
+use crate::{Effect, WrittenFile};
+use citius_wire::units::{block_length, human_bytes};
+use citius_wire::{Failure, FileKey, MountId, Ring, SharedLimit, Status, WorkerId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The files of all scratch directories.
+const SCRATCH_FILES_MAX: usize = if cfg!(test) { 16 } else { 10_000_000 };
+/// Files are evicted when one of these tables is this full, in percent. No user's share ends below that.
+const TABLES: [SharedLimit; 3] = [SharedLimit::Attributes, SharedLimit::XattrBytes, SharedLimit::MetadataBytes];
+const CROWDED_PERCENT: u64 = 40;
+
+impl ScratchState {
+    /// Evicts the least recently used files with blocks on a worker, until these blocks have this many bytes.
+    pub fn evict_from(&mut self, worker: WorkerId, bytes: u64, now_ms: u64) -> Vec<Effect> {
+        let bytes_there = |file: WrittenFile| {
+            let ring = self.state.ring_at(file.epoch);
+            let own = blocks_of(file, &ring).filter(|(member, _)| ring.members[*member].worker == worker);
+            own.map(|(_, length)| counted_bytes(length.into())).sum()
+        };
+        let victims = self.oldest_of_all(bytes, bytes_there, now_ms);
+        self.evict(victims)
+    }
+
+    /// The files that must go when this one is closed with this length.
+    pub(super) fn victims_for(&self, file: WrittenFile, length: u64, now_ms: u64) -> Result<Vec<FileKey>, Failure> {
+        let usage = self.usage(file.mount).unwrap_or_default();
+        let refuse = |status, reason: &str| {
+            let mount = &self.state.mounts.by_id[&file.mount].path;
+            let [length, size] = [length, usage.size_bytes].map(human_bytes);
+            let text = format!(
+                "a file of {length} does not fit into the {size} of the scratch directory {mount}{reason}: raise that \
+                 with `citius mount set {mount} --size SIZE`"
+            );
+            Err(Failure::new(status, text))
+        };
+        let Some(room_for_others) = usage.size_bytes.checked_sub(counted_bytes(length)) else {
+            return refuse(Status::NoSpace, "");
+        };
+        let replaced_bytes = self.state.complete_file_at(file.inode).map_or(0, weight);
+        let needed = (usage.used_bytes - replaced_bytes).saturating_sub(room_for_others);
+        let victims = first_with(needed, self.unused(file.mount, now_ms), weight);
+        if victims.iter().map(|(_, victim)| weight(*victim)).sum::<u64>() >= needed {
+            return Ok(keys_of(victims));
+        }
+        let may_wait =
+            self.holds.short_lived(now_ms).any(|key| self.state.file(key).is_some_and(|open| open.mount == file.mount));
+        refuse(if may_wait { Status::Busy } else { Status::NoSpace }, " beside its open files")
+    }
+
+    pub(super) fn victims_over_size(&self, now_ms: u64) -> Vec<FileKey> {
+        keys_of(self.recency.usages().flat_map(|(mount, usage)| {
+            first_with(usage.used_bytes.saturating_sub(usage.size_bytes), self.unused(mount, now_ms), weight)
+        }))
+    }
+
+    /// While a table of the master is crowded, two files go for each new one.
+    pub(super) fn victims_for_tables(&self, now_ms: u64) -> Vec<FileKey> {
+        let mut tables = TABLES.into_iter().filter_map(|limit| self.state.usage(limit));
+        let is_crowded = self.state.files.len() > SCRATCH_FILES_MAX
+            || tables.any(|(size, usage)| usage.total() * 100 > size * CROWDED_PERCENT);
+        if is_crowded { self.oldest_of_all(2, |_| 1, now_ms) } else { Vec::new() }
+    }
+
+    /// Removes complete files with their names. A file that is being written at such a name keeps its attributes.
+    pub(super) fn evict(&mut self, victims: impl IntoIterator<Item = FileKey>) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for key in victims {
+            let Some(slot) = self.state.files.find(key) else { continue };
+            let file = self.state.files.get(slot);
+            if self.state.namespace.links(file.inode).writer.is_none() {
+                let path = self.state.path_of(file);
+                let store_path = self.state.store_path(file.mount, &path);
+                self.state.entries.change(file.mount, store_path, core::mem::take);
+            }
+            self.state.remove_complete_file(slot, &mut effects);
+            self.recency.usage_mut(file.mount).evicted_files += 1;
+        }
+        self.settle(effects)
+    }
+
+    /// The files of a mount that nobody reads, replaces, renames or locks, the least recently used first.
+    fn unused(&self, mount: MountId, now_ms: u64) -> impl Iterator<Item = (UseNumber, WrittenFile)> {
+        let state = &self.state;
+        let closed = self.recency.oldest(mount).filter(|(_, key)| !self.holds.is_held(*key));
+        closed.filter_map(|(used, key)| Some((used, state.file(key)?))).filter(move |(_, file)| {
+            let links = state.namespace.links(file.inode);
+            let is_locked = !state.locks.0.is_empty() && state.locks.is_locked(state.path_of(*file).as_str(), now_ms);
+            links.writer.is_none() && links.claim.is_none() && !is_locked
+        })
+    }
+
+    fn oldest_of_all(&self, amount: u64, measure: impl Fn(WrittenFile) -> u64, now_ms: u64) -> Vec<FileKey> {
+        let of_mount = |(mount, _)| first_with(amount, self.unused(mount, now_ms), &measure);
+        let mut candidates: Vec<_> = self.recency.usages().flat_map(of_mount).collect();
+        candidates.sort_unstable_by_key(|(used, _)| *used);
+        keys_of(first_with(amount, candidates.into_iter(), measure))
+    }
+}
+
+/// The members of a file's ring that have blocks of it. Only these need to hear of its end.
+pub(super) fn owners_of(file: WrittenFile, ring: Arc<Ring>) -> Arc<Ring> {
+    if file.block_count(file.length).is_none_or(|blocks| blocks as usize >= ring.members.len()) {
+        return ring;
+    }
+    let owners: BTreeSet<_> = blocks_of(file, &ring).map(|(member, _)| member).collect();
+    Arc::new(Ring { epoch: ring.epoch, members: owners.iter().map(|member| ring.members[*member].clone()).collect() })
+}
+
+/// The owner and the length of each block.
+fn blocks_of(file: WrittenFile, ring: &Ring) -> impl Iterator<Item = (usize, u32)> {
+    (0..file.block_count(file.length).unwrap_or(0)).filter_map(move |index| {
+        Some((ring.owner(file.place, index)?.member, block_length(file.length, file.block_bytes, index)))
+    })
+}
+
+/// The first candidates whose measures add up to `amount`, or else all. Those that measure 0 are left out.
+fn first_with(
+    mut amount: u64,
+    mut candidates: impl Iterator<Item = (UseNumber, WrittenFile)>,
+    measure: impl Fn(WrittenFile) -> u64,
+) -> Vec<(UseNumber, WrittenFile)> {
+    let mut chosen = Vec::new();
+    while amount > 0
+        && let Some((used, file)) = candidates.next()
+    {
+        let part = measure(file);
+        chosen.extend((part > 0).then_some((used, file)));
+        amount = amount.saturating_sub(part);
+    }
+    chosen
+}
+
+fn weight(file: WrittenFile) -> u64 {
+    counted_bytes(file.length)
+}
+
+fn keys_of(files: impl IntoIterator<Item = (UseNumber, WrittenFile)>) -> Vec<FileKey> {
+    files.into_iter().map(|(_, file)| file.key).collect()
+}

@@ -1,0 +1,79 @@
+//! The files that clients have open. Each open has a hold of its own, so a repeated release ends no other.
+
+use citius_wire::{ClientId, FileKey, HOLD_TIMEOUT, HoldId, NEW_HOLD_TIMEOUT, Usage};
+use hashbrown::HashMap;
+use std::collections::BTreeMap;
+
+/// The holds of all clients.
+pub(super) const HOLDS_MAX: u64 = 1 << 20;
+/// Most files are closed within this time.
+const SHORT_OPEN_MS: u64 = 2_000;
+
+struct Hold {
+    client: ClientId,
+    file: FileKey,
+    opened_ms: u64,
+    renewed_ms: Option<u64>,
+}
+
+pub(super) struct Holds {
+    by_id: BTreeMap<HoldId, Hold>,
+    counts: HashMap<FileKey, u32>,
+    usage: Usage,
+    last_id: HoldId,
+}
+
+impl Holds {
+    pub(super) fn new(last_id: HoldId) -> Self {
+        Self { by_id: BTreeMap::new(), counts: HashMap::new(), usage: Usage::default(), last_id }
+    }
+
+    pub(super) fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    pub(super) fn is_held(&self, file: FileKey) -> bool {
+        self.counts.contains_key(&file)
+    }
+
+    /// The file of a hold, if it belongs to this client.
+    pub(super) fn file_of(&self, client: ClientId, id: HoldId) -> Option<FileKey> {
+        self.by_id.get(&id).filter(|hold| hold.client == client).map(|hold| hold.file)
+    }
+
+    /// The files of the holds that will probably end soon: they are new, or their client may have ended.
+    pub(super) fn short_lived(&self, now_ms: u64) -> impl Iterator<Item = FileKey> {
+        let is_short = move |hold: &&Hold| hold.renewed_ms.is_none() || now_ms < hold.opened_ms + SHORT_OPEN_MS;
+        self.by_id.values().rev().filter(is_short).map(|hold| hold.file)
+    }
+
+    pub(super) fn expired(&self, now_ms: u64) -> Vec<HoldId> {
+        let is_expired = |hold: &Hold| match hold.renewed_ms {
+            Some(renewed_ms) => now_ms >= renewed_ms + HOLD_TIMEOUT.as_millis() as u64,
+            None => now_ms >= hold.opened_ms + NEW_HOLD_TIMEOUT.as_millis() as u64,
+        };
+        self.by_id.iter().filter(|(_, hold)| is_expired(hold)).map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn insert(&mut self, client: ClientId, file: FileKey, now_ms: u64) -> HoldId {
+        self.last_id.0 += 1;
+        self.by_id.insert(self.last_id, Hold { client, file, opened_ms: now_ms, renewed_ms: None });
+        *self.counts.entry(file).or_default() += 1;
+        self.usage.add(client.account(), 1);
+        self.last_id
+    }
+
+    pub(super) fn renew(&mut self, id: HoldId, now_ms: u64) {
+        self.by_id.entry(id).and_modify(|hold| hold.renewed_ms = Some(now_ms));
+    }
+
+    /// Ends a hold, and returns its file.
+    pub(super) fn remove(&mut self, id: HoldId) -> Option<FileKey> {
+        let Hold { client, file, .. } = self.by_id.remove(&id)?;
+        self.usage.remove(client.account(), 1);
+        if let Some(count @ 2..) = self.counts.remove(&file) {
+            self.counts.insert(file, count - 1);
+        }
+        Some(file)
+    }
+}

@@ -1,0 +1,179 @@
+//! The files of scratch directories: a second [`State`], which only the leader has and no log records.
+//!
+//! Its files are `must-cache` files, and the ordinary commands change them. So they have the names, rights, attributes
+//! and locks of all other files. This module adds what makes them a cache.
+//!
+//! | file | content |
+//! |---|---|
+//! | `following` | takes over mounts, workers and users from the logged state |
+//! | `eviction` | chooses the files that make room |
+//! | `recency` | the order in which files were used, and the use of each mount |
+//! | `holds` | the files that clients have open |
+//!
+//! Invariants:
+//! - No file is completed unless its mount has room for it.
+//! - A held file is not evicted. If it loses its name in another way, its blocks stay until its last hold ends.
+
+mod eviction;
+mod following;
+mod holds;
+mod recency;
+
+use crate::{Applied, Change, Command, Effect, Mount, State};
+use citius_wire::{
+    ClientId, Failure, FileKey, HoldId, HoldUpdate, MountId, Ring, ScratchUsage, SharedLimit, StableId, Status,
+};
+use following::Followed;
+use holds::{HOLDS_MAX, Holds};
+use recency::Recency;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The logged state counts its stable ids from 1, and never gets this far.
+const FIRST_STABLE_ID: u64 = 1 << 62;
+
+/// The state of all scratch directories. Its methods return the effects that the leader must carry out.
+pub struct ScratchState {
+    state: State,
+    followed: Followed,
+    recency: Recency,
+    holds: Holds,
+    /// The held files that have no name any more, with the rings of their blocks.
+    unlinked: BTreeMap<FileKey, Arc<Ring>>,
+}
+
+impl ScratchState {
+    /// An empty state. `seed` must be random, so that the ids of an earlier leader mean nothing here.
+    pub fn new(seed: u64) -> Self {
+        let mut state = State { is_logged: false, ..State::new() };
+        state.entries.last_id = StableId(FIRST_STABLE_ID + seed % FIRST_STABLE_ID);
+        Self {
+            state,
+            followed: Followed::default(),
+            recency: Recency::default(),
+            holds: Holds::new(HoldId(seed / 2)),
+            unlinked: BTreeMap::new(),
+        }
+    }
+
+    /// The names and files.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// The use of a mount, if it is a scratch directory.
+    pub fn usage(&self, mount: MountId) -> Option<ScratchUsage> {
+        self.recency.usage(mount)
+    }
+
+    /// The same with the size of a logged mount, which this state may not have followed yet.
+    pub fn report(&self, mount: &Mount) -> Option<ScratchUsage> {
+        Some(ScratchUsage { size_bytes: mount.scratch_bytes()?, ..self.usage(mount.id).unwrap_or_default() })
+    }
+
+    /// Whether workers must keep the blocks of a file.
+    pub fn needs_blocks(&self, file: FileKey) -> bool {
+        self.state.file(file).is_some() || self.unlinked.contains_key(&file)
+    }
+
+    /// As [`State::apply`]. The close of a file evicts others if it needs their room.
+    ///
+    /// # Errors
+    /// Also `NoSpace` for a file that cannot fit, and `Busy` if it may fit in a moment.
+    pub fn apply(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
+        let closed = match command.change {
+            Change::Complete { file, length, .. } => self.state.file(file).map(|file| (file, length)),
+            _ => None,
+        };
+        let closed = closed.filter(|(file, _)| file.is_leased());
+        let victims = closed.map(|(file, length)| self.victims_for(file, length, now_ms)).transpose()?;
+        let Applied { reply, effects } = self.state.apply(command, now_ms)?;
+        let mut effects = self.settle(effects);
+        if let Some(file) = closed.and_then(|(file, _)| self.state.file(file.key)).filter(|file| file.is_complete()) {
+            effects.extend(self.evict(victims.unwrap_or_default()));
+            effects.extend(self.evict(self.victims_for_tables(now_ms)));
+            self.recency.insert(file);
+        }
+        Ok(Applied { reply, effects })
+    }
+
+    /// Records that a client has opened a file.
+    ///
+    /// # Errors
+    /// `Unavailable` if the file has just gone, so that the client looks its path up again; `Busy`.
+    pub fn hold(&mut self, client: ClientId, file: FileKey, now_ms: u64) -> Result<HoldId, Failure> {
+        let share = self.holds.usage().share(SharedLimit::Leases, HOLDS_MAX, client.account());
+        self.state.user_of(client.account()).map_or(Ok(()), |user| share.check(user, 1))?;
+        if share.used_by_all >= HOLDS_MAX {
+            return Err(Failure::new(Status::Busy, format!("{HOLDS_MAX} scratch files are open: close some")));
+        }
+        if !self.recency.touch(file) {
+            return Err(Failure::new(Status::Unavailable, "the file has just been removed or replaced: open it again"));
+        }
+        Ok(self.holds.insert(client, file, now_ms))
+    }
+
+    /// Applies the news about a hold. It is ignored if the hold has ended, or belongs to another client.
+    pub fn update_hold(&mut self, client: ClientId, update: HoldUpdate, now_ms: u64) -> Vec<Effect> {
+        let (HoldUpdate::Renewed(id) | HoldUpdate::Released(id) | HoldUpdate::Lost(id)) = update;
+        let Some(file) = self.holds.file_of(client, id) else { return Vec::new() };
+        match update {
+            HoldUpdate::Renewed(_) => {
+                self.holds.renew(id, now_ms);
+                self.recency.touch(file);
+                Vec::new()
+            }
+            HoldUpdate::Released(_) => self.release(id).into_iter().collect(),
+            HoldUpdate::Lost(_) => self.evict([file]),
+        }
+    }
+
+    /// Ends the holds of silent clients, and evicts from mounts that were made smaller.
+    pub fn tick(&mut self, now_ms: u64) -> Vec<Effect> {
+        let mut effects: Vec<_> = self.holds.expired(now_ms).into_iter().filter_map(|id| self.release(id)).collect();
+        effects.extend(self.evict(self.victims_over_size(now_ms)));
+        effects
+    }
+
+    /// Forgets the attributes of a directory, unless a file, a write or a change is in it. Returns whether it did.
+    pub fn forget_unused_directory(&mut self, mount: MountId, store_path: &str) -> bool {
+        let path = self.state.path_in(mount, store_path);
+        let is_unused = path.is_none_or(|path| self.state.find_changeable(&path) == Ok(None));
+        if is_unused {
+            self.state.entries.change(mount, store_path, core::mem::take);
+        }
+        is_unused
+    }
+
+    /// Checks every invariant.
+    ///
+    /// # Panics
+    /// If one is violated.
+    pub fn validate(&self) {
+        self.state.validate();
+        self.recency.validate(self.state.files.iter().filter(|file| file.is_complete()));
+        assert!(self.unlinked.keys().all(|file| self.holds.is_held(*file) && self.state.file(*file).is_none()));
+    }
+
+    fn release(&mut self, id: HoldId) -> Option<Effect> {
+        let file = self.holds.remove(id).filter(|file| !self.holds.is_held(*file))?;
+        self.unlinked.remove(&file).map(|ring| Effect::Forget { file, ring })
+    }
+
+    /// Follows the files that the state has removed. Returns only the effects that drop blocks which nobody reads.
+    fn settle(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
+        let mut drops = Vec::new();
+        for effect in effects {
+            let Effect::Forget { file, mut ring } = effect else { continue };
+            if let Some(removed) = self.recency.remove(file) {
+                ring = eviction::owners_of(removed, ring);
+            }
+            if self.holds.is_held(file) {
+                self.unlinked.insert(file, ring);
+            } else {
+                drops.push(Effect::Forget { file, ring });
+            }
+        }
+        drops
+    }
+}

@@ -1,0 +1,46 @@
+//! The description of a mount that the master gives its clients.
+
+use crate::added::Added;
+use crate::ids::MountId;
+use crate::traffic::MountTraffic;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// A mount as users see it, without secrets.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct MountInfo {
+    /// Its id.
+    pub mount: MountId,
+    /// The mount point.
+    pub path: String,
+    /// The URI of the under-store, without user and password.
+    pub uri: String,
+    /// Its options, with secrets masked.
+    pub options: Vec<(String, String)>,
+    /// Whether writes are refused.
+    pub read_only: bool,
+    /// The sync interval; see [`crate::Operation::MountAdd`].
+    pub sync_interval_ms: i64,
+    /// The requests of all workers and masters to its under-store, since each of them started. It is boxed to keep
+    /// [`crate::Outcome`] small: every result of a batch takes as much memory as the largest variant.
+    pub traffic: Box<MountTraffic>,
+    /// The number of paths whose attributes only the masters keep, so that they end with the mount.
+    #[rkyv(with = Added<20>)]
+    pub attributed_paths: u64,
+    /// Whether it is a bucket with room in its backlog, so that files with temporary names can wait for their rename.
+    #[rkyv(with = Added<42>)]
+    pub holds_back: bool,
+    /// Whether a path without permissions has those of its directory. Otherwise it has those of the root.
+    #[rkyv(with = Added<61>)]
+    pub inherits_permissions: bool,
+    /// Its use, if it is a scratch directory.
+    #[rkyv(with = Added<71>)]
+    pub scratch: Option<crate::ScratchUsage>,
+}
+
+impl MountInfo {
+    /// Whether the URIs of both mounts name the same bucket or server.
+    pub fn shares_bucket_with(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|it| it.uri.split_once("://").and_then(|it| it.1.split('/').next()));
+        one == other && one.is_some_and(|name| !name.is_empty())
+    }
+}
