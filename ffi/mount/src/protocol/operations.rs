@@ -473,7 +473,12 @@ impl Server {
     /// The kernel first writes those that were changed through a mapping.
     pub(crate) async fn drop_pages(self: &Arc<Self>, node: NodeId) {
         let server = Arc::clone(self);
-        drop(tokio::task::spawn_blocking(move || server.device.invalidate(node, true)).await);
+        let invalidate = move || {
+            // A recall that is under way must not arrive after this.
+            drop(server.recalling.lock());
+            server.device.invalidate(node, true)
+        };
+        drop(tokio::task::spawn_blocking(invalidate).await);
     }
 
     fn new_node<'a>(&self, request: &Request, [mode, umask]: [u32; 2], name: &'a str) -> NewNode<'a> {

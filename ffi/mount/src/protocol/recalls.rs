@@ -57,12 +57,19 @@ impl Server {
         let server = Arc::clone(self);
         spawn_blocking(move || {
             let unknown: HashSet<_> =
-                names.iter().map(|name| name.node).filter(|node| !server.device.invalidate(*node, false)).collect();
+                names.iter().map(|name| name.node).filter(|node| !server.recall_attributes(*node)).collect();
             let unknown = Arc::new(unknown);
             for directory in names.chunk_by(|one, other| one.parent == other.parent) {
                 tokio::spawn(Arc::clone(&server).expire_twice(directory.to_vec(), Arc::clone(&unknown)));
             }
         });
+    }
+
+    /// Returns whether the kernel knows the node. A late notification would make it ignore that a read under a lock has
+    /// found the file shorter, and fill the read up with zeros.
+    fn recall_attributes(&self, node: NodeId) -> bool {
+        let _notifying = self.recalling.lock();
+        self.vfs.is_refreshed(node) || self.device.invalidate(node, false)
     }
 
     /// Only the nodes that the kernel did not know need their attributes dropped again. For any other, that would make

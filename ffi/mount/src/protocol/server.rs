@@ -77,6 +77,8 @@ pub struct Server {
     pub(crate) wants_leases: bool,
     pub(crate) retries: Retries,
     pub(crate) recall_turns: Semaphore,
+    /// Held from the decision to recall the attributes of a node until the kernel has been told.
+    pub(crate) recalling: Mutex<()>,
     pub(crate) meter: TrafficMeter,
     calls: Mutex<Calls>,
 }
@@ -199,6 +201,7 @@ impl Server {
             wants_leases,
             retries,
             recall_turns,
+            recalling: Mutex::default(),
             meter,
             calls: Mutex::default(),
         });

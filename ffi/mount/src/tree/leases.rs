@@ -90,6 +90,11 @@ impl Vfs {
         (names, directories)
     }
 
+    /// Whether the kernel has dropped the attributes that it got under a lease, so that a recall need not.
+    pub(crate) fn is_refreshed(&self, id: NodeId) -> bool {
+        self.nodes.lock().table().peek(id, |node| node.is_refreshed.get()) == Some(true)
+    }
+
     /// The new name of a renamed node, if it must be dropped. It has taken over the lifetime of the old one, but not its lease.
     pub fn moved_lease(&self, parent: NodeId, name: &str) -> Option<LeasedName> {
         self.nodes.lock().child(parent, name).and_then(leased_name)
@@ -151,6 +156,7 @@ impl Vfs {
         drop(nodes.update(entry.node, |node| {
             node.record.was_leased = true;
             node.told_at.set(Some(now));
+            node.is_refreshed.set(false);
         }));
         Entry { leased_for: lease.until() - now, ..entry }
     }
@@ -165,6 +171,7 @@ impl Vfs {
             .get(&node.record.id)
             .filter(|entry| now < entry.until && node.changed_at <= entry.asked_at)?;
         node.told_at.set(Some(now));
+        node.is_refreshed.set(false);
         Some(Entry { leased_for: leased.until - now, ..node.entry() })
     }
 

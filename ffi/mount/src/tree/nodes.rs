@@ -81,6 +81,8 @@ pub(super) struct Node {
     pub(super) last_place: Option<(NodeId, String)>,
     /// When the kernel was last told of it under a lease.
     pub(super) told_at: Cell<Option<Instant>>,
+    /// Whether the kernel has dropped its attributes since then, with the pages of an older version.
+    pub(super) is_refreshed: Cell<bool>,
     /// Its last change, or that of an entry of it.
     pub(super) changed_at: Stamp,
     /// The version and the set time that its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.

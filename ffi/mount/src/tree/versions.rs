@@ -100,6 +100,7 @@ impl Vfs {
         // A second refresh would make the kernel ignore the length that the first caller is asking for by then.
         let _turn = content.refreshing.lock().await;
         let Some((before, _)) = stale_now() else { return };
+        self.nodes.lock().table().peek(id, |node| node.is_refreshed.set(node.record.follows_locks()));
         refresh.await;
         drop(self.nodes.lock().update(id, |node| node.record.has_stale_pages &= stale(node) != Some(before)));
     }
