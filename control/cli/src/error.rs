@@ -69,6 +69,11 @@ impl CliError {
         Self { previous, ..self }
     }
 
+    /// Appends the next step to the message.
+    pub(crate) fn with_advice(self, advice: &str) -> Self {
+        Self { message: format!("{}; {advice}", self.message), ..self }
+    }
+
     /// Whether a service does not run or does not answer.
     pub(crate) fn is_unavailable(&self) -> bool {
         self.code == ExitCode::Unavailable as u8

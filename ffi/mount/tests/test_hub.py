@@ -35,6 +35,7 @@ def hub(monkeypatch, tmp_path):
 def cluster(hub, tmp_path, monkeypatch):
     """Each test has its own, because the endpoint uses all mounts of the Hub."""
     monkeypatch.setenv("CITIUS_HOME", "")
+    monkeypatch.setenv("CITIUS_LOG", "warn,citius::serve::hub_hashes=info")
     with servers.citius_local(tmp_path, 256, "--shards=1", "--hugepage-pool=false") as citius:
         yield citius
 
@@ -230,6 +231,11 @@ def test_errors_say_what_is_wrong(hub, cluster, directory, monkeypatch):
     assert "rate limit is reached: try again in 240 s" in error_of(cluster, "ls", "/hub/acme/model") and len(hub.requests) == 1
 
 
+def test_a_missing_repository_may_be_mistyped_or_private(cluster, directory):
+    assert "citius mount set /hub --option hf_token" in error_of(cluster, "ls", "/hub/acme/modle")
+    assert "hf_token" not in error_of(cluster, "ls", "/other")
+
+
 def test_wrong_bytes_are_refused(hub, cluster, directory):
     hub.sends_wrong_bytes = True
     for name in "config.json", "vocabulary":
@@ -240,6 +246,13 @@ def test_wrong_bytes_are_refused(hub, cluster, directory):
             httpx2.get(f"{client.endpoint}/acme/model/resolve/main/weights", headers={"Authorization": f"Bearer {client.token}"} | resumed, timeout=None)
     hub.sends_wrong_bytes = False
     assert output_of(cluster, "cat", "/hub/acme/model/config.json") == b"{}"
+
+
+def test_a_large_file_is_verified_once_it_is_cached_and_a_wrong_one_is_dropped(hub, cluster, directory):
+    for hub.sends_wrong_bytes, verdict in (True, "it was dropped from the cache"), (False, "matches the Hub's hash"):
+        cluster.run("load", "/hub/acme/model/weights")
+        wait_until(lambda: verdict in (cluster.home.parent / "citius.log").read_text())
+    assert output_of(cluster, "cat", "/hub/acme/model/weights") == WEIGHTS
 
 
 def test_downloads_outlast_stalls_and_the_end_of_a_signed_url(hub, cluster):

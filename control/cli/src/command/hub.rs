@@ -50,3 +50,17 @@ fn update(client: &Client, global: &GlobalArgs, mounts: &[MountInfo], path: &str
         _ => table(&["updated", "commit"], updated.iter().map(|row| vec![row.path.clone(), row.commit.clone()])),
     })?)
 }
+
+/// Adds advice to the error for a missing path in a mount of the Hub.
+pub(super) fn explain_missing(client: &Client, error: CliError) -> CliError {
+    let mounts = if error.is_not_found() { client.mounts().unwrap_or_default() } else { Vec::new() };
+    let mut of_hub =
+        mounts.iter().filter(|mount| mount.uri.starts_with(citius_hub::URI_PREFIX)).map(|mount| &mount.path);
+    match of_hub.find(|path| error.message().starts_with(&format!("{}/", path.trim_end_matches('/')))) {
+        Some(path) => error.with_advice(&format!(
+            "check the name. The Hub also hides a private repository, unless the mount has a token for it: `citius \
+             mount set {path} --option hf_token=@FILE`"
+        )),
+        None => error,
+    }
+}

@@ -39,11 +39,11 @@ mod url;
 mod users;
 mod workers;
 
-use crate::args::{Cli, Command, MountCommand};
+use crate::args::{Cli, Command, GlobalArgs, MountCommand};
 use crate::connect;
 use crate::error::CliError;
 use crate::output::{eprint_line, escape_unprintable};
-use citius_client::Config;
+use citius_client::{Client, Config};
 
 /// Runs any command but `local`, `master` and `worker`.
 pub(crate) fn run(cli: &mut Cli) -> Result<(), CliError> {
@@ -84,7 +84,11 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         Config { timeout, wait_timeout, on_wait, read_type, cached_listings, ..Config::without_leases() },
     )?;
     url::check_addresses(&client, global, &addresses)?;
-    match &cli.command {
+    dispatch(&client, global, &cli.command).map_err(|error| hub::explain_missing(&client, error))
+}
+
+fn dispatch(client: &Client, global: &GlobalArgs, command: &Command) -> Result<(), CliError> {
+    match command {
         Command::Local(_)
         | Command::Master(_)
         | Command::Worker(_)
@@ -104,43 +108,43 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         | Command::Man(_) => {
             unreachable!("these connect by themselves, if they need a cluster")
         }
-        Command::Ls(args) => list::run(&client, global, args),
-        Command::Cat(args) => print::cat(&client, global, args),
-        Command::Head(args) => print::head(&client, global, args),
-        Command::Tail(args) => print::tail(&client, global, args),
-        Command::Cp(args) => copy::run(&client, global, args),
-        Command::Mv(args) => namespace::mv(&client, global, args),
-        Command::Rm(args) => namespace::rm(&client, global, args),
-        Command::Mkdir(args) => namespace::mkdir(&client, args),
-        Command::Touch(args) => attributes::touch(&client, global, args),
-        Command::Chmod(args) => attributes::chmod(&client, global, args),
-        Command::Chown(args) => attributes::chown(&client, global, args),
-        Command::Getfacl(args) => acl::getfacl(&client, global, args),
-        Command::Setfacl(args) => acl::setfacl(&client, global, args),
-        Command::User(command) => users::user(&client, global, command),
-        Command::Token(command) => users::token(&client, global, command),
-        Command::Whoami => users::whoami(&client, global),
-        Command::Persist(args) => persist::run(&client, global, args),
-        Command::Find(args) => tree::find(&client, global, args),
-        Command::Du(args) => tree::du(&client, global, args),
-        Command::Df => df::run(&client, global),
-        Command::Stat(args) => stat::run(&client, global, args),
-        Command::Mount(command) => mount::run(&client, global, command),
-        Command::Pin(args) => cache::pin(&client, global, args),
-        Command::Unpin(args) => cache::unpin(&client, global, args),
-        Command::Lineage(command) => lineage::run(&client, global, command),
-        Command::Hub(command) => hub::run(&client, global, command),
-        Command::S3(command) => s3::run(&client, global, command),
-        Command::Quota(command) => quota::run(&client, global, command),
-        Command::Load(args) => cache::load(&client, global, args),
-        Command::Free(args) => cache::free(&client, global, args),
-        Command::Job(command) => job::run(&client, global, command),
-        Command::Ttl(command) => ttl::run(&client, global, command),
-        Command::Ui { path } => ui::run(&client, global, path.as_deref()),
-        Command::Workers(command) => workers::run(&client, global, command),
-        Command::Cluster => cluster::run(&client, global),
-        Command::Top(args) => top::run(client, global, args),
-        Command::Bench(args) => bench::run(&client, global, args),
+        Command::Ls(args) => list::run(client, global, args),
+        Command::Cat(args) => print::cat(client, global, args),
+        Command::Head(args) => print::head(client, global, args),
+        Command::Tail(args) => print::tail(client, global, args),
+        Command::Cp(args) => copy::run(client, global, args),
+        Command::Mv(args) => namespace::mv(client, global, args),
+        Command::Rm(args) => namespace::rm(client, global, args),
+        Command::Mkdir(args) => namespace::mkdir(client, args),
+        Command::Touch(args) => attributes::touch(client, global, args),
+        Command::Chmod(args) => attributes::chmod(client, global, args),
+        Command::Chown(args) => attributes::chown(client, global, args),
+        Command::Getfacl(args) => acl::getfacl(client, global, args),
+        Command::Setfacl(args) => acl::setfacl(client, global, args),
+        Command::User(command) => users::user(client, global, command),
+        Command::Token(command) => users::token(client, global, command),
+        Command::Whoami => users::whoami(client, global),
+        Command::Persist(args) => persist::run(client, global, args),
+        Command::Find(args) => tree::find(client, global, args),
+        Command::Du(args) => tree::du(client, global, args),
+        Command::Df => df::run(client, global),
+        Command::Stat(args) => stat::run(client, global, args),
+        Command::Mount(command) => mount::run(client, global, command),
+        Command::Pin(args) => cache::pin(client, global, args),
+        Command::Unpin(args) => cache::unpin(client, global, args),
+        Command::Lineage(command) => lineage::run(client, global, command),
+        Command::Hub(command) => hub::run(client, global, command),
+        Command::S3(command) => s3::run(client, global, command),
+        Command::Quota(command) => quota::run(client, global, command),
+        Command::Load(args) => cache::load(client, global, args),
+        Command::Free(args) => cache::free(client, global, args),
+        Command::Job(command) => job::run(client, global, command),
+        Command::Ttl(command) => ttl::run(client, global, command),
+        Command::Ui { path } => ui::run(client, global, path.as_deref()),
+        Command::Workers(command) => workers::run(client, global, command),
+        Command::Cluster => cluster::run(client, global),
+        Command::Top(args) => top::run(client.clone(), global, args),
+        Command::Bench(args) => bench::run(client, global, args),
     }
 }
 

@@ -1,5 +1,6 @@
-//! Connects the executor of jobs and the loader of pins to a worker.
+//! Connects the executor of jobs, the loader of pins and the checker of hashes to a worker.
 
+use super::hub_hashes::HashChecker;
 use super::pins::PinLoader;
 use crate::args::WorkerFlags;
 use crate::error::CliError;
@@ -17,14 +18,15 @@ pub(super) fn start(
     master: &str,
     token: &Token,
     secrets: &[std::path::PathBuf],
-) -> Result<(Executor, PinLoader), CliError> {
+) -> Result<(Executor, PinLoader, HashChecker), CliError> {
     let endpoint = Endpoint::new(master.to_owned(), token.clone());
     let pins = PinLoader::start(worker.pins(), endpoint.clone())?;
+    let hashes = HashChecker::start(worker.cached_files(), endpoint.clone())?;
     let executor = Executor::start(ExecutorConfig {
         endpoint,
         worker: WorkerId(home.worker_id()?),
         abilities: flags.runners.iter().map(|runner| runner.name.clone()).collect(),
         recompute: Some(super::runners::handler(home, flags, secrets)?),
     })?;
-    Ok((executor, pins))
+    Ok((executor, pins, hashes))
 }

@@ -9,6 +9,7 @@ mod cores;
 pub(crate) mod csi;
 mod executor;
 pub(crate) mod fuse;
+mod hub_hashes;
 pub(crate) mod mounts;
 mod pins;
 pub(crate) mod playground;

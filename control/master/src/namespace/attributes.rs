@@ -24,9 +24,8 @@ impl Reader {
         })?;
         let mounted = self.leader.stores.find(mount)?;
         let mut all = BTreeMap::new();
-        if let Some(store) = mounted.open()
-            && (store.kept_attributes() >= KeptAttributes::AllButOwners || !store.capabilities().writes)
-        {
+        let store = mounted.store()?;
+        if store.kept_attributes() >= KeptAttributes::AllButOwners || !store.capabilities().writes {
             match store.extended_attributes(&parse_store_path(&mounted, path)?).await {
                 Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => {}
                 on_file => all.extend(on_file.map_err(|error| failure::of_store("looking at", &error, path))?),

@@ -21,7 +21,8 @@ use tokio::sync::OnceCell;
 use crate::api::Api;
 use crate::revisions::Listed;
 
-const SMALL_BYTES_MAX: u64 = 8 << 20;
+/// A file of up to this many bytes is fetched as a whole, and verified before any of it is returned.
+pub const SMALL_BYTES_MAX: u64 = 8 << 20;
 /// Small files that are kept while the worker asks for their other parts.
 const KEPT_FILES_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("it is not zero");
 

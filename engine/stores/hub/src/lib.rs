@@ -23,6 +23,8 @@ mod revisions;
 mod store;
 mod transport;
 
+pub use content::SMALL_BYTES_MAX;
+
 use citius_understore::Backend;
 
 pub use connect::{ENDPOINT_OPTION, TOKEN_OPTION};

@@ -57,6 +57,9 @@ impl<'a> Snapshot<'a> {
                 let of_branch = attribute(&attributes, BRANCH_ATTRIBUTE).and_then(|branch| directory_of(&branch));
                 return Ok(Self { client, directory: of_branch.unwrap_or(named), commit });
             }
+            if named == usual {
+                return Err(Refusal::NoRepository(repository.clone()));
+            }
         }
         match attribute(&client.extended_attributes(&usual).await?, COMMIT_ATTRIBUTE) {
             Some(commit) if commit == repository.revision => Ok(Self { client, directory: usual, commit }),

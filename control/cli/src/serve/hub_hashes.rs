@@ -1,0 +1,103 @@
+//! Compares the large files of the Hugging Face Hub with their hashes, once the cluster has cached them completely.
+//!
+//! The Hub has no hash for a range, and several workers fetch the ranges of such a file. So the worker with the first
+//! block reads the whole file as an ordinary client, and drops it from the cache if it is wrong.
+
+use citius_client::raw::wire::MountId;
+use citius_client::{Client, Config, Endpoint, Error, File, FileKey, ReadType};
+use citius_engine::CachedFiles;
+use citius_hub::{EntryType, TreeEntry, URI_PREFIX, Verifier};
+use citius_hub_store::SMALL_BYTES_MAX;
+use std::collections::HashMap;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How often the worker's own cache is looked at. That costs no request.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause before the next look at an incomplete file doubles up to this.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(120);
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Verifies files until it is dropped.
+pub(super) struct HashChecker {
+    _stop: mpsc::Sender<()>,
+}
+
+#[derive(Clone, Copy)]
+enum Progress {
+    Due { at: Instant, pause: Duration },
+    Done,
+}
+
+impl HashChecker {
+    pub(super) fn start(cached: CachedFiles, endpoint: Endpoint) -> std::io::Result<Self> {
+        let (stop, stopped) = mpsc::channel();
+        let run = move || {
+            let mut known = HashMap::new();
+            while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                known = check_due_files(&cached, &endpoint, &known);
+            }
+        };
+        thread::Builder::new().name("citius-hashes".to_owned()).spawn(run)?;
+        Ok(Self { _stop: stop })
+    }
+}
+
+/// Returns the progress of the files that are cached now.
+fn check_due_files(
+    cached: &CachedFiles,
+    endpoint: &Endpoint,
+    known: &HashMap<FileKey, Progress>,
+) -> HashMap<FileKey, Progress> {
+    let advance = |version, mount, path: &str| {
+        let pause = match known.get(&version) {
+            None => POLL_INTERVAL,
+            Some(Progress::Due { at, pause }) if *at <= Instant::now() => RETRY_INTERVAL_MAX.min(*pause * 2),
+            Some(other) => return *other,
+        };
+        let checked = check(endpoint, mount, path)
+            .inspect_err(|error| tracing::debug!(%error, "cannot verify a file; will retry"));
+        if matches!(checked, Ok(true)) { Progress::Done } else { Progress::Due { at: Instant::now() + pause, pause } }
+    };
+    let files = cached.beginning_here(URI_PREFIX, SMALL_BYTES_MAX);
+    files.into_iter().map(|(version, mount, path)| (version, advance(version, mount, &path))).collect()
+}
+
+/// Returns whether the file is complete and right.
+fn check(endpoint: &Endpoint, mount: MountId, store_path: &str) -> Result<bool, Error> {
+    let client = Client::connect(endpoint.clone(), Config::without_leases())?;
+    let Some(mount) = client.mounts()?.into_iter().find(|info| info.mount == mount) else { return Ok(false) };
+    let path = format!("{}/{store_path}", mount.path);
+    let file = client.open_with(&path, ReadType::NoCache)?;
+    let entry =
+        TreeEntry::with_attributes(EntryType::File, path.clone(), file.len(), &client.extended_attributes(&path)?);
+    // An update may have moved the branch since the open.
+    if client.cached([&path].into_iter())?.files == 0 || client.stat(&path)?.version != file.info().version {
+        return Ok(false);
+    }
+    if has_hash(&file, entry.hash())? {
+        tracing::info!(path, "a cached file matches the Hub's hash");
+        return Ok(true);
+    }
+    let remedy = if file.free()? > 0 {
+        "it was dropped from the cache"
+    } else {
+        "it is pinned, so run `citius unpin` and `citius free`"
+    };
+    tracing::error!(
+        path,
+        "a cached file does not match the Hub's hash: {remedy}; restart the mounts and programs that have read it"
+    );
+    Ok(false)
+}
+
+fn has_hash(file: &File, hash: &str) -> Result<bool, Error> {
+    let mut verifier = Verifier::new(hash, file.len());
+    let mut piece = vec![0; PIECE_BYTES];
+    for offset in (0..file.len()).step_by(PIECE_BYTES) {
+        let count = file.read_at(&mut piece, offset)?;
+        verifier.update(&piece[..count]);
+    }
+    Ok(verifier.matches())
+}
