@@ -9,7 +9,7 @@ for (const name of ["team/notes.txt", "team/secret.txt", "closed/x"]) server.wri
 await server.start();
 await server.run("user", "add", "ada", "--groups=staff,ml");
 await server.run("user", "add", "rita", "--role=reader");
-await server.run("user", "add", "mo", "--role=monitor");
+await server.run("user", "add", "mo", "--role=monitor", "--groups=ops");
 await server.run("chown", "admin:staff", "/data");
 await server.run("chmod", "755", "/data");
 await server.run("chown", "ada", "/data/team");
@@ -67,7 +67,7 @@ test("an administrator adds and changes a user, and makes and revokes a token", 
 
 test("a superuser gives a path to another owner", { path: "/data/closed/x" }, async (user) => {
   await user.click("Permissions");
-  await user.seesAll("dialog dd", ["admin", "staff", "644", "user::rw-group::r--other::r--"]);
+  await user.seesAll("dialog dd", ["admin", "staff", "600", "user::rw-group::---other::---"]);
   await user.click("Change owner and mode");
   await user.fill("Owner", "rita");
   await user.click("Save");
@@ -81,7 +81,7 @@ test(
     await signIn(user, "ada");
     await user.click("Permissions");
     await user.click("Change ACL");
-    await user.fill("ACL", "user:bo:rwx\nother::r-x\n");
+    await user.fill("ACL", "user:mo:rwx\nother::r-x\n");
     await user.fill("Default ACL", "group:ml:r");
     await user.audit("change-acl");
     await user.click("Save");
@@ -93,7 +93,7 @@ test(
     await user.audit("change-mode");
     await user.fill("Group", "ml");
     await user.click("Save");
-    await user.sees("masked to r-x user:bo:rwx");
+    await user.sees("masked to r-x user:mo:rwx");
     const [saved] = await server.json("getfacl", "/data/team");
     assert.deepEqual([saved.group, saved.mode, saved.default[2]], ["ml", 0o2755, "group:ml:r--"]);
     await user.click("Change ACL");
@@ -108,6 +108,13 @@ test(
     await user.sees("ada lacks the right w on /data:");
   },
 );
+
+test("an administrator sees who uses the shared limits", {}, async (user) => {
+  await user.follow("Users");
+  await user.sees("Shared limits");
+  await user.sees("valid tokens");
+  await user.audit("shared-limits");
+});
 
 test(
   "a reader sees files, and the missing right of the others",
