@@ -107,7 +107,7 @@ impl LockTable {
 
 impl State {
     pub(super) fn set_locks(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
-        let is_new = !change.locks.is_empty() && !self.locks.0.contains_key(&(change.file.holder, change.file.number));
+        let is_new = !change.locks.is_empty() && !self.has_locks(&change.file);
         let Err(refusal) = self.check_share(SharedLimit::Locks, is_new.into()) else {
             return self.locks.change(change, now_ms);
         };

@@ -179,6 +179,11 @@ impl Leader {
     /// Refuses a command that would stop a master of an earlier release.
     fn check_format(&self, command: &Command, encoded: &[u8]) -> Result<(), Failure> {
         let format = if command.change.needs_shares_format() { SHARES_FORMAT } else { Command::format_of(encoded) };
+        self.require_format(format)
+    }
+
+    /// Fails unless every master is known to read this format of the log.
+    pub(crate) fn require_format(&self, format: u32) -> Result<(), Failure> {
         if format == 1 || format <= self.state(State::log_format) {
             return Ok(());
         }

@@ -12,7 +12,7 @@ use super::Mounts;
 use crate::failure;
 use crate::namespace::resolve::{PathEntry, parse_store_path};
 use crate::path_locks::{LockRequest, LockScope};
-use crate::state::{Caller, Change, MountOptions, Overlay, Reply, SCRATCH_FORMAT, State};
+use crate::state::{Caller, Change, MountOptions, Overlay, Reply, SCRATCH_FORMAT};
 use crate::stored_attributes::Use;
 use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, store_spec};
 
@@ -42,11 +42,8 @@ impl Mounts {
                 self.check_no_file(&path).await?;
                 self.settings.check_mount_keeps_settings(&path)?;
                 let spec = mount_spec(&uri, options.clone(), read_only, sync_interval_ms)?;
-                if spec.uri == SCRATCH_URI && self.leader.state(State::log_format) < SCRATCH_FORMAT {
-                    return Err(Failure::new(
-                        Status::Unavailable,
-                        "not all masters are known to run this release: upgrade or start them",
-                    ));
+                if spec.uri == SCRATCH_URI {
+                    self.leader.require_format(SCRATCH_FORMAT)?;
                 }
                 let store =
                     open_checked(self.leader.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
