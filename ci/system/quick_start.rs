@@ -1,4 +1,4 @@
-//! The steps of the README's quick start with a local folder: start, list, read, copy, stat, stop, start again.
+//! A new user's first steps with a local folder: start, list, read, copy, stat, stop, start again.
 
 use crate::support::{Process, noise, put};
 
