@@ -9,8 +9,8 @@ use citius_hub_store::{ENDPOINT_OPTION, TOKEN_OPTION};
 use citius_s3::{HUB_PATH, HUB_TOKEN_PREFIX};
 use std::path::PathBuf;
 
-/// Completes the options of a mount. With an endpoint among them nothing is added, because the token is for another
-/// server. The variables of `citius hub env` are ignored.
+/// Adds the user's Hub token and endpoint to the options of a mount. If the options name an endpoint, nothing is added,
+/// because the token is for another server. The variables of `citius hub env` are ignored.
 pub(crate) fn with_hub_login(uri: &str, mut options: Vec<(String, Secret)>) -> Vec<(String, Secret)> {
     let is_given = |wanted: &str| options.iter().any(|(name, _)| name == wanted);
     if !uri.starts_with(URI_PREFIX) || is_given(ENDPOINT_OPTION) {
@@ -23,8 +23,8 @@ pub(crate) fn with_hub_login(uri: &str, mut options: Vec<(String, Secret)>) -> V
     options
 }
 
-/// Refuses a change of options that would send the token of a mount to another server. Its owner may not know that the
-/// mount has taken it.
+/// Refuses a change of options that would send the token of a mount to another server. The token's owner may not know
+/// that the mount has it.
 pub(crate) fn check_token_stays(options: &[(String, Secret)], unset: &[String]) -> Result<(), CliError> {
     let is_changed =
         |wanted| options.iter().map(|(name, _)| name).chain(unset).any(|name| name.eq_ignore_ascii_case(wanted));

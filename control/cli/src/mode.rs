@@ -12,7 +12,7 @@ pub(crate) struct ModeChange(Vec<Step>);
 
 #[derive(Clone, Debug)]
 struct Step {
-    /// The bits of the classes that it changes.
+    /// The mode bits of the classes (user, group, others) that this step changes.
     mask: u32,
     /// `+`, `-` or `=`.
     operator: char,
@@ -24,7 +24,7 @@ enum Permissions {
     Bits(u32),
     /// `X`: these bits, and the execute bits for a directory or a file that has one.
     BitsAndSearch(u32),
-    /// Those of the class whose bits are shifted by this much.
+    /// `u`, `g` or `o`: copies the bits of the class that is at this shift in the mode.
     OfClass(u32),
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn mode_of(info: &FileInfo) -> u32 {
     info.attributes.as_ref().and_then(|attributes| attributes.mode).map_or(default, |mode| mode & 0o7777)
 }
 
-/// Such as `drwxr-xr-t`.
+/// Formats a mode as `ls -l` does, such as `drwxr-xr-t`.
 pub(crate) fn format_mode(mode: u32, kind: EntryKind) -> String {
     let mut text = String::from(if kind == EntryKind::Directory { 'd' } else { '-' });
     for (shift, special_bit, special) in [(6, 0o4000, 's'), (3, 0o2000, 's'), (0, 0o1000, 't')] {

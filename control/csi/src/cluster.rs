@@ -6,9 +6,10 @@ use core::time::Duration;
 use tokio::sync::OnceCell;
 use tonic::{Code, Status};
 
-/// The kubelet gives a call two minutes, and would then report no reason.
+/// The timeout of calls to the cluster. It is well below the kubelet's two minutes, after which the kubelet would
+/// report no reason.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The cache of each mount's client: about 16 MB.
+/// Limit for the names that each mount's client caches, which take about 16 MB.
 const CACHED_NAMES_MAX: usize = 32 << 10;
 
 /// The cluster that has the volumes.
@@ -19,7 +20,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// `config` is that of the mounts. It connects when it is first needed.
+    /// Creates the handle, which connects on first use. `config` is the client configuration for the mounts.
     pub fn new(endpoint: Endpoint, config: Config) -> Self {
         Self { endpoint, config: Config { interface: "csi", ..config }, client: OnceCell::new() }
     }
@@ -55,7 +56,7 @@ impl Cluster {
     /// As [`Cluster::connect_as`], but only for a user who may read.
     pub(crate) async fn connect_as_reader(&self, user: &str, write_type: WriteType) -> Result<AsyncClient, Status> {
         let client = self.connect_as(user, write_type).await?;
-        // For an administrator, this role also stands in for a user who does not exist.
+        // The master also reports the role monitor when an administrator acts for a user who does not exist.
         if client.whoami().await.map_err(to_status)?.role == UserRole::Monitor {
             Err(unknown_user(user))
         } else {
@@ -80,7 +81,7 @@ pub(crate) fn to_status(error: Error) -> Status {
         Unauthenticated => Code::Unauthenticated,
         NoSpace => Code::ResourceExhausted,
         NotADirectory | ReadOnly | FileBusy => Code::FailedPrecondition,
-        // Kubernetes then knows that the call may have taken effect.
+        // `Unavailable` tells Kubernetes that the call may have taken effect.
         _ => Code::Unavailable,
     };
     Status::new(code, error.to_string())

@@ -1,6 +1,7 @@
 //! Dynamic volumes: a directory with a quota for each claim. Every call can be repeated, and the controller has no state.
 //!
-//! `DeleteVolume` gets only an id, so that says what the class has asked for: `keep:PATH` or `delete:PATH`. No pod can change it.
+//! `DeleteVolume` gets only the volume's id, so the id encodes the policy of the storage class: `keep:PATH` or
+//! `delete:PATH`. No pod can change it.
 
 use crate::cluster::{Cluster, to_status};
 use crate::messages::{Confirmed, CreateVolume, Created, DeleteVolume, Pairs, ValidateVolume, Validated, Volume};
@@ -35,7 +36,7 @@ pub(crate) async fn create(cluster: &Cluster, request: CreateVolume) -> Result<C
 
     let client = cluster.client().await?;
     let rule = client.cache_rules().await.map_err(to_status)?.into_iter().find(|rule| rule.path == path);
-    // The quota comes last, so a volume with one is complete.
+    // The quota is set last, so a volume that has a quota was created completely.
     let capacity_bytes = match rule.and_then(|rule| rule.quota_bytes).map(u64::cast_signed) {
         Some(bytes) if allowed.contains(&bytes) => bytes,
         Some(bytes) => return Err(Status::already_exists(format!("{path} exists with a quota of {bytes} bytes"))),
@@ -44,7 +45,7 @@ pub(crate) async fn create(cluster: &Cluster, request: CreateVolume) -> Result<C
                 check_parents(client, path).await?;
             }
             client.mkdir_with(path, true, &permissions).await.map_err(to_status)?;
-            // The directory may have existed.
+            // The permissions are set again, in case the directory already existed.
             client.set_attributes(path, permissions).await.map_err(to_status)?;
             let bytes = if capacity.required_bytes == 0 { capacity.limit_bytes } else { capacity.required_bytes };
             if bytes > 0 {
@@ -63,7 +64,7 @@ pub(crate) async fn delete(cluster: &Cluster, request: DeleteVolume) -> Result<(
     let result = match request.id.split_once(':') {
         Some((DELETE, path)) => cluster.client().await?.delete(path, true).await,
         Some((KEEP, path)) => set_quota(cluster.client().await?, path, None).await,
-        // A static volume.
+        // Any other id belongs to a static volume, which is left alone.
         _ => Ok(()),
     };
     match result {
@@ -85,7 +86,7 @@ pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Resu
     })
 }
 
-/// Refuses a place at which any user could rename a volume, and put a directory of their own under its pods.
+/// Refuses a path whose parents would let any user rename the volume and give its pods another directory instead.
 async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
     for parent in core::iter::successors(parse_path(path)?.parent(), citius_client::NamespacePath::parent) {
         let info = match client.stat(parent.as_str()).await {
@@ -105,7 +106,7 @@ async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Unlike the client's method, it does not wait for the next heartbeat of each worker.
+/// Sets or removes a quota. Unlike the client's method, this does not wait for the next heartbeat of each worker.
 async fn set_quota(client: &AsyncClient, path: &str, quota_bytes: Option<u64>) -> Result<(), Error> {
     client
         .batch(vec![Operation::SetQuota { path: path.to_owned(), quota_bytes }])

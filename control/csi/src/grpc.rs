@@ -61,7 +61,7 @@ impl Driver {
                 continue;
             };
             let driver = Arc::clone(self);
-            // As a task, a call is finished even if its caller gives up.
+            // Each call runs in its own task, so it finishes even if its caller gives up.
             let service = hyper::service::service_fn(move |request| tokio::spawn(Arc::clone(&driver).answer(request)));
             let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             tokio::spawn(server.serve_connection(TokioIo::new(stream), service));
@@ -70,7 +70,8 @@ impl Driver {
 
     /// Leaves the mounts to the next driver, so that the process can end. It waits up to `timeout` for files that are being written.
     ///
-    /// It answers calls until then. These files may wait for the node's worker, whose pod can neither end nor start without the driver.
+    /// The driver keeps answering calls meanwhile, because these files may be waiting for the node's worker, whose pod
+    /// can neither stop nor start without the driver.
     pub async fn stop(self: &Arc<Self>, timeout: Duration) {
         if let Some(node) = &self.node {
             tokio::select! {
@@ -78,7 +79,8 @@ impl Driver {
                 () = node.mounts.retire(timeout) => {}
             }
         }
-        // The kubelet then waits for the next driver, which replaces a socket that stays.
+        // Without the socket, the kubelet waits for the next driver. If the removal fails, that driver replaces the
+        // socket.
         drop(fs::remove_file(&self.socket));
     }
 
@@ -110,7 +112,7 @@ impl Driver {
     }
 }
 
-/// Every caller can act for any user, so only this account may connect.
+/// Binds the socket so that only the driver's own account can connect, because any caller can act for any user.
 fn listen(path: &Path) -> io::Result<UnixListener> {
     if path.symlink_metadata().is_ok_and(|it| it.file_type().is_socket()) {
         fs::remove_file(path)?;
@@ -121,7 +123,7 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
     socket.listen(crate::mounts::MOUNTS_MAX as u32)
 }
 
-/// The kubelet tries again by itself.
+/// Logs a refused registration. The kubelet retries by itself.
 async fn log_registration(status: RegistrationStatus) -> Result<(), Status> {
     if !status.is_registered {
         tracing::error!("the kubelet has refused the driver: {}", status.error);

@@ -5,7 +5,8 @@ use prost::Message;
 
 pub(crate) type Pairs = std::collections::BTreeMap<String, String>;
 
-/// Without an endpoint, the kubelet calls the driver on the same socket.
+/// The reply to the kubelet's plugin registration. It names no endpoint, so the kubelet calls the driver on the same
+/// socket.
 #[derive(Clone, Message)]
 pub(crate) struct Registration {
     #[prost(string, tag = 1)]
@@ -32,7 +33,7 @@ pub(crate) struct PluginInfo {
     pub(crate) version: String,
 }
 
-/// Those of the plugin and of its controller have the same form.
+/// The capabilities of the plugin or of its controller. Both messages have the same form.
 #[derive(Clone, Message)]
 pub(crate) struct Capabilities {
     #[prost(message, repeated, tag = 1)]

@@ -36,13 +36,16 @@ use tonic::{Code, Status};
 pub(crate) const MOUNTS_MAX: usize = 1024;
 /// The version of the records, and of the numbering of descriptors.
 const FORMAT: Format = Format(1);
-/// Mounts that connect at the same time after a restart. Each takes one of the master's slots for handshakes.
+/// Limit for the mounts that connect at the same time after a restart. Each takes one of the master's slots for
+/// handshakes.
 const CONNECTS_MAX: usize = 4;
-/// How often a driver that is to end looks whether it can.
+/// How often a stopping driver checks whether files are still being written.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long mounts that have stopped wait for those whose programs write one file after the other.
+/// How long a stopping driver waits for a mount to become idle before it syncs the open files. Mounts that have already
+/// stopped are blocked meanwhile.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an unmount waits for the last files of its server, which goes on if a process still uses the mount.
+/// How long an unmount waits for the mount's server to finish its last files. The server keeps running if a process
+/// still uses the mount.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One volume of one pod. It has no secret.
@@ -70,14 +73,14 @@ pub(crate) struct Mounts {
     number_next: AtomicU64,
     connects: Semaphore,
     by_target: Mutex<HashMap<PathBuf, Mount>>,
-    /// The numbers of the unmounted ones that wait for their backlog.
+    /// The numbers of the mounts that are unmounted but still wait for their files to be persisted.
     uploading: Mutex<BTreeSet<u64>>,
-    /// `None` once they retire.
+    /// The servers of the mounts, or `None` once they are being handed over to the next driver.
     servers: Mutex<Option<Vec<Weak<Server>>>>,
 }
 
 impl Mounts {
-    /// Goes on with the mounts of the previous driver. Blocks.
+    /// Takes over the mounts of the previous driver. Blocks.
     pub(crate) fn take_over(
         dir: &Path,
         cluster: Arc<Cluster>,
@@ -122,7 +125,7 @@ impl Mounts {
         Ok(mounts)
     }
 
-    /// The record of a mount that works.
+    /// Returns the record of the mount at `target`, if it is mounted and its server is running.
     pub(crate) fn served_at(&self, target: &Path) -> Option<Record> {
         let record = self.by_target.lock().get(target).filter(|it| !it.task.is_finished())?.record.clone();
         is_mounted(target).then_some(record)
@@ -140,7 +143,8 @@ impl Mounts {
         Ok(())
     }
 
-    /// Unmounts a target, if it has a mount. Fails while that waits for its backlog; the kubelet then calls again.
+    /// Unmounts a target, if it has a mount. Fails while its files are still being persisted; the kubelet then calls
+    /// again.
     pub(crate) async fn remove(&self, target: &Path) -> io::Result<()> {
         if is_mounted(target) {
             let target = target.to_owned();
@@ -154,8 +158,9 @@ impl Mounts {
         fs::remove_file(self.file(mount.number))
     }
 
-    /// A mount that has stopped makes its programs wait for the next process. So all go on until none has a draft, or for `patience`: the
-    /// node may be shutting down, and the next driver would send each draft to the cluster again.
+    /// Stops all mounts for the handover to the next driver. A stopped mount blocks its programs, so all keep running
+    /// until none has unpublished changes or `patience` runs out. Waiting is worthwhile because the node may be
+    /// shutting down, and the next driver would have to send those changes again.
     pub(crate) async fn retire(&self, patience: Duration) {
         let has_drafts = || self.servers.lock().iter().flatten().filter_map(Weak::upgrade).any(|it| it.has_drafts());
         let began = std::time::Instant::now();
@@ -170,7 +175,7 @@ impl Mounts {
                 tracing::warn!("cannot sync an open file, whose writer gets EIO: {error}");
             }
         };
-        // Syncing may take long, and the other volumes go on meanwhile.
+        // Volumes with unpublished changes stop first, so that the others keep serving during a long sync.
         let (writing, others): (Vec<_>, _) = servers.into_iter().partition(|server| server.has_drafts());
         for group in [writing, others] {
             group.into_iter().map(retire).collect::<JoinSet<_>>().join_all().await;
@@ -189,7 +194,7 @@ impl Mounts {
         for (id, descriptor) in
             descriptor_ids(number).into_iter().zip([session.device.try_clone()?, session.nodes.try_clone()?])
         {
-            // A keeper that is away gets it later.
+            // A failure is ignored, because a keeper that is down gets the descriptor later.
             drop(self.keeper.hold(id, descriptor).await);
         }
         Ok(session)
@@ -231,7 +236,7 @@ impl Mounts {
             }
         };
         if !self.enlist(&server) {
-            // The keeper must go on holding it.
+            // The driver is stopping. This task never ends, so that the keeper holds the mount for the next driver.
             return core::future::pending().await;
         }
         server.run().await?;
@@ -241,7 +246,7 @@ impl Mounts {
         Ok(uploaded?)
     }
 
-    /// Returns false if it is left to the next driver.
+    /// Registers a server. Returns false if the driver is stopping, and the mount is left to the next one.
     fn enlist(&self, server: &Arc<Server>) -> bool {
         let Some(servers) = &mut *self.servers.lock() else { return false };
         servers.retain(|server| server.strong_count() > 0);
@@ -260,7 +265,8 @@ impl Mounts {
         self.mount(number, record).await
     }
 
-    /// Waits for a master, and for an operator to mend the driver's token. Only a refusal of its user ends a mount.
+    /// Reconnects a mount. It retries while no master answers or the driver's token is invalid, and fails only if the
+    /// mount's user is refused.
     async fn reconnect(&self, record: &Record) -> Result<AsyncClient, Status> {
         let write_type = Options::parse(&record.options)?.write_type;
         let warning = Once::new();
@@ -304,7 +310,7 @@ impl Mounts {
     }
 }
 
-/// Creates a folder if it is missing, and keeps other drivers away.
+/// Creates a folder if it is missing, and locks it against other drivers.
 fn lock_folder(dir: &Path) -> io::Result<fs::File> {
     let lock = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -321,7 +327,7 @@ fn numbers_in(dir: &Path, suffix: &str) -> io::Result<Vec<u64>> {
     Ok(dir.read_dir()?.filter_map(|it| it.ok()?.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect())
 }
 
-/// Those of the device and the nodes.
+/// Returns the ids under which the keeper holds a mount's two descriptors: the FUSE device and the node table.
 fn descriptor_ids(number: u64) -> [DescriptorId; 2] {
     [2 * number, 2 * number + 1].map(DescriptorId)
 }

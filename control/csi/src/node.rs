@@ -24,10 +24,11 @@ pub struct NodeConfig {
     pub state_dir: PathBuf,
     /// Room for the open files of all volumes.
     pub spool: SpoolSpace,
-    /// A folder on that disk for their changes. If it outlives the driver, so do they.
+    /// A folder on the spool's disk for the changes of open files. If it outlives the driver, so do the changes.
     pub drafts_dir: PathBuf,
-    /// The service account of the workers as a user, and the folder that their pods get as an inline volume. The sockets in it connect the
-    /// worker to its keeper and to the mounts. A `hostPath` would do the same, but the Pod Security level `restricted` forbids it.
+    /// The user name of the workers' service account, and the folder that their pods get as an inline volume. The
+    /// sockets in it connect the worker to its keeper and to the mounts. A `hostPath` would do the same, but the Pod
+    /// Security level `restricted` forbids it.
     pub worker: Option<(String, PathBuf)>,
 }
 
@@ -59,7 +60,8 @@ impl Node {
         let mut options = Options::words(&request.capability.ok_or_else(|| invalid("the request has no capability"))?)?;
         options.extend(request.is_read_only.then(|| "ro".to_owned()));
         let (target, volume) = (self.lock(&request.target)?, Settings(request.attributes));
-        // The author of a pod writes its attributes, and must not choose a user or an under-store.
+        // Inline volumes are only for the worker, because a pod's author writes their attributes and must not choose a
+        // user or an under-store.
         if volume.of_kubernetes("ephemeral") == Some("true") {
             return self.publish_to_worker(&target.0, &volume);
         }
@@ -91,7 +93,7 @@ impl Node {
         let target = self.lock(&request.target)?;
         self.mounts.remove(&target.0).await?;
         let removed = match rustix::fs::rmdir(&target.0) {
-            // The folder of a worker.
+            // A target that is still busy is the folder that was mounted for a worker's pod.
             Err(Errno::BUSY) => citius_mount::unmount(&target.0).and_then(|()| fs::remove_dir(&target.0)),
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(error.into()),
@@ -99,7 +101,8 @@ impl Node {
         Ok(removed?)
     }
 
-    /// Does not touch the target itself, which may be a mount that waits for a master.
+    /// Reserves a target path for one call. Only its parent is resolved, because the target may be a mount that is
+    /// waiting for a master.
     fn lock(&self, target: &str) -> Result<Target<'_>, Status> {
         let target = Path::new(target);
         let place = target.parent().zip(target.file_name()).filter(|_| target.is_absolute());
@@ -133,7 +136,7 @@ impl Node {
         let (client, permissions) = (self.cluster.client().await?, volume.permissions()?);
         match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
             Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => {
-                // Somebody else may have mounted it.
+                // Somebody else may have mounted the bucket, so this checks that it is not open to every user.
                 let advice = "give it a mode with `citius chmod`, or leave out uri";
                 return match has_mode(client, path).await? {
                     true => Ok(()),
@@ -170,7 +173,7 @@ impl Drop for Target<'_> {
     }
 }
 
-/// The client of a mount waits for much longer.
+/// Limits a call to `CALL_TIMEOUT`, because the client of a mount would wait much longer.
 async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let silent = |_| {
         Status::unavailable(format!(
@@ -184,7 +187,8 @@ async fn has_mode(client: &AsyncClient, path: &str) -> Result<bool, Status> {
     Ok(client.stat(path).await.map_err(to_status)?.attributes.is_some_and(|it| it.mode.is_some()))
 }
 
-/// Reading its extended attributes takes the same right as listing it, and no request to the under-store.
+/// Checks that a path is a directory that the user may list. Reading its extended attributes needs the same right as a
+/// listing, but no request to the under-store.
 async fn check_directory(client: &AsyncClient, path: &str) -> Result<(), Status> {
     if client.stat(path).await.map_err(to_status)?.kind != EntryKind::Directory {
         return Err(Status::failed_precondition("it is a file: name its directory, and the file in subPath"));

@@ -12,11 +12,12 @@ const MODE_DEFAULT: u32 = 0o770;
 /// Marks the attributes that are options of an under-store.
 pub(crate) const OPTION_PREFIX: &str = "option.";
 
-/// Attributes or parameters.
+/// The attributes of a volume, or the parameters of a storage class.
 pub(crate) struct Settings(pub(crate) Pairs);
 
 impl Settings {
-    /// Refuses other keys than these and those of Kubernetes. One that ends with a dot is a prefix.
+    /// Refuses keys that are neither in `known` nor added by Kubernetes. An item of `known` that ends with a dot is a
+    /// prefix.
     pub(crate) fn allow(&self, known: &[&str]) -> Result<(), Status> {
         let is_known = |key: &str| {
             key.contains(".io/") || known.iter().any(|it| key == *it || it.ends_with('.') && key.starts_with(it))
@@ -33,7 +34,8 @@ impl Settings {
         self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// A fact that the kubelet or the provisioner has added. It replaces what a user has written there.
+    /// Returns a value that the kubelet or the provisioner has added. They overwrite any value that a user has given
+    /// for the same key.
     pub(crate) fn of_kubernetes(&self, key: &str) -> Option<&str> {
         self.get(&format!("csi.storage.k8s.io/{key}"))
     }
@@ -43,7 +45,7 @@ impl Settings {
         Some(format!("{}@{}.svc", self.of_kubernetes("serviceAccount.name")?, self.of_kubernetes("pod.namespace")?))
     }
 
-    /// Those of a new volume. By default it is open only to the group of its Kubernetes namespace.
+    /// Returns the permissions of a new volume. By default it is open only to the group of its Kubernetes namespace.
     pub(crate) fn permissions(&self) -> Result<Attributes, Status> {
         let namespace = self.of_kubernetes("pvc/namespace").or(self.of_kubernetes("pod.namespace"));
         let mode = self.get("mode").map_or(Ok(MODE_DEFAULT), |mode| u32::from_str_radix(mode, 8));

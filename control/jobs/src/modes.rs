@@ -1,4 +1,4 @@
-//! The modes of copies. As with cp(1), a new copy of a path that not everybody may read is closed too, and an existing target keeps
+//! The modes of copied files. As with cp(1), a new copy of a private path is private too, and an existing target keeps
 //! its mode.
 
 use crate::share::Entry;
@@ -8,7 +8,8 @@ use citius_wire::{SEARCH, SETGID};
 const READ_BY_ALL: u32 = 0o044;
 const LISTED_BY_ALL: u32 = 0o055;
 
-/// The mode for a copy of a source with this mode; `None` if the default serves. Its owner can always fill the copy.
+/// Returns the mode for a copy of a source with this mode, or `None` if the default will do. The owner can always write
+/// the copy.
 pub fn closed_mode(source: Option<u32>) -> Option<u32> {
     source.filter(|mode| mode & READ_BY_ALL != READ_BY_ALL).map(|mode| mode & 0o750 | 0o600)
 }
@@ -23,7 +24,8 @@ pub fn mode_of_copy(client: &Client, source: Option<u32>, to: &str) -> Result<Op
         Err(error) if error.status() == Status::NotFound => {}
         found => return found.map(|_| None),
     }
-    // The files of superusers take no room in the log. That stays so where their directory keeps the same users out.
+    // A superuser's copy gets no mode if its directory already keeps the same users out, so it takes no room in the
+    // log.
     let must_not_pass = (!mode & READ_BY_ALL) >> 2;
     let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
     let user = client.whoami()?;
@@ -44,8 +46,9 @@ pub fn copy_directory(client: &Client, source: Option<u32>, to: &str) -> Result<
     client.mkdir_with(to, true, &Attributes::of_mode(Some(mode | 0o100 | inherited)))
 }
 
-/// Creates the copy of a directory of the namespace, unless it exists. Nobody else can list it or pass through it who
-/// cannot do both with the source. A superuser's copy of a private directory has the owner and the group of the source.
+/// Creates the copy of a directory of the namespace, unless it exists. Other users can list or enter the copy only if
+/// they can both list and enter the source. A superuser's copy of a private directory has the owner and the group of
+/// the source.
 pub(crate) fn copy_listed_directory(client: &Client, from: &Entry, to: &str) -> Result<(), Error> {
     let mode = from.info.attributes.as_ref().and_then(|attributes| attributes.mode);
     if !from.info.has_acl && mode.is_none_or(|mode| mode & LISTED_BY_ALL == LISTED_BY_ALL) {

@@ -1,8 +1,7 @@
 //! Puts a warning into the record of a load if only a part of its files has stayed in the cache.
 //!
-//! Later blocks displace earlier ones, so only the task that ends last can count. Asking about each file takes as long
-//! as loading a small one, so that task counts only if some task has written into the job's log that blocks have left
-//! the cache.
+//! Later blocks displace earlier ones, so only the last task can measure how much is cached. Asking about a file takes
+//! as long as loading a small one, so that task measures only if some task has reported evictions in the job's log.
 
 use crate::attempt::Attempt;
 use citius_client::{Cached, Error, EvictionMark, Walk};
@@ -17,9 +16,10 @@ pub fn is_shortfall(warning: &str) -> bool {
     warning.starts_with(WARNING_START)
 }
 
-/// Ends a task of a load, which took the mark `before` when it began.
+/// Notes evictions at the end of a load task, and adds the warning if this task is the last. `before` is the eviction
+/// mark from the task's start.
 pub(crate) fn record(attempt: &Attempt, before: Option<EvictionMark>) {
-    // An earlier attempt may have been lost together with the blocks of its worker.
+    // A retry counts as an eviction, because the earlier attempt may have been lost together with its worker's blocks.
     if attempt.task.retries > 0 || attempt.client.has_evicted_since(before) {
         attempt.log(EVICTION_LINE);
     }
@@ -31,7 +31,7 @@ pub(crate) fn record(attempt: &Attempt, before: Option<EvictionMark>) {
 }
 
 fn count_if_last(attempt: &Attempt) -> Result<Option<String>, Error> {
-    // Each task reports before it looks, so at least one sees the results of all.
+    // Each task reports before it reads the job's totals, so at least one task sees the results of all.
     attempt.report();
     let job = attempt.client.job(attempt.id.job, Duration::ZERO)?;
     let is_last = job.is_listed && job.tally.files + job.tally.failed >= job.found_files;

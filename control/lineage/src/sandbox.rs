@@ -1,6 +1,6 @@
-//! The sandbox of a command that no administrator has written. It runs as the worker's user of the operating system, who can read the
-//! cluster's token and every mounted folder. So it sees only the system's programs and its own working directory, and no other process.
-//! If that user is root, it runs as `nobody`.
+//! The sandbox for commands that do not come from an administrator. A command runs as the worker's system user, who can
+//! read the cluster's token and every mounted folder. So the sandbox shows only the system's programs and the working
+//! directory, and no other process. If the worker runs as root, the command runs as `nobody`.
 
 use crate::launch::words;
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Bubblewrap. It keeps the worker's network, because the command needs the cluster.
+/// The start of the bubblewrap command line. The network is not isolated, because the command needs the cluster.
 const ISOLATION: [&str; 21] = [
     "bwrap",
     "--die-with-parent",
@@ -51,8 +51,8 @@ const SETTINGS: [&str; 12] = [
     "resolv.conf",
 ];
 
-/// The words that run a following program in the sandbox. `programs` are further directories that it can read, but for the `private`
-/// paths in them.
+/// Returns the command-line prefix that runs a program in the sandbox. `programs` are further directories that it can
+/// read, except for the `private` paths in them.
 pub(crate) fn sandbox_words(
     programs: impl Iterator<Item = PathBuf>,
     private: &[PathBuf],
@@ -70,7 +70,7 @@ pub(crate) fn sandbox_words(
     }
     let private: Vec<_> = private.iter().filter_map(|path| real_path(path)).collect();
     let (directories, files): (Vec<_>, Vec<_>) = private.into_iter().partition(|path| path.is_dir());
-    // Links can show one directory under several names.
+    // Paths are compared by their real names, because links can show one directory under several names.
     let visible = visible.into_iter().filter_map(|shown| Some((shown.canonicalize().ok()?, shown)));
     let visible: Vec<_> = visible.filter(|(real, _)| !is_version_of(&files, real)).collect();
     let names_of = |path: &Path| {
@@ -85,7 +85,8 @@ pub(crate) fn sandbox_words(
     directories.iter().flat_map(|path| names_of(path)).for_each(|shown| all.add("--tmpfs", &[&shown]));
     all.bind("--bind", folder);
     all.add("--chdir", &[folder]);
-    // A user namespace would only rename root, who would still own the files of root. The change of user drops both capabilities.
+    // Root switches to `nobody` with setpriv, which also drops the two added capabilities. A user namespace would only
+    // rename root, who would still own root's files.
     let as_nobody = format!(
         "--cap-add CAP_SETUID --cap-add CAP_SETGID -- setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups --inh-caps=-all --"
     );
@@ -100,7 +101,7 @@ pub(crate) fn hand_over(folder: &Path) -> io::Result<()> {
     }
     let give = |path: &Path| std::os::unix::fs::lchown(path, Some(NOBODY), None);
     fs::read_dir(folder)?.try_for_each(|entry| give(&entry?.path()))?;
-    // Bubblewrap enters it with the rights of the group.
+    // The group keeps access, because bubblewrap enters the folder with the group's rights.
     fs::set_permissions(folder, fs::Permissions::from_mode(0o750))?;
     give(folder)
 }
@@ -114,15 +115,17 @@ impl Options {
     }
 
     fn bind(&mut self, option: &str, path: &Path) {
-        // The directories that a mount makes by itself are closed to other users.
+        // The parent is created explicitly, because directories that bubblewrap creates implicitly are closed to other
+        // users.
         path.parent().into_iter().for_each(|parent| self.add("--dir", &[parent]));
         self.add(option, &[path, path]);
     }
 
-    /// Shows only the other entries that a directory has now. A mount over a file would end when that is rotated or renewed.
+    /// Hides `files` by covering their directory with a tmpfs and binding its other entries into that. A mount over the
+    /// file itself would vanish when the file is rotated or replaced.
     fn show_without(&mut self, files: &[PathBuf], real: &Path, shown: &Path) {
         self.add("--tmpfs", &[shown]);
-        // The new directory is open to all, which must not open one that `nobody` cannot enter.
+        // The tmpfs is open to all, so it stays empty if `nobody` could not enter the real directory.
         if is_root() && !real.metadata().is_ok_and(|it| it.permissions().mode() & 0o001 != 0) {
             return;
         }
@@ -140,7 +143,8 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// A path without links. A file is missing for a moment while it is rotated.
+/// Resolves the links in a path. The file itself need not exist, because it is missing for a moment while it is
+/// rotated.
 fn real_path(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
     path.canonicalize().ok().or_else(|| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)))

@@ -24,13 +24,13 @@ use crate::{failure, home};
 
 /// How long a former master has to show that it runs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes of a backup in one call of an under-store.
+/// How many bytes of a backup are read or written in one call to an under-store.
 const PIECE_BYTES: u64 = 8 << 20;
 
 /// A state from which a master can continue.
 pub struct RecoveredState {
     machine: StateMachine,
-    /// The part of the old log that it covers.
+    /// The part of the old log that this state covers.
     pub coverage: Coverage,
     /// The work in progress that is not continued.
     pub abandoned: Abandoned,
@@ -40,7 +40,7 @@ impl RecoveredState {
     /// Reads a backup. Blocks.
     ///
     /// # Errors
-    /// `Corrupt` if it is damaged, or no backup.
+    /// `Corrupt` if the file is damaged or is not a backup.
     pub fn from_backup(backup: &mut File) -> Result<Self, Failure> {
         let (machine, coverage) = offline::import(backup, StateMachine::default()).map_err(|it| unusable(&it))?;
         Self::new(machine, coverage)
@@ -71,7 +71,7 @@ impl RecoveredState {
         Ok(Self { machine, coverage, abandoned })
     }
 
-    /// The time of its last change, in milliseconds since 1970.
+    /// The time of the state's last change, in milliseconds since 1970.
     pub fn last_change_ms(&self) -> u64 {
         self.machine.state.time_of_day_ms(self.coverage.time_ms)
     }
@@ -92,7 +92,8 @@ impl RecoveredState {
     /// `FileBusy`.
     pub async fn check_old_masters_are_down(&self) -> Result<(), Failure> {
         let running = self.coverage.members.iter().map(|(_, address)| async move {
-            // Any master refuses this token, in words that no other server uses.
+            // A master is recognized by how it refuses an invalid token: no other server answers with
+            // `Unauthenticated`.
             let answer = tokio::time::timeout(
                 ANSWER_TIMEOUT,
                 transport::connect(address, &Token([0; 32]), citius_wire::Target::Master),
@@ -120,7 +121,8 @@ impl RecoveredState {
         let next = home.join(format!("raft-until-{}", now_ms()));
         home::check_format(&next).map_err(failed)?;
         offline::bootstrap(&next, &mut self.machine, &self.coverage).map_err(failed)?;
-        // Without this file, a call from an old master would be the sign of a lost home.
+        // The listen file is carried over. Without it, the new master would take a call from an old master as a sign
+        // that its home was lost.
         let listen = home::read(&current.join(home::LISTEN_FILE)).map_err(failed)?;
         home::write(&next.join(home::LISTEN_FILE), &listen.unwrap_or_default()).map_err(failed)?;
         if let Some(uri) = home::read(&current.join(home::HOME_ROOT_FILE)).map_err(failed)? {
@@ -147,7 +149,7 @@ pub fn verify_backup(backup: &mut File) -> Result<Coverage, Failure> {
     offline::verify(backup).map_err(|error| unusable(&error))
 }
 
-/// A file in an under-store that is used without a cluster.
+/// A backup file in an under-store, which is accessed directly and without a running cluster.
 pub struct BackupObject {
     store: std::sync::Arc<dyn UnderStore>,
     name: StorePath,
@@ -157,7 +159,7 @@ impl BackupObject {
     /// Opens the folder that holds the file with this URI.
     ///
     /// # Errors
-    /// Those of mounting the folder.
+    /// Fails if the URI names no file or its folder cannot be opened.
     pub async fn open(under_stores: Registry, uri: &str, options: &[(String, Secret)]) -> Result<Self, Failure> {
         let parts = uri.rsplit_once('/').filter(|(folder, name)| !folder.ends_with('/') && !name.is_empty());
         let (folder, name) = parts.ok_or_else(|| {
@@ -170,7 +172,7 @@ impl BackupObject {
     /// Replaces the file, in one step, with the content of `backup` from its current position on.
     ///
     /// # Errors
-    /// Those of the under-store.
+    /// Fails if the backup cannot be read or the under-store refuses the upload.
     pub async fn upload(&self, backup: &mut File) -> Result<(), Failure> {
         let refused = |error: citius_understore::Error| error.to_failure("writing", self.name.as_str());
         let mut id = [0; 16];
@@ -188,7 +190,7 @@ impl BackupObject {
         };
         let published = published.await;
         if published.is_err() {
-            // The first error says more.
+            // A failure to clean up is ignored, because the upload's error is more useful.
             drop(staged.abandon().await);
         }
         published
@@ -197,7 +199,7 @@ impl BackupObject {
     /// Copies the file into an empty local one.
     ///
     /// # Errors
-    /// Those of the under-store.
+    /// Fails if the under-store cannot be read or the local file cannot be written.
     pub async fn download(&self, to: &File) -> Result<(), Failure> {
         let refused = |error: citius_understore::Error| error.to_failure("reading", self.name.as_str());
         let stat = self.store.stat(&self.name).await.map_err(refused)?;

@@ -31,7 +31,7 @@ pub(crate) fn folder_of_store(store: &dyn UnderStore) -> Option<PathBuf> {
 /// through a mount, `mount` is its folder: a mount follows no link that leaves it or leads back to a parent.
 pub fn is_copy_into_source(from: &Path, to: &Path, mount: Option<&Path>) -> bool {
     let around_target = ids_around(to);
-    // A source that only workers have is not in its folder yet.
+    // The source may be unpersisted and so missing from its folder. Then only the paths can be compared.
     let Some(source) = id_of(from) else { return real_path(to).starts_with(real_path(from)) };
     if around_target.contains(&source) {
         return true;
@@ -76,7 +76,8 @@ fn id_of(path: &Path) -> Option<FileId> {
     fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
-/// The ids of a path, as far as it exists, and of the directories that really contain it.
+/// Returns the ids of a path and its ancestors after resolving symbolic links. Components that do not exist are
+/// skipped.
 fn ids_around(path: &Path) -> Vec<FileId> {
     real_path(path).ancestors().filter_map(id_of).collect()
 }
@@ -85,7 +86,7 @@ fn ids_around(path: &Path) -> Vec<FileId> {
 pub fn real_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolve = |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));
-    // An empty rest leaves a slash at the end, which a file must not have.
+    // Collecting the components removes the trailing slash that joining an empty path leaves.
     path.ancestors().find_map(resolve).unwrap_or(path).components().collect()
 }
 

@@ -20,7 +20,7 @@ use crate::{Error, MasterConfig, home, rpc};
 pub use crate::rpc::Stream;
 pub use crate::state_machine::{Interceptor, StateMachine};
 
-/// See the module. Its background tasks stop when it is dropped.
+/// A master that runs on disks and connections which its caller provides. Its background tasks stop when it is dropped.
 pub struct HostedMaster {
     shared: Arc<rpc::Shared>,
     hello_slots: HandshakeLimiter<oneshot::Sender<()>>,
@@ -56,7 +56,7 @@ impl HostedMaster {
         Box::pin(async move { rpc::serve(stream, &shared, hello_slot).await })
     }
 
-    /// The number of requests that it has received while it led.
+    /// The number of requests that this master has received as the leader.
     pub fn requests(&self) -> u64 {
         self.shared.counters.totals().requests
     }

@@ -28,13 +28,14 @@ pub(crate) struct Service {
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) masters: Arc<Masters>,
     pub(crate) cluster: Arc<Cluster>,
-    /// The same parts once more, for the scratch directories. That service has no further one.
+    /// A second service, for the scratch directories. In that service itself, this is `None`.
     pub(crate) scratch: Option<Arc<Self>>,
 }
 
 impl Service {
     pub(crate) fn new(leader: Leader, addresses: Addresses) -> Arc<Self> {
-        // The root of a scratch directory belongs to one service, and the entries that change its time to the other.
+        // Both services share the directory times, because the root of a scratch directory belongs to one and its
+        // entries to the other.
         let times = Arc::default();
         let scratch = Self::assemble(leader.for_scratch(), addresses.clone(), &times, None);
         Self::assemble(leader, addresses, &times, Some(scratch))

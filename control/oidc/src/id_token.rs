@@ -1,7 +1,8 @@
 //! A signed JSON Web Token (RFC 7515 and 7519), checked as OpenID Connect Core 3.1.3.7 asks.
 //!
-//! Invariant: only a public key that the provider has published can sign. A token cannot bring a key, or choose no or a symmetric algorithm.
-//! The cryptography is ring's, as everywhere in Citius; the crate jsonwebtoken would bring a second such library.
+//! Invariant: only a public key that the provider has published can sign. A token cannot supply its own key, nor choose
+//! the algorithm `none` or a symmetric one. The cryptography is ring's, as everywhere in Citius; the crate jsonwebtoken
+//! would bring a second such library.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -35,7 +36,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// A user who must exist, and keeps all groups.
+    /// Creates the subject for a user who must already exist, and whose groups are not changed.
     pub fn new(user: String, lifetime: Duration) -> Self {
         Self { user, lifetime, role_if_new: None, groups: None }
     }
@@ -55,7 +56,7 @@ impl<'a> IdToken<'a> {
             && (named == audience || named.as_array().is_some_and(|all| all.iter().any(|it| it == audience)))
     }
 
-    /// `key` is a JSON Web Key (RFC 7517).
+    /// Whether the token has a valid signature by `key`, which is a JSON Web Key (RFC 7517).
     pub(crate) fn is_signed_by(&self, key: &Value) -> bool {
         let fits =
             |field: &str| key[field].is_null() || self.header[field].is_null() || key[field] == self.header[field];
@@ -66,7 +67,7 @@ impl<'a> IdToken<'a> {
     fn verify(&self, key: &Value) -> Option<()> {
         let (part, message) = (|name: &str| bytes(key[name].as_str()?), self.signed.as_bytes());
         let rsa = |algorithm| {
-            // Some providers write the modulus as a signed number.
+            // Leading zeros are stripped, because some providers write the modulus as a signed number.
             let n = part("n")?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>();
             RsaPublicKeyComponents { n, e: part("e")? }.verify(algorithm, message, &self.signature).ok()
         };
@@ -93,7 +94,7 @@ impl<'a> IdToken<'a> {
         if !self.claims["nbf"].is_null() && from_now("nbf").is_none_or(|seconds| seconds > SKEW_SECONDS_MAX) {
             return Err("the ID token is not valid yet");
         }
-        // Amazon Cognito sends a string.
+        // Amazon Cognito sends `email_verified` as a string instead of a boolean.
         if claim == "email" && self.claims["email_verified"] != true && self.claims["email_verified"] != "true" {
             return Err("the provider has not verified the email address");
         }

@@ -29,28 +29,29 @@ pub struct Provider {
     issuer: String,
     audience: String,
     claim: String,
-    /// Appended to the names of its users and groups, so that it cannot speak for those of another provider.
+    /// A suffix for the names of this provider's users and groups, so that it cannot impersonate those of another
+    /// provider.
     suffix: String,
     role_of_new_users: Option<UserRole>,
     groups_claim: Option<String>,
     ca_file: Option<String>,
-    /// Kubernetes shows its keys only to its own accounts.
+    /// A file with the token for fetching the keys, because Kubernetes shows its keys only to its own accounts.
     token_file: Option<String>,
     cache: Arc<KeyCache>,
 }
 
 #[derive(Debug, Default)]
 struct KeyCache {
-    /// With the time of their request.
+    /// The provider's keys, with the time at which they were requested.
     keys: RwLock<Option<(Instant, Vec<Value>)>>,
-    /// The end of the last attempt. Held during the next.
+    /// When the last fetch ended. The lock is held during a fetch.
     fetching: Mutex<Option<Instant>>,
 }
 
 /// Why a token is not accepted.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The reason is for administrators, and quotes nothing from the token.
+    /// The token is invalid. The reason is meant for administrators, and quotes nothing from the token.
     Invalid(&'static str),
     /// The keys of its provider cannot be fetched.
     NoKeys,
@@ -85,7 +86,7 @@ impl Provider {
         is_signed.then_some(()).ok_or(Refusal::Invalid("no key of the provider has signed the ID token"))
     }
 
-    /// Callers that wait together share one attempt.
+    /// Fetches the provider's keys again. Concurrent callers share one fetch.
     async fn refresh_keys(&self) {
         let asked = Instant::now();
         let mut ended = self.cache.fetching.lock().await;
@@ -93,7 +94,7 @@ impl Provider {
             return;
         }
         tokio::time::sleep_until(ended.map_or(asked, |at| at + FETCH_INTERVAL)).await;
-        // The attempt counts even if it is cancelled.
+        // The time is recorded before the fetch too, so that a cancelled fetch counts towards the rate limit.
         *ended = Some(Instant::now());
         match self.fetch_keys().await {
             Ok(keys) => *self.cache.keys.write().await = Some((asked, keys)),
@@ -165,13 +166,14 @@ impl FromStr for Provider {
     }
 }
 
-/// Only an administrator makes superusers.
+/// Parses the role for automatically created users. It must be below superuser, which only an administrator may grant.
 fn role_of_new_users(name: &str) -> Result<UserRole, String> {
     let role = UserRole::ALL.into_iter().find(|role| role.name() == name && *role < UserRole::Superuser);
     role.ok_or_else(|| "create-users takes the role of new users: monitor, reader or writer".to_owned())
 }
 
-/// Keys that cross a network without TLS could be replaced on the way.
+/// Parses a URL that must use HTTPS unless it is on loopback, because keys that cross a network without TLS could be
+/// replaced.
 fn checked_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text).ok().filter(|url| url.scheme() == "https" || url.scheme() == "http" && is_loopback(url));
     url.ok_or_else(|| format!("{text} is no URL that begins with https://"))

@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// Ticks of the election that a follower has for an entry. They stretch when the leader's machine stalls.
+/// How many election ticks a follower may take to get an entry before it counts as lagging. Ticks stretch when the
+/// leader's machine stalls.
 const LAG_TICKS: usize = 50;
-/// How long a report of another member counts. Reports are repeated with each tick.
+/// How long a report of another member stays valid. Reports are repeated with each tick.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// Tracks which followers lag behind the leader's log.
 #[derive(Default)]
 pub(crate) struct Lag {
     /// On the leader, the length of its log at each of the latest ticks.
@@ -24,7 +25,7 @@ pub(crate) struct Lag {
 }
 
 impl Lag {
-    /// Takes the length of the log if this member leads.
+    /// Advances by one tick. `leader_next_index` is the length of the log if this member is the leader.
     pub(crate) fn tick(&mut self, leader_next_index: Option<u64>, now: Instant) {
         self.stopped.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
         let Some(next_index) = leader_next_index else { return self.lengths.clear() };
@@ -40,7 +41,7 @@ impl Lag {
         if self.lengths.len() == LAG_TICKS { self.lengths[0] } else { 0 }
     }
 
-    /// `member` has answered a heartbeat, with the error that has stopped its log if there is one.
+    /// Records that `member` has answered a heartbeat, with the error that has stopped its log if there is one.
     pub(crate) fn on_answer(&mut self, member: u64, log_error: Option<String>, now: Instant) {
         match log_error {
             Some(why) => self.stopped.insert(member, (why, now)),
@@ -52,12 +53,13 @@ impl Lag {
         self.stopped.get(&member).map(|(why, _)| why.clone())
     }
 
-    /// The leader says that this member lags. All entries before `due_next_index` are committed.
+    /// Records the leader's notice that this member lags. All entries before `due_next_index` are committed.
     pub(crate) fn on_notice(&mut self, due_next_index: u64, now: Instant) {
         self.notice = Some((due_next_index, now));
     }
 
-    /// Whether this member lags. It still does after a change of the leader, who needs some time to find out.
+    /// Whether this member lags. A notice survives a change of leader, because the new leader needs some time to detect
+    /// the lag.
     pub(crate) fn is_lagging(&self, applied_next_index: u64, now: Instant) -> bool {
         self.notice.is_some_and(|(due, at)| applied_next_index < due || now < at + REPORT_LIFETIME)
     }

@@ -23,7 +23,7 @@ use super::stores::Stores;
 use super::types::{Membership, StoredMembership};
 use super::{Result, runtime};
 
-/// More entries than the old log can have got after the state was saved.
+/// How far the new log's index jumps ahead. It is more than the old log can have grown since the state was saved.
 const INDEX_GAP: u64 = 1_000_000_000_000;
 
 /// The part of a log that a state covers.
@@ -56,7 +56,8 @@ pub fn replay<M: Machine>(dir: &Path, mut machine: M) -> Result<(M, Coverage)> {
     loop {
         let next = index_after(applied.header.last);
         let record = log.read(next..next + 1).map_err(Error::io("read the log in", dir))?.pop();
-        // An entry of an earlier term is left from a log that the snapshot has replaced.
+        // The replay stops at an entry of an earlier term, which is left over from a log that the snapshot has
+        // replaced.
         let Some(record) = record.filter(|record| Some(record.id) > applied.header.last) else { break };
         entry_of(&record).and_then(|entry| applied.apply(&entry)).map_err(Error::io("apply the log in", dir))?;
     }
@@ -77,10 +78,10 @@ pub fn import<M: Machine>(file: &mut std::fs::File, mut machine: M) -> io::Resul
 /// Creates a log in `dir`, which must have none, with the state of `machine` and one member.
 pub fn bootstrap(dir: &Path, machine: &mut impl Machine, old: &Coverage) -> Result<()> {
     let Stores { id, log, snapshots, .. } = Stores::open(dir, &Config { is_joining: true, ..Config::default() })?;
-    // The clock keeps two recoveries from the same state apart.
+    // The term comes from the clock, so that two recoveries from the same state get different terms.
     let term = runtime::wall_time().as_secs().max(old.last.term + 1);
     let last = EntryId { term, index: old.last.index + INDEX_GAP };
-    // The only voter records its address when it starts.
+    // The address is left empty, because the only voter records it when it starts.
     let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, BasicNode::new(""))]));
     let members = StoredMembership::new(Some(last.into()), members.expect("the voter is a member"));
     let header = SnapshotHeader { last: Some(last), members, time_ms: old.time_ms };

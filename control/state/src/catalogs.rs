@@ -1,5 +1,5 @@
-//! The records that under-stores with revisions keep in the log, such as the commit of a branch. Only the store knows
-//! their meaning, and which of them it can drop. They end with their mount.
+//! Catalogs: key-value records that an under-store with revisions keeps in the log, such as the commit of a branch.
+//! Only the store knows what its records mean and which it can drop. A catalog is deleted with its mount.
 
 use crate::State;
 use crate::command::Reply;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 /// The [format](crate::LOG_FORMAT) of the log that has catalogs.
 pub const CATALOG_FORMAT: u32 = 5;
-/// The keys and values of one mount. That is enough for about 150,000 files of the Hugging Face Hub.
+/// Limit for the total size of the keys and values in one mount's catalog. That is enough for about 150,000 files of
+/// the Hugging Face Hub.
 const CATALOG_BYTES_MAX: usize = if cfg!(test) { 1016 } else { 64 << 20 };
 
 /// A change of the catalog of a mount.
@@ -19,7 +20,7 @@ const CATALOG_BYTES_MAX: usize = if cfg!(test) { 1016 } else { 64 << 20 };
 pub struct CatalogChange {
     /// The mount.
     pub mount: MountId,
-    /// The beginnings of the keys that are removed first.
+    /// Key prefixes. The records that match are removed before `added` is applied.
     pub removed: Vec<String>,
     /// New records. A key that is taken keeps its value.
     pub added: Vec<(String, Vec<u8>)>,
@@ -32,7 +33,7 @@ pub struct Catalog {
     bytes: usize,
 }
 
-/// A snapshot shares each catalog until its next change.
+/// The catalogs of all mounts. Each is copied on write, so a snapshot can share it.
 #[derive(Clone, Default)]
 pub(crate) struct Catalogs(BTreeMap<MountId, Arc<Catalog>>);
 

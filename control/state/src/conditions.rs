@@ -1,8 +1,9 @@
-//! The conditions under which unpersisted files reach their under-store, and the conflicts when one does not hold.
+//! The preconditions for writing unpersisted files to their under-store, and the conflicts that arise when a
+//! precondition fails.
 //!
-//! An unpersisted file may replace only the version that it took the place of when it was created or renamed. If it took
-//! the place of another unpersisted file, it inherits the condition of that file. Whatever else the under-store has at
-//! the path belongs to another program. The file then gets another name in its directory, and the conflict is recorded
+//! An unpersisted file may replace only the version that was at its path when it was created or renamed. If it took the
+//! place of another unpersisted file, it inherits the condition of that file. Whatever else the under-store has at the
+//! path belongs to another program. The file then gets another name in its directory, and the conflict is recorded
 //! until a user renames or deletes it.
 //!
 //! No other command is accepted or refused because of a condition, so a log from before conditions replays as it did.
@@ -21,7 +22,7 @@ const CONFLICTS_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
 /// The version that the under-store must have at the path of an unpersisted file when it is persisted.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum PersistCondition {
-    /// Nothing.
+    /// The path must not exist in the under-store.
     Absent,
     /// The version with this token.
     Version(Vec<u8>),
@@ -30,12 +31,12 @@ pub enum PersistCondition {
 }
 
 impl PersistCondition {
-    /// The condition of a file that replaces this version, or none.
+    /// Returns the condition of a file that replaces the version with `token`, or of a new file if `token` is `None`.
     pub(super) fn replacing(token: Option<&[u8]>) -> Self {
         token.map_or(Self::Absent, |token| Self::Version(token.to_vec()))
     }
 
-    /// Whether the file may replace, or take with it, the version with this token.
+    /// Whether the stored version with this token may be overwritten by the file, or deleted together with it.
     pub fn allows(&self, token: &[u8]) -> bool {
         match self {
             Self::Absent => false,
@@ -76,7 +77,7 @@ pub struct Conflict {
 }
 
 impl State {
-    /// The table leaves out `Absent`, which nearly all files have.
+    /// Stores the condition of a file. `Absent` is left out of the table, because nearly all files have it.
     pub(super) fn put_condition(&mut self, file: FileKey, condition: PersistCondition) {
         match condition {
             PersistCondition::Absent => self.conditions.remove(&file),
@@ -94,7 +95,8 @@ impl State {
         Some(self.persist_condition(self.file_at(path)?.key))
     }
 
-    /// The complete files at and below a path that hide a version in the under-store, with their paths.
+    /// Returns the unpersisted files at and below a path that will overwrite a version in the under-store, with their
+    /// paths.
     pub fn files_hiding_versions(&self, path: &NamespacePath) -> Vec<(FileKey, NamespacePath)> {
         if self.conditions.is_empty() {
             return Vec::new();
@@ -128,7 +130,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Finds a complete file, unless the version at its path may be the file itself.
+    /// Finds a complete file. Fails while it is being persisted, because the under-store may already have it then.
     fn find_unpublished(&self, key: FileKey) -> Result<WrittenFile, Failure> {
         let replaced = || Failure::new(Status::Unavailable, format!("file {key} has just been replaced: try again"));
         let file = self.file(key).filter(WrittenFile::is_complete).ok_or_else(replaced)?;
@@ -139,7 +141,7 @@ impl State {
     fn set_condition(&mut self, key: FileKey, token: Option<&[u8]>, effects: &mut Vec<Effect>) -> Result<(), Failure> {
         check_token(token.unwrap_or_default())?;
         let file = self.find_unpublished(key)?;
-        // Its worker has the old condition.
+        // A worker that is persisting the file still uses the old condition, so its attempt is cancelled.
         self.cancel_attempt(key, effects);
         self.put_condition(key, PersistCondition::replacing(token));
         if let Some(writer) = self.namespace.links(file.inode).writer {
@@ -176,7 +178,7 @@ impl State {
         let slot = self.files.complete(slot, WrittenFile { inode, ..file });
         self.namespace.relink(inode, |links| links.file = Some(slot));
         self.namespace.relink(file.inode, |links| links.file = None);
-        // The content keeps its permissions, and so does the name.
+        // The attributes are copied rather than moved, so the renamed file and its old path both keep the permissions.
         let attributes = self.entry_at(&from).and_then(|entry| entry.attributes.clone());
         let attributes = attributes.filter(|_| self.has_room_for_attributes());
         self.entries.change(file.mount, self.store_path(file.mount, &to), |entry| {
@@ -187,7 +189,7 @@ impl State {
         Ok(())
     }
 
-    /// Follows a rename that has succeeded. The files of the state must still have their old names.
+    /// Gives a renamed file the condition of its target path. Call this before the file is moved in the namespace.
     pub(super) fn rename_conditions(&mut self, intent: &Intent, from: &NamespacePath, to: &NamespacePath) {
         if let Some(file) = self.file_at(from) {
             let stored = || PersistCondition::replacing(intent.versions.target.as_deref());

@@ -7,11 +7,12 @@
 //!  or a second host joins                into their journals, or verify those they have        current epoch, and is pending
 //! ```
 //!
-//! A restarted holder counts only after that, because its crash may have taken blocks that no journal had yet. A file is
-//! copied only if that spreads it better: otherwise the state would forget a stopped holder, and gain nothing.
+//! A restarted holder counts as a copy only after this verification, because its crash may have lost blocks that were
+//! not yet in a journal. A file is copied only if it ends up on more workers or hosts. Otherwise the state would forget
+//! a stopped holder and gain nothing.
 //!
-//! Every `must-cache` file with a block on a draining worker is in the backlog. So it is saved by the copy or by its
-//! under-store, whichever comes first.
+//! Every `must-cache` file with a block on a draining worker is added to the backlog. The file is safe once it is
+//! copied to another worker or persisted, whichever comes first.
 
 use super::State;
 use super::command::{Effect, Reply};
@@ -47,14 +48,15 @@ pub struct CopyTarget {
     pub workers: Vec<WorkerIncarnation>,
 }
 
-/// The dependence of a file of the backlog on its workers.
+/// Describes which workers an unpersisted file depends on, and whether it needs more copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exposure {
-    /// The workers with a block that no other worker of the ring has; also draining ones while there is a `target`.
+    /// The workers that hold a block which no other worker of the ring has. While there is a `target`, this includes
+    /// the draining holders.
     pub needed: BTreeSet<WorkerId>,
-    /// The least number of running holders among the blocks of a pending file that is not lost.
+    /// For a pending file that is not lost, the lowest number of running workers that hold any one of its blocks.
     pub running_copies: Option<usize>,
-    /// The copies that it should get.
+    /// Where the file should be copied, if it needs new copies.
     pub target: Option<CopyTarget>,
 }
 
@@ -82,7 +84,7 @@ impl Spread {
 #[derive(Clone, Copy)]
 struct Holder<'a> {
     member: &'a Member,
-    /// `None` if the worker was removed.
+    /// The worker's current record, or `None` if the worker was removed.
     now: Option<&'a Worker>,
     is_draining: bool,
 }
@@ -96,7 +98,8 @@ impl Holder<'_> {
         self.now.is_some_and(|now| now.member.incarnation == self.member.incarnation)
     }
 
-    /// Whether its copy counts as long as it runs. A worker that was taken for dead may return as the same incarnation.
+    /// Whether this holder's copy is usable whenever the worker is running. A worker that was taken for dead may return
+    /// as the same incarnation.
     fn can_serve(self) -> bool {
         self.is_same_incarnation() && !self.is_draining
     }
@@ -116,7 +119,8 @@ impl State {
         })
     }
 
-    /// The workers that persist files: those of the ring, or the draining ones if the ring is empty. Allocates then.
+    /// Returns the workers that persist files: the current ring or, if that is empty, a newly allocated ring of the
+    /// draining workers.
     pub fn persisting_ring(&self) -> Arc<Ring> {
         if !self.ring().members.is_empty() {
             return Arc::clone(self.ring());
@@ -131,7 +135,7 @@ impl State {
         self.holders(file, index).filter(survives).filter_map(|holder| holder.now)
     }
 
-    /// Whether files on the ring of an epoch may lack a copy that this cluster could give them.
+    /// Whether files that were placed in this epoch may have fewer copies than the cluster could give them now.
     pub fn is_ring_degraded(&self, epoch: Epoch) -> bool {
         let Some(ring) = self.ring_of(epoch) else { return false };
         let spread = Spread::of(&ring.members);
@@ -140,12 +144,12 @@ impl State {
             || spread == Spread::OneWorker && self.workers().nth(1).is_some()
     }
 
-    /// Whether any file is on such a ring.
+    /// Whether any file is placed on a ring for which `is_ring_degraded` is true.
     pub fn has_degraded_ring(&self) -> bool {
         self.workers.rings().any(|(ring, files)| files > 0 && self.is_ring_degraded(ring.epoch))
     }
 
-    /// The dependence of a complete file on its workers. Places each of its blocks, and allocates.
+    /// Works out which workers a complete file depends on. This computes the placement of every block, and allocates.
     pub fn exposure(&self, file: WrittenFile) -> Exposure {
         let all_holders = || (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(file, index));
         if self.is_lost(file) {
@@ -180,7 +184,8 @@ impl State {
         Exposure { needed, running_copies: is_pending(file).then_some(running), target }
     }
 
-    /// If all workers drain, they write the blocks of a `must-cache` file to their own journals.
+    /// Chooses the workers that should copy a file. If all workers are draining, the present holders write the blocks
+    /// to their own journals instead.
     fn copy_target(&self, file: WrittenFile) -> Option<CopyTarget> {
         let is_in_place = self.ring().members.is_empty();
         let epoch = if is_in_place { file.epoch } else { self.ring().epoch };
@@ -188,7 +193,7 @@ impl State {
         let mut workers = Vec::new();
         for holder in (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(copied, index)) {
             if is_in_place && holder.can_serve() {
-                // It is down, and would count as a copy if it returned.
+                // This holder is down and cannot journal its blocks, but it would count as a copy if it returned.
                 return None;
             }
             let worker = WorkerIncarnation { worker: holder.member.worker, incarnation: holder.member.incarnation };
@@ -260,8 +265,8 @@ impl State {
         }
     }
 
-    /// Adds a file to the backlog. A `must-cache` success marker takes the files of its directory along, whichever workers
-    /// hold them: it must not reach the under-store without them.
+    /// Adds a file to the backlog. For a `must-cache` success marker, this also adds all files below its directory,
+    /// because the marker must not reach the under-store without them.
     pub(super) fn add_to_backlog(&mut self, file: WrittenFile, since_ms: u64) {
         let directory = (!is_pending(file) && self.is_marker(file)).then(|| self.path_of(file).parent()).flatten();
         let marked = directory.iter().flat_map(|directory| self.files_below(directory));
@@ -271,7 +276,8 @@ impl State {
         self.backlog.add(file, since_ms);
     }
 
-    /// Ignores a copy that is no longer of use.
+    /// Records that a file was copied to the ring of `epoch`. Does nothing if the file has left the backlog or that
+    /// ring is outdated.
     fn copied(&mut self, key: FileKey, epoch: Epoch) {
         let Some(slot) = self.files.find(key).filter(|_| self.backlog.get(key).is_some()) else { return };
         let file = self.files.get(slot);

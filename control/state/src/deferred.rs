@@ -1,4 +1,4 @@
-//! Deferred changes: a mkdir or a delete that was acknowledged, and that its bucket gets later.
+//! Deferred changes: a mkdir or a delete that is acknowledged once it is logged, and applied to the bucket later.
 //!
 //! ```text
 //!  Begin ──▶ deferred ────CatchUp────▶ catching up ──IntentDone──▶ gone from the log
@@ -9,13 +9,14 @@
 //!
 //! For the rest of the state, a deferred change is an intent that has succeeded at once. The bucket catches up by an
 //! ordinary intent, so a request that arrives late does no more harm than any other. A change that needs the bucket
-//! itself is refused until that has caught up around its paths, and its client retries.
+//! itself is refused until the deferred changes around its paths have reached the bucket, and its client retries.
 //!
 //! Invariants:
 //! - Nothing below a deferred directory is sent to the bucket. So the log knows all of its entries, and can rename it.
-//! - Nothing is below a removal but other removals. At that of a file, an `async-through` file may be written, which
-//!   then replaces the removed version.
-//! - No removal is of a private path: its rights leave the log at once, and must not leave the bucket before it does.
+//! - Only other removals can be below a deferred removal. An `async-through` file may be written at the path of a
+//!   removed file, and then replaces the removed version.
+//! - The removal of a private path is never deferred. Its permissions would leave the log at once, while the bucket
+//!   still had the object that they protect.
 
 use crate::State;
 use crate::command::{Action, Effect, PriorVersions, Reply};
@@ -32,12 +33,12 @@ use std::iter::successors;
 
 /// The [format](crate::LOG_FORMAT) of the log that has these commands.
 const DEFERRED_FORMAT: u32 = 3;
-/// Further changes wait for their bucket.
+/// Limit for deferred changes. Beyond it, a change is acknowledged only after the bucket has applied it.
 const DEFERRED_MAX: usize = if cfg!(test) { 8 } else { 1 << 14 };
-/// A change that its bucket has not taken for this long no longer keeps its mount from being removed.
+/// A deferred change blocks an unmount only until it is this old.
 const KEEPS_MOUNT_MS: u64 = 60_000;
 
-/// A change that the bucket lacks at a path.
+/// The operation that a deferred change has yet to apply to the bucket.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum Lack {
     /// A new directory.
@@ -53,23 +54,24 @@ pub enum Lack {
 pub struct Deferred {
     /// The mount of its path.
     pub mount: MountId,
-    /// The work that is left.
+    /// The operation that the bucket has yet to apply.
     pub lack: Lack,
-    /// When it was acknowledged.
+    /// When the change was acknowledged.
     pub since_ms: u64,
 }
 
 /// A command for deferred changes. The proposer holds the locks on its paths.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum DeferredChange {
-    /// Changes names in the log only, with the fields of [`Change::IntentBegin`](crate::Change::IntentBegin).
+    /// Makes a change in the log without waiting for the bucket. The fields are those of
+    /// [`Change::IntentBegin`](crate::Change::IntentBegin).
     Begin(MountId, Action, PriorVersions),
-    /// Begins the intent that gives the bucket the change at a path, and returns [`Reply::Intent`]. It is refused if a
-    /// new file has just taken the change over: a close takes no lock.
+    /// Begins the intent that applies the deferred change at this path to the bucket, and returns [`Reply::Intent`]. It
+    /// is refused if a new file has just superseded the change, which can happen because a close takes no lock.
     CatchUp(String),
-    /// Ends a removal whose object is gone, or that would take another program's data.
+    /// Drops the deferred removal at this path, because its object is gone or it would delete another program's data.
     Forget(String),
-    /// A rename of what is in the bucket already.
+    /// Defers the rename of a file or directory that is already in the bucket.
     Move(Move),
     /// Undoes the rename of a moved file whose source is gone, or cannot be copied.
     ForgetMoved(FileKey),
@@ -77,10 +79,10 @@ pub enum DeferredChange {
 
 /// The effect of a change on the table.
 enum Plan {
-    /// It concerns only unpersisted files.
+    /// The table stays as it is, because the change concerns only unpersisted files.
     Keep,
     Add(Lack),
-    /// It undoes the deferred change at its path.
+    /// The change cancels the deferred change at its path.
     Undo,
 }
 
@@ -108,7 +110,7 @@ impl Deferred {
         if self.is_removal() { Overlay::Hidden } else { Overlay::Implied }
     }
 
-    /// The intent by which the bucket catches up.
+    /// Returns the action and the expected versions of the intent that applies this change to the bucket.
     fn intent(&self, path: &NamespacePath) -> (Action, PriorVersions) {
         let path = path.to_string();
         let (action, source) = match &self.lack {
@@ -131,7 +133,7 @@ impl DeferredTable {
         self.by_directory.get(directory)?.get(name)
     }
 
-    /// The nearest one above a path.
+    /// Returns the deferred change of the nearest ancestor of `path` that has one.
     pub(crate) fn above(&self, path: &str) -> Option<&Deferred> {
         let directories = successors(Some(path), |path| Some(split(path).0)).skip(1);
         directories.take_while(|directory| !directory.is_empty()).find_map(|directory| self.get(directory))
@@ -141,7 +143,7 @@ impl DeferredTable {
         self.by_directory.get(directory.trim_end_matches('/'))
     }
 
-    /// All below a directory, with their paths.
+    /// Returns all deferred changes below the directory `top`, with their paths.
     pub(crate) fn below(&self, top: &str) -> impl Iterator<Item = (String, &Deferred)> + use<'_> {
         let top = top.trim_end_matches('/');
         let deeper = self.by_directory.range(format!("{top}/")..format!("{top}0"));
@@ -176,14 +178,14 @@ impl DeferredTable {
         Some(removed)
     }
 
-    /// Removes those below a directory that `is_chosen` selects, and returns them.
+    /// Removes the deferred changes below a directory that `is_chosen` selects, and returns them.
     fn take_below(&mut self, top: &str, is_chosen: fn(&Deferred) -> bool) -> Vec<(String, Deferred)> {
         let chosen: Vec<_> =
             self.below(top).filter(|(_, deferred)| is_chosen(deferred)).map(|(path, _)| path).collect();
         chosen.into_iter().filter_map(|path| self.remove(&path).map(|deferred| (path, deferred))).collect()
     }
 
-    /// Follows a change that has succeeded.
+    /// Drops or moves deferred changes after a recursive delete or a rename has succeeded.
     pub(crate) fn names_changed(&mut self, action: &Action) {
         match action {
             _ if self.is_empty() => {}
@@ -198,7 +200,8 @@ impl DeferredTable {
         }
     }
 
-    /// For a recovered state, which must not continue its deletes.
+    /// Drops all deferred removals and returns their paths. A recovered state may be outdated, so it must not carry
+    /// them out.
     pub(crate) fn forget_removals(&mut self) -> impl Iterator<Item = String> {
         self.take_removals_below("/").into_iter().map(|(path, _)| path)
     }
@@ -227,13 +230,13 @@ impl State {
         on_the_way.chain(self.deferred.below(path.as_str()).map(|(path, deferred)| (parse(&path), deferred)))
     }
 
-    /// Whether a path is a deferred directory, of which the bucket has nothing.
+    /// Whether a path is a directory that so far exists only in the log, and not in the bucket.
     pub fn is_deferred_directory(&self, path: &NamespacePath) -> bool {
         self.deferred.get(path.as_str()).is_some_and(|deferred| !deferred.is_removal())
     }
 
-    /// Whether the bucket can catch up at a path now: directories are made from the top down, and removed from the
-    /// bottom up.
+    /// Whether the deferred change at a path can be applied to the bucket now. Directories are created from the top
+    /// down, and removed from the bottom up.
     pub fn can_catch_up(&self, path: &NamespacePath) -> bool {
         let is_next = match self.deferred.get(path.as_str()) {
             None => false,
@@ -243,7 +246,7 @@ impl State {
         is_next && self.resolve(path).is_ok_and(|found| !found.is_changing)
     }
 
-    /// As [`State::longest_path_below`], of the deferred changes.
+    /// Returns by how many bytes the longest deferred path below `top` is longer than `top`.
     pub(crate) fn longest_deferred_below(&self, top: &NamespacePath) -> usize {
         self.deferred.below(top.as_str()).map(|(path, _)| path.len() - top.as_str().len()).max().unwrap_or(0)
     }
@@ -253,12 +256,13 @@ impl State {
         self.log_format >= DEFERRED_FORMAT && self.is_bucket(mount)
     }
 
-    /// Whether [`DeferredChange::Begin`] can make a change. Unless `may_leave_work`, the bucket must not need it at all.
+    /// Whether [`DeferredChange::Begin`] can make this change. If `may_leave_work` is false, the change must also leave
+    /// nothing for the bucket to do later.
     pub fn can_defer(&self, mount: MountId, action: &Action, versions: &PriorVersions, may_leave_work: bool) -> bool {
         self.plan(mount, action, versions).is_some_and(|plan| may_leave_work || !matches!(plan, Plan::Add(_)))
     }
 
-    /// Refuses a path that the bucket must not change before it has caught up.
+    /// Checks that no deferred change at or above `path` still has to reach the bucket.
     ///
     /// # Errors
     /// `Unavailable`, which clients retry.
@@ -266,7 +270,8 @@ impl State {
         if self.deferred.is_at_or_above(path.as_str()) { Err(lagging_failure(path)) } else { Ok(()) }
     }
 
-    /// The same for the subtree too. Deferred directories in it would be moved or deleted with it.
+    /// Like `check_caught_up`, but also refuses deferred removals and sources of moved files below `top`. Deferred
+    /// directories there are allowed, because they are moved or deleted with the tree.
     pub(crate) fn check_tree_caught_up(&self, top: &NamespacePath) -> Result<(), Failure> {
         self.check_caught_up(top)?;
         let has_removal = self.deferred.below(top.as_str()).any(|(_, deferred)| deferred.is_removal());
@@ -303,19 +308,21 @@ impl State {
         }
     }
 
-    /// Whether a file of the backlog must wait: for its directory, or as a marker for the removals before it.
+    /// Whether a file must wait for deferred changes before it is persisted. Any file waits for its directory to be
+    /// created, and a success marker also waits for earlier removals.
     pub(crate) fn waits_for_deferred(&self, path: &NamespacePath, named_ms: u64) -> bool {
         self.deferred.is_at_or_above(path.as_str())
             || path.name() == Some(SUCCESS_MARKER) && self.removal_before(path, named_ms).is_some()
     }
 
-    /// A removal that the bucket must get before a marker that got its path at `named_ms`.
+    /// Finds a deferred removal that must reach the bucket before the success marker, which got its path at `named_ms`.
     pub fn removal_before(&self, marker: &NamespacePath, named_ms: u64) -> Option<String> {
         let mut below = self.deferred.below(marker.parent_str()?);
         below.find(|(_, deferred)| deferred.is_removal() && deferred.since_ms <= named_ms).map(|(path, _)| path)
     }
 
-    /// Ends the removal at the path of a new unpersisted file. Returns the version that the file replaces instead.
+    /// Cancels the deferred removal at the path of a new unpersisted file. Returns the token of the version that was to
+    /// be removed, which the new file will overwrite instead.
     pub(crate) fn take_removed_version(&mut self, path: &str) -> Option<Vec<u8>> {
         let Lack::RemovalOfFile(token) = self.deferred.get(path)?.lack.clone() else { return None };
         self.deferred.remove(path).map(|_| token)
@@ -331,7 +338,8 @@ impl State {
         Ok(Reply::Intent(self.claim(&begun, action, &[path], false)))
     }
 
-    /// Ends a catch-up. All else has changed when it was deferred.
+    /// Ends an intent that applied a deferred change to the bucket. The rest of the state was already updated when the
+    /// change was deferred.
     pub(crate) fn end_catch_up(&mut self, intent: &Intent, has_succeeded: bool) {
         let path = intent.action.paths().next().expect("an action has a path");
         self.namespace.link(&parse(path), |links| links.claim = None);
@@ -340,7 +348,7 @@ impl State {
         }
     }
 
-    /// Refuses to remove a mount that is about to get deferred changes.
+    /// Refuses an unmount while recent deferred changes have not reached the bucket.
     pub(crate) fn check_mount_caught_up(&self, top: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
         let is_recent = |(_, deferred): &(String, &Deferred)| now_ms < deferred.since_ms + KEEPS_MOUNT_MS;
         let Some((path, _)) = self.deferred.below(top.as_str()).find(is_recent) else { return Ok(()) };
@@ -394,7 +402,7 @@ impl State {
         Ok(())
     }
 
-    /// Lets an intent succeed that has just begun.
+    /// Completes a newly begun intent as successful, without waiting for the bucket.
     pub(crate) fn end_deferred_intent(&mut self, id: IntentId, now_ms: u64, effects: &mut Vec<Effect>) {
         let mut intent = self.intents.by_id.remove(&id).expect("it has just begun");
         if let Action::Rename { to, .. } = &intent.action
@@ -409,7 +417,7 @@ impl State {
         self.deferred.count + count <= DEFERRED_MAX
     }
 
-    /// `None` if the change needs its bucket now.
+    /// Decides how deferring a change affects the table. Returns `None` if the change cannot be deferred.
     fn plan(&self, mount: MountId, action: &Action, versions: &PriorVersions) -> Option<Plan> {
         let is_in_bucket = |path: &NamespacePath| self.takes_deferred(mount) && self.find_writable(path, mount).is_ok();
         let path = NamespacePath::parse(action.paths().next()?).ok().filter(is_in_bucket)?;
@@ -429,8 +437,8 @@ impl State {
         is_allowed.then_some(plan)
     }
 
-    /// Whether the bucket must be asked for what a delete removes, and must have done so before that returns. Private
-    /// paths would otherwise come back without their rights, and an old marker be beside the files of the next job.
+    /// Whether a delete of this path must reach the bucket before it is acknowledged. Otherwise a private path could
+    /// come back without its permissions, or an old success marker could sit beside the files of the next job.
     pub fn must_see_removal(&self, path: &NamespacePath) -> bool {
         path.name() == Some(SUCCESS_MARKER) || self.has_private_at_or_below(path)
     }
@@ -475,7 +483,7 @@ impl State {
         is_only_in_log && self.fits_unpersisted_file(to.as_str(), write_type)
     }
 
-    /// The same for a directory.
+    /// Whether a directory can be given the path `to` in the log alone, without waiting for the bucket.
     pub(crate) fn is_free_for_directory(&self, to: &NamespacePath) -> bool {
         self.deferred.get(to.as_str()).is_none()
             && !self.deferred.has_any_below(to.as_str())
@@ -484,7 +492,8 @@ impl State {
             && !self.sources.is_at_or_below(to.as_str())
     }
 
-    /// An unpersisted file leaves its path. The version that it hides must not come back.
+    /// Plans the delete or rename of an unpersisted file. If the file hides an older object, that object must be
+    /// removed so that it does not reappear.
     fn plan_departure(&self, path: &NamespacePath) -> Option<Plan> {
         match self.condition_at(path)? {
             PersistCondition::Absent => Some(Plan::Keep),
@@ -494,7 +503,8 @@ impl State {
         }
     }
 
-    /// Only a file of the backlog can take over a removal, which would otherwise never reach the bucket.
+    /// Whether the deferred changes allow an unpersisted file at `path`. Only an `async-through` file may supersede a
+    /// removal, because only such a file is sure to overwrite the old object later.
     fn fits_unpersisted_file(&self, path: &str, write_type: WriteType) -> bool {
         let is_free = match self.deferred.get(path) {
             None => true,

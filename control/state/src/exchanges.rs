@@ -15,19 +15,19 @@ use crate::{ATTRIBUTES_FORMAT, State};
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The beginning of the name that the first path has in between.
+/// The prefix of the temporary name that the first file has during an exchange.
 const ASIDE_PREFIX: &str = ".citius-exchange-";
 
 /// An exchange in progress.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Exchange {
-    /// Its id, which no intent has.
+    /// The id of the exchange, drawn from the same sequence as the ids of intents.
     pub id: IntentId,
     /// The mount of its paths.
     pub mount: MountId,
     /// The paths that change places.
     pub paths: [String; 2],
-    /// The path that the first file has in between.
+    /// The temporary path of the first file during the exchange.
     pub aside: String,
     caller: Option<Caller>,
     step: Step,
@@ -42,17 +42,17 @@ enum Step {
     PutBack(Failure),
 }
 
-/// A change of an exchange. A rename that succeeds advances it by itself.
+/// A command for an exchange. A successful rename advances the exchange without any command.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ExchangeChange {
-    /// Returns its id as [`Reply::Intent`].
+    /// Begins an exchange of these two paths, and returns its id as [`Reply::Intent`].
     Begin([String; 2]),
-    /// Records that its next rename is refused. Returns [`Reply::Done`].
+    /// Records that the exchange's next rename is refused. Returns [`Reply::Done`].
     Refuse(IntentId, Failure),
 }
 
 impl Exchange {
-    /// The source and the target of its next rename.
+    /// The source and the target of the exchange's next rename.
     pub fn next_rename(&self) -> [&str; 2] {
         let Self { paths: [first, second], aside, .. } = self;
         match self.step {
@@ -63,17 +63,17 @@ impl Exchange {
         }
     }
 
-    /// Whether it has changed nothing so far.
+    /// Whether the exchange has changed nothing so far.
     pub fn is_at_start(&self) -> bool {
         self.step == Step::SetAside
     }
 
-    /// Whether a refusal of its next rename leaves both files at their old paths in the end.
+    /// Whether the exchange can still be rolled back if its next rename is refused.
     pub fn can_be_undone(&self) -> bool {
         matches!(self.step, Step::SetAside | Step::MoveSecond)
     }
 
-    /// Whether an action is its next rename.
+    /// Whether an action is the exchange's next rename.
     pub fn is_next(&self, action: &Action) -> bool {
         matches!(action, Action::Rename { from, to, .. } if [from, to] == self.next_rename())
     }
@@ -104,7 +104,7 @@ impl State {
         }
     }
 
-    /// Takes note of a rename that has succeeded.
+    /// Advances the exchange, if any, whose next rename has just succeeded.
     pub(crate) fn advance_exchange(&mut self, action: &Action) {
         let Some(exchange) = self.intents.exchanges.values_mut().find(|exchange| exchange.is_next(action)) else {
             return;
@@ -134,7 +134,7 @@ impl State {
         if self.resolve(&second)?.mount.id != mount {
             return Err(Failure::new(Status::CrossMount, format!("{first} and {second} are in different mounts")));
         }
-        // Nothing catches up while the exchange holds its locks.
+        // Deferred changes must reach the bucket first, because they cannot while the exchange holds its locks.
         self.check_tree_caught_up(&first)?;
         self.check_tree_caught_up(&second)?;
         let directory = first.parent().unwrap_or_else(NamespacePath::root);

@@ -1,6 +1,6 @@
 //! Advisory locks. `citius_wire` describes the protocol.
 //!
-//! They are in the log, so a new leader needs no grace period in which holders claim them again.
+//! Locks are in the log, so a new leader needs no grace period in which holders claim them again.
 //!
 //! Invariant: no two holders have locks on one path that exclude each other.
 
@@ -16,13 +16,13 @@ use std::collections::BTreeMap;
 /// Limit for pairs of a holder and a file. Each change of locks or names visits all of them.
 pub(super) const LOCKED_FILES_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
 
-/// A holder, and its number of a file.
+/// The client that holds the locks, and the number by which that client identifies the file.
 pub(super) type LockKey = (ClientId, u64);
 
 /// The locks of one holder on one file.
 #[derive(Archive, Serialize, Deserialize, Clone)]
 pub(super) struct HeldLocks {
-    /// `None` once the file is deleted or replaced by a rename.
+    /// The file's current path, or `None` once the file is deleted or replaced by a rename.
     path: Option<String>,
     locks: Vec<Lock>,
     until_ms: u64,
@@ -78,7 +78,7 @@ impl LockTable {
         self.0.values().any(|held| held.path.as_deref() == Some(path) && now_ms < held.until_ms)
     }
 
-    /// Lets locks stay with their files.
+    /// Updates the paths of locked files after a rename or a delete, so that locks follow their files.
     pub(super) fn names_changed(&mut self, action: &Action) {
         let (moved, gone) = match action {
             Action::Delete { path, .. } => (None, path),
@@ -118,7 +118,7 @@ impl State {
         changed.inspect_err(|_| self.locks.0.extend(expired))
     }
 
-    /// Whether this holder has locks on this file, wherever that is now.
+    /// Whether the holder has locks on this file, even if the file has been renamed or deleted.
     pub fn has_locks(&self, file: &LockedFile) -> bool {
         self.locks.0.contains_key(&(file.holder, file.number))
     }

@@ -4,14 +4,15 @@
 //! never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve it. Nor does it wait for the
 //! uncommitted output of other jobs.
 //!
-//! These are only queries. The master asks them before it proposes the command that lets a marker reach the under-store.
+//! This module has only queries. The master runs them before it proposes the command that lets a marker reach the
+//! under-store.
 
 use super::State;
 use super::files::WrittenFile;
 use citius_wire::{NamespacePath, SUCCESS_MARKER, UPLOAD_FILE_PREFIX, is_in_staging_directory};
 
 impl State {
-    /// Whether a job is going to rename or delete a file. Allocates.
+    /// Whether a file is in a job's staging directory, from which the job will rename or delete it. Allocates.
     pub fn is_uncommitted(&self, file: WrittenFile) -> bool {
         is_in_staging_directory(self.path_of(file).as_str())
     }
@@ -33,7 +34,8 @@ impl State {
         let directory_bytes = marker.parent_str().map_or(0, str::len);
         let directory = marker.parent().filter(|_| self.backlog.files() > 0);
         directory.into_iter().flat_map(|directory| self.files_below(&directory)).filter(move |file| {
-            // An entry is older than its file if that has replaced another, and younger if it is `must-cache`.
+            // The earlier of two times counts as the close. A backlog entry is older than its file if the file replaced
+            // another one, and younger if the file is `must-cache`.
             let written_ms = if self.source_of(file.key).is_some() { u64::MAX } else { file.modified_ms };
             let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(written_ms));
             Some(file.inode) != own
@@ -51,12 +53,12 @@ impl State {
         named_ms.into_iter().flat_map(move |named_ms| self.files_before(&self.path_of(file), named_ms))
     }
 
-    /// When a file of the backlog got its path at the latest, if it is a marker.
+    /// Returns an upper bound for the time at which a success marker in the backlog got its path.
     pub(super) fn named_ms(&self, file: WrittenFile) -> u64 {
         self.backlog.get(file.key).map_or(0, |entry| entry.since_ms).max(file.modified_ms)
     }
 
-    /// Puts a marker that was renamed into place behind the files that were closed until then.
+    /// Requeues a success marker after a rename, so that it waits for all files that were closed before the rename.
     pub(super) fn requeue_marker(&mut self, path: &NamespacePath, renamed_ms: u64) {
         if let Some(marker) = self.file_at(path).filter(|file| self.is_marker(*file)) {
             self.backlog.requeue(marker, renamed_ms);

@@ -1,12 +1,14 @@
 //! Deferred renames of files and directories that are in their bucket already.
 //!
-//! Each object becomes a file of the backlog at its new path, and a deferred removal at its old one. Such a *moved* file
-//! has no blocks on workers: readers get its *source*, and the bucket persists it by copying that.
+//! Each object becomes a file of the backlog at its new path, and a deferred removal at its old one. Such a *moved*
+//! file has no blocks on workers: reads go to the old object, its *source*, and the file is persisted by copying the
+//! source within the bucket.
 //!
 //! Invariants:
-//! - Citius does not change a source in the bucket. Its removal waits, and so does a file that has taken its path.
-//! - No moved file waits for itself that way, or as a marker: a rename that could cause this waits for the bucket.
-//! - Neither name is private. So nothing opens up if another program takes the source, and the target comes back.
+//! - Citius does not change a source in the bucket. The removal of the source waits for the copy, and so does a new
+//!   file at the source's path.
+//! - These waits, and those of success markers, never form a cycle. A rename that could create a cycle is not deferred.
+//! - Neither path is private. So no data is exposed if another program removes the source and the old target reappears.
 
 use crate::State;
 use crate::command::{Action, Effect, PriorVersions};
@@ -20,16 +22,17 @@ use citius_wire::{Failure, FileKey, MountId, NamespacePath, Place, SUCCESS_MARKE
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A rename, with all that its bucket has at and below the old path and that the log does not hide.
+/// A deferred rename. It lists the objects and directories that the bucket has at and below the old path, except those
+/// that the log hides.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The mount of both paths.
     pub mount: MountId,
     /// An [`Action::Rename`].
     pub action: Action,
-    /// As for its intent.
+    /// The versions at the source and the target before the rename, as an intent records them.
     pub versions: PriorVersions,
-    /// The objects.
+    /// The objects that the rename moves.
     pub files: Vec<MovedObject>,
     /// The paths of the directories that are not deferred.
     pub directories: Vec<String>,
@@ -38,22 +41,22 @@ pub struct Move {
 /// An object that becomes a moved file.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MovedObject {
-    /// A new key.
+    /// A newly allocated key for the moved file.
     pub key: FileKey,
-    /// Its old path, and its version.
+    /// The object's old path and version.
     pub source: Source,
-    /// In bytes.
+    /// The object's length in bytes.
     pub length: u64,
-    /// Its time in the bucket, in milliseconds since 1970.
+    /// The object's time in the bucket, in milliseconds since 1970.
     pub stored_ms: u64,
 }
 
 /// The object that has the content of a moved file.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// Its path in the namespace.
+    /// The object's path in the namespace.
     pub path: String,
-    /// Its version token.
+    /// The object's version token.
     pub token: Vec<u8>,
 }
 
@@ -102,14 +105,14 @@ impl State {
         !self.sources.by_file.is_empty() && other().is_some_and(|other| other.key != file.key)
     }
 
-    /// Refuses a rename after which moved files might wait for each other, or a private version come back.
+    /// Refuses a rename after which moved files could wait for each other, or a private version could reappear.
     pub(crate) fn check_rename_of_moved(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         let Some(file) = self.file_at(from).filter(|file| self.source_of(file.key).is_some()) else { return Ok(()) };
         let hides_source = self.moved_from(to.as_str()).is_some_and(|other| other.key != file.key);
         if hides_source || self.must_see_removal(to) { Err(lagging_failure(to)) } else { Ok(()) }
     }
 
-    /// Whether [`DeferredChange::Move`](crate::DeferredChange::Move) would do now.
+    /// Whether [`DeferredChange::Move`](crate::DeferredChange::Move) would be accepted now.
     pub fn can_move(&self, change: &Move) -> bool {
         let Action::Rename { from, to, .. } = &change.action else { return false };
         let (Ok(from), Ok(to)) = (NamespacePath::parse(from), NamespacePath::parse(to)) else { return false };
@@ -165,7 +168,7 @@ impl State {
         Ok(())
     }
 
-    /// Makes an object a file of the backlog, which hides it.
+    /// Turns an object into a moved file in the backlog. The file hides the object at the same path.
     fn adopt(&mut self, mount: MountId, object: &MovedObject, now_ms: u64) {
         let MovedObject { key, ref source, length, .. } = *object;
         let path = NamespacePath::parse(&source.path).expect("the move was checked");
@@ -209,7 +212,8 @@ impl State {
         Ok(())
     }
 
-    /// Ends the moved file at a path if that is its source's again. It needs no copy then.
+    /// Drops a moved file that has been renamed back to the path of its source, because nothing needs to be copied
+    /// then.
     pub(crate) fn end_if_moved_back(&mut self, path: &NamespacePath, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(file) = self.moved_from(path.as_str()).filter(|file| self.file_at(path) == Some(*file)) else {
             return;

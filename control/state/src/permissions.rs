@@ -1,20 +1,23 @@
 //! Decides what a user may do with a path, from owners, modes and ACLs.
 //!
 //! A path without a mode of its own inherits owner, group, mode and ACL from the nearest directory of its mount that
-//! has them. If none has, it belongs to nobody and is open to all. So the files that other programs have stored take
-//! no room in the log. Three rules keep anybody from gaining by that:
-//! - A rename first makes the permissions in force the path's own, and so does a chmod with the owner and the group.
+//! has them. If none has, it belongs to nobody and is open to all. So the files that other programs have stored take no
+//! room in the log. Three rules keep users from gaining rights through inheritance:
+//! - A rename first copies the inherited permissions onto the path. A chmod does the same with the inherited owner and
+//!   group.
 //! - Only the owner's right to write is inherited from a sticky directory.
-//! - A path with a mode, but without an owner or a group, is a superuser's. It has those of the root of its mount.
+//! - A path with a mode but without an owner or a group was made by a superuser. It takes the owner and group of its
+//!   mount's root.
 //!
 //! Until a cluster has users, only the root of a mount passes its permissions on. The POSIX mounts of such a cluster do
-//! not store usual modes, and a chmod of a directory must not change its files there.
+//! not store default modes, and a chmod of a directory must not change its files there.
 //!
-//! In a folder that is mounted with `permissions=folder`, a file has only its own, which the caller reads. The log has
-//! those of new files until they exist, and may override those of the root.
+//! In a folder that is mounted with `permissions=folder`, nothing is inherited: the caller reads each file's
+//! permissions from the folder. The log holds the permissions of new files until they exist, and may override those of
+//! the root.
 //!
-//! ACLs are extended attributes with reserved names, and so follow renames and deletions. The mode overrides their three entries
-//! that it shows, so a chmod need not touch them.
+//! ACLs are extended attributes with reserved names, and so follow renames and deletions. The mode overrides the three
+//! ACL entries that correspond to it, so a chmod need not rewrite the ACL.
 
 use super::State;
 use super::entries::{AttributeEntry, split};
@@ -32,36 +35,37 @@ const DEFAULT_ACL: &str = "system.citius.acl.default";
 pub(super) const ACL_NAMES: [&str; 2] = [ACCESS_ACL, DEFAULT_ACL];
 pub(super) const TTL_OWNER: &str = "system.citius.ttl-owner";
 const OPEN_MODE: u32 = 0o777;
-/// A symbolic link shows all rights, but it is a file, and writing it replaces it.
+/// The permissions that are enforced for a symbolic link. Its mode shows all bits set, but it is stored as a file, so
+/// anybody with write access could replace it.
 const LINK_RIGHTS: u32 = 0o755;
 
 /// Finds the permissions that a file has in its folder, by mount and path; `None` if they have not been read.
 pub type FolderLookup<'a> = &'a dyn Fn(MountId, &str) -> Option<Arc<Permissions>>;
 
-/// All that decides on rights.
+/// The sources of permissions that access checks consult.
 #[derive(Clone, Copy)]
 pub struct Rights<'a> {
     /// The permissions in the log.
     pub state: &'a State,
-    /// Those of folders. A path that it does not know is closed.
+    /// The permissions that were read from mounted folders. Access is denied to a path that this lookup does not know.
     pub folders: FolderLookup<'a>,
 }
 
-/// The permissions that are in force at a path, without a copy.
+/// A borrowed view of the permissions that are in force at a path.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct InForce<'a> {
     owner: Option<&'a str>,
     group: Option<&'a str>,
     /// The entry that has the mode and the ACL.
     source: Option<&'a AttributeEntry>,
-    /// Whether that entry is of a directory above the path.
+    /// Whether `source` belongs to a directory above the path.
     is_inherited: bool,
-    /// They count wherever the log has nothing.
+    /// The file's permissions in its folder, which apply wherever the log has none.
     folder: Option<Arc<Permissions>>,
 }
 
 impl<'a> InForce<'a> {
-    /// Those of an entry of this directory, which has these attributes of its own.
+    /// Returns the permissions in force for a child of this directory. `own` holds the child's own attributes.
     #[inline]
     fn child(&self, own: Option<&'a AttributeEntry>, root: &Self) -> Self {
         let Some(own) = own else { return Self { is_inherited: true, folder: None, ..*self } };
@@ -92,7 +96,8 @@ impl<'a> InForce<'a> {
         self.group.or_else(|| self.folder.as_ref()?.group.as_deref())
     }
 
-    /// `None` if nothing has a mode. A file inherits no `x`.
+    /// Returns the mode that `stat` shows, or `None` if the path neither has nor inherits one. A file does not inherit
+    /// execute bits.
     pub(super) fn shown_mode(&self, is_directory: bool) -> Option<u32> {
         let mode = self.source.map_or_else(|| Some(self.folder.as_ref()?.mode()), |entry| entry.attributes.mode)?;
         if self.has_own_mode() {
@@ -113,7 +118,7 @@ impl<'a> InForce<'a> {
         }
     }
 
-    /// It comes from where the mode does.
+    /// Returns the extended access ACL, if any. It is taken from the same source as the mode.
     fn extended_acl(&self) -> Option<Acl> {
         let acl = match self.source {
             Some(entry) => acl_in(entry, ACCESS_ACL)?,
@@ -185,7 +190,7 @@ pub fn check_not_part(path: &NamespacePath) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The length of each path from the first name of a path down to all of it.
+/// Yields the offset at which each component of a path ends.
 fn ends_of_names(store_path: &str) -> impl Iterator<Item = usize> {
     (1..=store_path.len()).filter(|end| store_path.as_bytes().get(*end).is_none_or(|byte| *byte == b'/'))
 }
@@ -202,7 +207,8 @@ impl Rights<'_> {
         }
         match (self.folders)(mount.id, store_path) {
             Some(found) => {
-                // Users can put any file at a path that they own.
+                // The log's entry counts only for the root and for a missing file, because users can put any file at a
+                // path that they own.
                 let own =
                     entry(store_path).filter(|_| store_path.is_empty() || *found == Permissions::of_missing_path());
                 InForce { folder: Some(found), ..InForce::of(own) }
@@ -243,7 +249,7 @@ impl Rights<'_> {
         (!attributes.is_empty()).then(|| attributes.into())
     }
 
-    /// Adds its attributes and its true time to the metadata that a path has in the log or in its under-store.
+    /// Adds a path's attributes and true modification time to `info`, which comes from the log or from the under-store.
     pub fn describe(&self, store_path: &str, info: &mut FileInfo) {
         let mut attributes = self.attributes(info.mount, store_path, info.kind, info.modified_ms);
         let own = self.state.entries.attributes(info.mount, store_path).map(|entry| &entry.attributes);
@@ -277,7 +283,8 @@ impl Rights<'_> {
         mount.map(|mount| self.in_force(mount, store_path)).is_some_and(|found| found.has_acl())
     }
 
-    /// Checks that a user may pass through the directories above a path, and has the `wanted` rights on it. It need not exist.
+    /// Checks that a user may pass through the directories above a path, and has the `wanted` rights on it. The path
+    /// need not exist.
     ///
     /// # Errors
     /// `PermissionDenied`, with the first right that is missing.
@@ -327,7 +334,8 @@ impl Rights<'_> {
         })
     }
 
-    /// Whether a user may hear of a path without having named it: its owner may, and whoever can list the way to it.
+    /// Whether a path may be shown to a user who has not named it. The user must be able to reach it, and must own it
+    /// or be able to list all its ancestors.
     pub fn is_visible_to(&self, user: &User, path: &str) -> bool {
         NamespacePath::parse(path).is_ok_and(|path| {
             let mut above = core::iter::successors(path.parent(), NamespacePath::parent);
@@ -387,13 +395,13 @@ impl State {
         self.log_format >= super::SHARES_FORMAT && self.has_added_users()
     }
 
-    /// Whether nothing says who may use the files of a mount.
+    /// Whether a mount has no permissions at all: its root has no mode, and it does not use those of its folder.
     pub fn is_without_mode(&self, mount: &Mount) -> bool {
         !mount.has_folder_permissions() && self.in_force(mount.id, "").source.is_none()
     }
 
-    /// The permissions that the log gives a path: those at the end of [`Self::walk`]. Each open asks for them, so this
-    /// goes up from the path, and mostly ends at its directory.
+    /// Returns the permissions that the log gives a path, which equal the last item of [`Self::walk`]. Every open calls
+    /// this, so it searches upwards from the path and usually stops at the parent.
     pub(super) fn in_force(&self, mount: MountId, store_path: &str) -> InForce<'_> {
         let mut found = InForce::default();
         let mut at = store_path;
@@ -427,12 +435,13 @@ impl State {
         }))
     }
 
-    /// The permissions of an entry of a directory that has none of its own.
+    /// Returns the permissions that a child of `directory` inherits if the child has none of its own.
     fn inherited_from(&self, mount: MountId, directory: &str) -> InForce<'_> {
         InForce { is_inherited: true, ..self.in_force(mount, if self.inherits_permissions() { directory } else { "" }) }
     }
 
-    /// Whether a rename would change the permissions that a path inherits. One that is open to all loses nothing.
+    /// Whether a rename would change the permissions that a path inherits. This is false for a path that inherits no
+    /// mode, which has no protection to lose.
     pub fn would_inherit_otherwise(&self, from: &NamespacePath, to: &NamespacePath) -> bool {
         let Ok((mount, old_path)) = self.locate_in_mount(from) else { return false };
         if !self.inherits_permissions()
@@ -451,13 +460,14 @@ impl State {
         let (&Mount { id: mount, .. }, store_path) = self.locate_in_mount(&parsed)?;
         let permissions = self.in_force(mount, store_path).to_permissions(kind == EntryKind::Directory);
         self.set_permissions(path, mount, &permissions, true)?;
-        // Nobody has asked for this mode, so a file in a folder must not get it.
+        // No user asked for this mode. It is marked as already set, so that it is never written to a file in a folder.
         let is_mode_on_file = !self.is_bucket(mount);
         self.entries.change_attributes(mount, store_path, |entry| entry.is_mode_on_file = is_mode_on_file);
         Ok(())
     }
 
-    /// Adds the owner and the group that a path would cease to inherit with the mode of this change.
+    /// Adds the inherited owner and group to a change that sets a mode, because a path with its own mode stops
+    /// inheriting them.
     pub(super) fn with_inherited_owners(&self, mount: MountId, store_path: &str, change: Attributes) -> Attributes {
         if change.mode.is_none()
             || !self.inherits_permissions()
@@ -504,7 +514,8 @@ impl State {
             || self.entries.has_attributes_below(found.mount.id, found.store_path)
     }
 
-    /// Whether a user is the owner of a path by an entry of its own. That outlasts a deletion by another program.
+    /// Whether the path's own entry names an existing user as the owner. The entry remains if another program deletes
+    /// the file.
     pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
         let own = self
             .locate_in_mount(path)

@@ -1,7 +1,8 @@
 //! Continuing from a state that may be older than the cluster was: a backup, or the log of one surviving master.
 //!
-//! Workers, under-stores and users may have moved on since. So the state must not act on its old plans, must not take its
-//! ignorance of a file for proof that nobody needs it, and must not give out an id that may have been used meanwhile.
+//! Workers, under-stores and users may have moved on since. So the recovered state must not resume its old operations,
+//! must not delete a file just because it does not know it, and must not hand out an id that may have been used
+//! meanwhile.
 
 use super::State;
 use super::command::{Effect, Reply};
@@ -11,7 +12,7 @@ use citius_wire::{
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Former masters that are remembered, over all recoveries; and as many key prefixes.
+/// Limit for the former masters that are remembered across all recoveries, and also for the key prefixes.
 const FORMER_MASTERS_MAX: usize = 32;
 /// The start of 2026, from which the seconds in new ids are counted.
 const ID_ORIGIN_MS: u64 = 1_767_225_600_000;
@@ -21,9 +22,9 @@ const ID_GAP: u64 = 1_000_000;
 /// The last recovery of the cluster.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    /// The ids and addresses of the masters before it, which must never serve again.
+    /// The ids and addresses of the masters from before the recovery, which must never serve again.
     pub former_masters: Vec<(u64, String)>,
-    /// Whether an administrator has finished it. Until then, nothing is deleted because the state does not know it.
+    /// Whether an administrator has finished the recovery. Until then, data that the state does not know is kept.
     pub is_finished: bool,
     /// The key prefixes that recoveries have chosen, newest first.
     key_prefixes: Vec<[u8; 4]>,
@@ -34,7 +35,7 @@ pub struct Recovery {
 pub struct Abandoned {
     /// The paths of files that were being written.
     pub writes: Vec<NamespacePath>,
-    /// The paths of deletes, renames and other intents, which may have happened, or a part of them.
+    /// The paths of interrupted deletes, renames and other intents, which may have been carried out fully or in part.
     pub changes: Vec<String>,
     /// The jobs that were cancelled.
     pub jobs: Vec<JobId>,
@@ -48,13 +49,14 @@ impl State {
         self.recovery.as_ref()
     }
 
-    /// Whether data that this state does not know must be kept.
+    /// Whether a recovery is unfinished. Data that this state does not know must be kept until it is finished.
     pub fn is_recovering(&self) -> bool {
         self.recovery.as_ref().is_some_and(|recovery| !recovery.is_finished)
     }
 
-    /// The first bytes of the keys of new files: those of the cluster's id, until a recovery chooses others. Masters delete
-    /// only unknown data with keys of their own, so former masters leave the files of the recovered cluster alone.
+    /// Returns the prefix of new file keys, which comes from the cluster's id until a recovery chooses another. Masters
+    /// delete unknown data only if it has one of their own prefixes, so former masters leave the files of the recovered
+    /// cluster alone.
     pub fn key_prefix(&self) -> [u8; 4] {
         self.key_prefixes().next().unwrap_or_default()
     }
@@ -69,13 +71,14 @@ impl State {
         self.recovery.iter().flat_map(|recovery| recovery.key_prefixes.iter().copied()).chain(first)
     }
 
-    /// Whether a version of the cluster view comes from a recovery that this state has no part in.
+    /// Whether a version of the cluster view is so far ahead that it must come from a recovery which this state does
+    /// not know.
     pub fn is_superseded_by(&self, view_version: u64) -> bool {
         view_version.saturating_sub(self.view_version) >= ID_GAP
     }
 
-    /// Prepares a state to be the start of a new log. This is no command: no other master has the state. `state_ms` is the
-    /// time of its log, and `now_ms` that of the wall clock.
+    /// Prepares a state to be the start of a new log. This is not a logged command, because no other master has the
+    /// state. `state_ms` is the time of its log, and `now_ms` that of the wall clock.
     pub fn recover(&mut self, masters: Vec<(u64, String)>, state_ms: u64, now_ms: u64) -> Abandoned {
         let prefix = u32::from_le_bytes(self.key_prefix()).wrapping_add(now_ms as u32 | 1);
         let mut former_masters = masters;
@@ -89,7 +92,8 @@ impl State {
         self.recovery = Some(Recovery { former_masters, is_finished: false, key_prefixes });
         self.skip_ids(now_ms);
 
-        // The effects are dropped on purpose: a write that is open here may have been acknowledged since.
+        // The effects are discarded so that workers drop no blocks. A write that is open in this state may have been
+        // completed and acknowledged since.
         let effects = &mut Vec::new();
         let writes = self.abandon_writes(effects);
         let mut changes: Vec<_> = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
@@ -107,7 +111,7 @@ impl State {
         for worker in self.workers().map(|worker| worker.member.worker).collect::<Vec<_>>() {
             self.release_tasks_of(worker, state_ms, effects);
         }
-        // The TTL of a cancelled job is gone already.
+        // Errors are ignored, because cancelling a job has already removed its TTLs.
         ttls.iter().for_each(|ttl| drop(self.set_ttl(&ttl.path, None, state_ms)));
         Abandoned { writes, changes, jobs, ttls }
     }
@@ -129,8 +133,9 @@ impl State {
         writes.into_iter().map(|(_, path)| path).collect()
     }
 
-    /// Workers and clients keep data by mount and rings by epoch, and users know jobs by number. The clock keeps two
-    /// recoveries from the same state apart: each kind of id has a rate that its use does not reach on average.
+    /// Advances the id counters past any value that the lost part of the log may have used, because workers, clients
+    /// and users still know those ids. The new values grow with the clock, faster than ids are used on average, so two
+    /// recoveries from the same state do not collide.
     fn skip_ids(&mut self, now_ms: u64) {
         let seconds = now_ms.saturating_sub(ID_ORIGIN_MS) / 1000;
         let skip = |last: u64, per_second: u64| (last + ID_GAP).max(seconds * per_second);
@@ -139,7 +144,7 @@ impl State {
         self.workers.begin_epoch(Epoch(skip(self.ring().epoch.0, 100)));
         self.lineage.last = LineageId(skip(self.lineage.last.0, 100));
         self.jobs.skip_to(JobId(skip(self.job_totals().submitted, 100)));
-        // Twice the gap, so that the old masters stay a whole gap behind if they go on.
+        // The view version skips twice the gap, so that old masters stay a whole gap behind even if they keep running.
         self.view_version = skip(self.view_version + ID_GAP, ID_GAP);
     }
 
@@ -163,7 +168,8 @@ impl State {
             return Err(Failure::new(Status::Unavailable, format!("file {key} is not outdated, or is being changed")));
         };
         self.check_not_persisting(file.inode)?;
-        // No worker is told to drop it: one that was not searched may have got a copy that this state does not know.
+        // The effects are discarded, so no worker drops the file. A worker that was not searched may have a copy that
+        // this state does not know.
         self.remove_complete_file(self.files.find(key).expect("it was just found"), &mut Vec::new());
         Ok(Reply::Done)
     }

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Each reserving write is in the table of files, and is not complete.
-//! - Few names are kept at a time, so they are searched one by one for anything but a path.
+//! - Only a few names are kept at a time, so any lookup other than by path is a linear search.
 
 use super::State;
 use super::command::{Caller, Create, Effect, Reply};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 pub(super) struct Reservations {
     /// The holders of the writes that reserve their names.
     pub(super) writes: BTreeMap<FileKey, ClientId>,
-    /// By path.
+    /// The names that stay reserved after a fault ended their writes, by path.
     pub(super) kept: BTreeMap<String, KeptName>,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Reservations {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 pub(super) struct KeptName {
     write: FileKey,
-    /// The client of that write. It can take the name by any create.
+    /// The client of the aborted write, which may take the name with any kind of create.
     client: ClientId,
     holder: ClientId,
     until_ms: u64,
@@ -40,7 +40,7 @@ impl KeptName {
 }
 
 impl Reservations {
-    /// Refuses a path that is kept for others than `claimants`, which are clients or holders.
+    /// Refuses a path that is reserved, unless the reservation's client or holder is among `claimants`.
     pub(super) fn check_not_kept(&self, path: &str, claimants: &[ClientId], now_ms: u64) -> Result<(), Failure> {
         let is_foreign = |name: &KeptName| !claimants.contains(&name.client) && !claimants.contains(&name.holder);
         match self.kept.get(path) {
@@ -52,7 +52,8 @@ impl Reservations {
         }
     }
 
-    /// Extends the lease of the name that a write has left. Returns false if the caller has no such name.
+    /// Extends the lease of the name that an aborted write has left reserved. Returns false if the caller has no such
+    /// name.
     pub(super) fn renew(&mut self, write: FileKey, caller: Option<Caller>, until_ms: u64) -> bool {
         let name = self.kept.values_mut().find(|name| name.is_of(write, caller));
         name.map(|name| name.until_ms = name.until_ms.max(until_ms)).is_some()
@@ -95,7 +96,7 @@ impl State {
         }
     }
 
-    /// Refuses the target of a rename that must not replace, if its name is reserved.
+    /// Refuses a rename without overwrite if its target is a reserved name.
     pub(super) fn check_not_reserved(&self, path: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
         let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
         let is_written = writer.is_some_and(|slot| {

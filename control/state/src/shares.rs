@@ -14,13 +14,13 @@ use super::{
 use citius_wire::{Account, CACHE_RULES_MAX, ClientId, Failure, SharedLimit, UPLOAD_FILE_PREFIX, UploadId, Usage};
 use std::borrow::Cow;
 
-/// A worker publishes this many files at a time.
+/// Limit for the files that one worker publishes at a time.
 const WRITES_PER_WORKER_MAX: usize = 16 << 10;
-/// The open uploads of all users. Each new one visits all of them.
+/// Limit for the open uploads of all users. Beginning an upload scans all of them.
 const UPLOADS_MAX: usize = 16 << 10;
 
 impl State {
-    /// The size and the usage of a limit; `None` if it is not that of one table of the state.
+    /// Returns the size and the usage of a limit, or `None` if the limit does not correspond to one table of the state.
     pub fn usage(&self, limit: SharedLimit) -> Option<(u64, Cow<'_, Usage>)> {
         fn count<'a>(accounts: impl Iterator<Item = Account>) -> Cow<'a, Usage> {
             Cow::Owned(accounts.map(|account| (account, 1)).collect())
@@ -102,14 +102,15 @@ impl State {
         usage.share(limit, size, account).check(user, more as u64)
     }
 
-    /// The same for the payer of the command that is being applied.
+    /// Calls `check_share_of` for the payer of the command that is being applied.
     pub(super) fn check_share(&self, limit: SharedLimit, more: usize) -> Result<(), Failure> {
         self.check_share_of(self.entries.payer, limit, more)
     }
 
     /// Makes changes at the expense of an account.
     pub(super) fn paid_by<T>(&mut self, account: Account, change: impl FnOnce(&mut Self) -> T) -> T {
-        // A master of an earlier release would neither refuse nor charge.
+        // With an older log format the cluster pays, because masters of an earlier release do not enforce shares and
+        // must reach the same state.
         let payer = if self.log_format >= SHARES_FORMAT { account } else { Account::CLUSTER };
         let outer = core::mem::replace(&mut self.entries.payer, payer);
         let result = change(self);
@@ -117,7 +118,7 @@ impl State {
         result
     }
 
-    /// The caller of a command pays for it, unless a server sends it for a user.
+    /// Returns the account that pays for a command: the caller's, or that of the user on whose behalf a server sent it.
     pub(super) fn payer_of(&self, Command { caller, change }: &Command) -> Account {
         let client = caller.map_or(ClientId([0; 16]), |caller| caller.client);
         match change {

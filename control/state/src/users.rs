@@ -35,9 +35,10 @@ pub enum AccessChange {
     RevokeToken(TokenId),
     /// Replaces the permissions of a path.
     SetPermissions(String, MountId, Permissions),
-    /// The same for a file or directory that is about to be created.
+    /// Sets the permissions of a file or directory that is about to be created.
     ClaimName(String, MountId, Permissions),
-    /// The same for a directory that is about to be made as a parent, unless it has an owner. Others may make it at the same time.
+    /// Sets the permissions of a parent directory that is about to be created, unless it has an owner. Other clients
+    /// may be creating it at the same time.
     ClaimParent(String, MountId, Permissions),
     /// Names the user with whose rights the TTL of a path deletes it; `None` for all rights.
     SetTtlOwner(String, MountId, Option<String>),
@@ -53,7 +54,7 @@ pub enum AccessChange {
     KeepPermissions {
         /// The old path.
         path: String,
-        /// A file inherits no `x`.
+        /// Whether the path is a file or a directory. A file does not inherit execute bits.
         kind: EntryKind,
         /// The account of the user who renames it.
         payer: Account,
@@ -71,7 +72,7 @@ impl From<AccessChange> for super::Change {
 pub(super) enum Work {
     Job(u64),
     Lineage(u64),
-    /// Its path and id.
+    /// A multipart upload, with its path and id.
     Upload(String, [u8; 16]),
 }
 
@@ -138,7 +139,7 @@ fn built_in(name: &str, what: &str) -> Failure {
 }
 
 impl State {
-    /// A user by name, also one of the two that are built in.
+    /// Looks up a user by name, including the two built-in users.
     pub fn user(&self, name: &str) -> Option<&Arc<User>> {
         self.users.by_name.get(name).or(match name {
             ADMIN_USER => Some(&*ADMIN),
@@ -152,7 +153,7 @@ impl State {
         self.users.by_account.get(&account)
     }
 
-    /// The users of `citius user add`.
+    /// The users that were created with `citius user add`.
     pub fn added_users(&self) -> impl Iterator<Item = &Arc<User>> {
         self.users.by_name.values().filter(|user| user.name != CLIENT_USER)
     }
@@ -181,7 +182,7 @@ impl State {
         self.users.tokens.get(&id).filter(|token| is_live(token, now_ms))
     }
 
-    /// Those whose ids follow `after`.
+    /// Lists the valid tokens in order of id, starting after `after`.
     pub fn tokens_after(&self, after: Option<TokenId>, now_ms: u64) -> impl Iterator<Item = &TokenInfo> {
         let tokens = self.users.tokens.range((after.map_or(Unbounded, Excluded), Unbounded));
         tokens.map(|(_, token)| token).filter(move |token| is_live(token, now_ms))
@@ -259,7 +260,7 @@ impl State {
                 return Ok(self.record_owner(reply, user));
             }
             AccessChange::BeginUpload(user, name, properties) => {
-                // Parts are named by the id alone.
+                // The id must be unique across all paths, because parts are keyed by the id alone.
                 if self.has_upload_id(name.id) {
                     return Err(Failure::new(Status::InvalidArgument, "an upload needs a new id"));
                 }
@@ -339,7 +340,8 @@ impl State {
         reply
     }
 
-    /// Also forgets the owners of work that is gone. The jobs of a removed record keep its owner until they end.
+    /// Records the owner of `work`, and forgets the owners of work that no longer exists. A removed lineage record
+    /// keeps its owner until its jobs end.
     fn set_owner(&mut self, work: Work, user: &str) {
         let mut owners = core::mem::take(&mut self.users.owners);
         owners.retain(|work, _| match *work {

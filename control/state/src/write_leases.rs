@@ -1,9 +1,10 @@
-//! The trees that mounts change by themselves. [`citius_wire::WriteLeaseStep`] describes the protocol; the leader keeps
-//! the time.
+//! Write leases, which let a POSIX mount change a tree without asking the master first. [`citius_wire::WriteLeaseStep`]
+//! describes the protocol. The leader tracks when leases expire.
 //!
 //! Invariants:
 //! - The trees of two holders do not overlap.
-//! - No other client begins to write a file or to change a name in a tree. None was doing so when it was taken.
+//! - No other client begins to write a file or to change a name in a leased tree, and none was doing so when the lease
+//!   was taken.
 
 use super::State;
 use super::command::{Caller, Change, Reply};
@@ -17,15 +18,15 @@ use std::iter::successors;
 
 /// The [format](crate::LOG_FORMAT) of the log that has write leases.
 const WRITE_LEASES_FORMAT: u32 = 3;
-/// Trees of all leases.
+/// Limit for the trees of all leases together.
 const TREES_MAX: usize = 1 << 16;
 
 /// A write lease.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteLease {
-    /// The only client that does not wait for it.
+    /// The client that holds the lease. All other clients wait for the lease to be recalled.
     pub client: ClientId,
-    /// Its id.
+    /// The id of the lease.
     pub id: WriteLeaseId,
 }
 
@@ -84,7 +85,7 @@ impl State {
         successors(own, |path| Some(path.rsplit_once('/')?.0)).find_map(|top| by_top.get(top).copied())
     }
 
-    /// That one, and the leases on trees below the path.
+    /// Returns the lease that covers `path`, if any, and the leases on trees below it.
     pub fn write_leases_around(&self, path: &str) -> impl Iterator<Item = WriteLease> + use<'_> {
         let by_top = &self.write_leases.by_top;
         let stem = path.trim_end_matches('/');
@@ -92,7 +93,7 @@ impl State {
         self.write_lease_over(path).into_iter().chain(below.into_iter().flatten().map(|(_, lease)| *lease))
     }
 
-    /// Refuses a tree that a lease cannot have now.
+    /// Checks that the tree at `top` can be added to a lease now.
     ///
     /// # Errors
     /// As [`WriteLeaseStep::Take`].
@@ -151,7 +152,8 @@ impl State {
         Reply::Done
     }
 
-    /// Refuses a change that was already on its way when a lease was taken. Its retry recalls the lease.
+    /// Refuses another client's change in a leased tree. Such a change was already in flight when the lease was taken,
+    /// and its retry recalls the lease.
     pub(crate) fn check_not_leased(&self, change: &Change, caller: Option<Caller>) -> Result<(), Failure> {
         let Some(caller) = caller.filter(|_| !self.write_leases.by_top.is_empty()) else { return Ok(()) };
         let paths: Vec<&str> = match change {

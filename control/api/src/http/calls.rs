@@ -12,12 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Calls of one role that run at once, besides the slow ones. Others are queued.
+/// Limits for the calls of one role that run at once, counted separately for ordinary and slow calls. Further calls are
+/// queued.
 const RUNNING_MAX: usize = 64;
 pub(super) const SLOW_MAX: usize = 128;
 /// A call that has run for this long is slow.
 const SLOW_MIN: Duration = Duration::from_millis(250);
-/// Each call may need a connection of its own.
+/// The most calls that can be active at once. Each may need a connection of its own.
 pub(super) const CALLS_MAX: usize = RUNNING_MAX + SLOW_MAX;
 
 thread_local! {
@@ -47,12 +48,12 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// The observer for the clients whose calls run here.
+    /// Returns the wait observer that makes a client stop waiting when its call must end.
     pub(super) fn observer() -> WaitObserver {
         WaitObserver::new(|_, _| MUST_END.with_borrow(|must_end| !must_end.load(Relaxed)))
     }
 
-    /// `None` after a panic.
+    /// Runs a blocking call on a thread. Returns `None` if it panics.
     pub(super) async fn run<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let mut permit = Arc::clone(&self.running).acquire_owned().await.ok()?;
         let (request, slow) = (EndOnDrop(Arc::default()), Arc::clone(&self.slow));
@@ -63,7 +64,7 @@ impl Calls {
             MUST_END.take();
             result
         });
-        // A task of its own, because the thread outlives a request that is dropped.
+        // A separate task holds the permit, because the thread keeps running if the request is dropped.
         let supervised = tokio::spawn(async move {
             if let Ok(ended) = tokio::time::timeout(SLOW_MIN, &mut thread).await {
                 return ended;

@@ -74,7 +74,8 @@ async fn set_acl(caller: Caller, Body(NewAcl { path, access, default }): Body<Ne
         .await
 }
 
-/// A form sends back the names that the path has already, which may be those of removed users.
+/// Checks that the newly named users and groups exist. Names that the path already has are skipped, because a form
+/// sends them back even if their users were removed.
 fn check_new_names(client: &Client, path: &str, mut names: Vec<AclTag>) -> Result<(), Error> {
     let citius_client::Permissions { owner, group, access, default, .. } = client.permissions(path)?;
     let owners = Attributes { owner, group, ..Attributes::default() }.names();

@@ -79,7 +79,7 @@ pub(crate) struct SpoolFlags {
 }
 
 impl SpoolFlags {
-    /// /tmp is often in memory.
+    /// Returns the spool folder. The fallback is /var/tmp, because /tmp is often in memory.
     pub(crate) fn dir(&self) -> PathBuf {
         self.spool_dir.clone().or(std::env::var_os("TMPDIR").map(Into::into)).unwrap_or_else(|| "/var/tmp".into())
     }

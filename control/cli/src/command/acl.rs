@@ -1,4 +1,4 @@
-//! `citius getfacl` and `setfacl`, which speak like the Linux commands of these names.
+//! `citius getfacl` and `setfacl`, which behave like the Linux commands of these names.
 
 use super::attributes::change_all;
 use super::pattern::{Matches, expand};
@@ -52,7 +52,7 @@ pub(crate) fn setfacl(client: &Client, global: &GlobalArgs, args: &SetfaclArgs) 
     })
 }
 
-/// `search` replaces the right `X`.
+/// Builds the ACL change from the arguments. Each `X` in the permissions is replaced by `search`.
 fn change_of(args: &SetfaclArgs, search: &str) -> Result<AclChange, Failure> {
     let mut edits =
         [args.remove_all, args.remove_all || args.remove_default].map(|strip| AclEdit { strip, ..AclEdit::default() });

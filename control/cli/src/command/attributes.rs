@@ -7,7 +7,7 @@ use crate::error::CliError;
 use crate::mode::mode_of;
 use citius_client::{AclTag, Attributes, Client, CreateOptions, FileInfo, Operation, Status, Time, Walk};
 
-/// Changes that are sent together, and share an entry of the log.
+/// Limit for the changes that are sent in one batch, which shares an entry of the log.
 const BATCH_CHANGES_MAX: usize = 256;
 
 /// Changes modes.
@@ -47,7 +47,7 @@ pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> R
             Err(error) if error.status() == Status::NotFound => {}
             result => return Ok(result?),
         }
-        // The time of a new file is now already, without an entry in the log.
+        // A new file already has the current time, so times are stored only if a date was given.
         let terms = if args.date.is_some() { times.clone() } else { Attributes::default() }.into();
         match client.create_with(path, CreateOptions::default(), &terms).and_then(|writer| writer.close()) {
             Err(error) if error.status() == Status::AlreadyExists => Ok(client.set_attributes(path, times.clone())?),

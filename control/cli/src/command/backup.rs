@@ -39,7 +39,7 @@ pub(super) fn take(
     let unwritable = |error: io::Error| CliError::failure(format!("cannot write {shown}: {error}"));
     let folder =
         local_path(&uri).and_then(|path| Path::new(path).parent()).map_or_else(std::env::temp_dir, Path::to_owned);
-    // Its mode is 0600.
+    // The temporary file has mode 0600, which keeps the backup private.
     let mut copy = tempfile::NamedTempFile::new_in(&folder).map_err(unwritable)?;
     let id = getrandom::u64().map_err(|error| CliError::failure(format!("the system has no random bytes: {error}")))?;
     client.backup(id, |piece| copy.write_all(piece).map_err(unwritable))?;
@@ -91,7 +91,7 @@ pub(super) fn restore(global: &GlobalArgs, location: &BackupLocation, is_dry_run
 /// Makes the master of a home the only one.
 pub(super) fn recover(global: &GlobalArgs, is_dry_run: bool) -> Result<(), CliError> {
     let dir = home_dir(global)?;
-    // Locking would create a home.
+    // A missing home is not locked, because locking would create it.
     let home = dir.exists().then(|| Home::lock(&dir, false)).transpose()?;
     let state = RecoveredState::from_home(&dir).map_err(to_error)?;
     match home.filter(|_| !is_dry_run) {

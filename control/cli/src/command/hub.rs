@@ -31,7 +31,8 @@ fn print_environment(client: &Client, global: &GlobalArgs, key_name: Option<&str
     }
     let endpoint = format!("{url}{HUB_PATH}");
     let token = hub_token(&key.id, &key.secret);
-    // A listing that the client has cached from the Hub itself would lead it to Xet.
+    // Xet is disabled because a listing that the client has cached from the Hub itself would make it download from
+    // there, bypassing Citius.
     print_exports(global, vec![("HF_ENDPOINT", &endpoint), ("HF_TOKEN", token.expose()), ("HF_HUB_DISABLE_XET", "1")])
 }
 

@@ -8,7 +8,7 @@ use std::net::{ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-/// Entries of a mount that are compared with a folder of this machine.
+/// How many entries of a mount are compared with a local folder, to find out whether both are the same.
 const COMPARED_ENTRIES_MAX: u64 = 16;
 
 /// A path of the namespace in the folder of its mount.
@@ -16,7 +16,7 @@ struct Place<'a> {
     mount: &'a MountInfo,
     folder: PathBuf,
     path: PathBuf,
-    /// The way from the path that was asked for down to this one.
+    /// This path relative to the one that was asked for. It is empty for that path itself.
     below: String,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn is_link(client: &Client, mounts: &[MountInfo], path: &str) -> Resu
     is_any_here(client, place.filter(|place| place.path.is_symlink()))
 }
 
-/// Whether the folder of one of these places is the one that this machine has at its path.
+/// Whether any of these mounted folders is the same folder that this machine has at that path.
 fn is_any_here<'a>(client: &Client, places: impl IntoIterator<Item = Place<'a>>) -> Result<bool, CliError> {
     for place in places {
         if is_this_machine(&client.master()) || is_shared(client, place.mount, &place.folder)? {
@@ -56,7 +56,7 @@ fn is_any_here<'a>(client: &Client, places: impl IntoIterator<Item = Place<'a>>)
     Ok(false)
 }
 
-/// The places of a path and of the mounts below it, as far as they are folders.
+/// Returns the local locations of a path and of the mounts below it, skipping mounts that are not folders.
 fn places<'a>(mounts: &'a [MountInfo], top: &str) -> impl Iterator<Item = Place<'a>> {
     let top = NamespacePath::parse(top).ok();
     let parsed = || mounts.iter().filter_map(|mount| Some((mount, NamespacePath::parse(&mount.path).ok()?)));
@@ -71,7 +71,7 @@ fn places<'a>(mounts: &'a [MountInfo], top: &str) -> impl Iterator<Item = Place<
     })
 }
 
-/// A socket can be bound only to an address of this machine.
+/// Whether an address belongs to this machine, which is the case if a socket can be bound to it.
 fn is_this_machine(address: &str) -> bool {
     address.to_socket_addrs().is_ok_and(|mut all| all.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok()))
 }

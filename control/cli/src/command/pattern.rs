@@ -19,9 +19,9 @@ const MATCHES_MAX: usize = 1_000_000;
 #[derive(Clone, Copy)]
 pub(super) enum Matches<'a> {
     All,
-    /// Those that lie below no other match, for commands that work on whole trees.
+    /// Only matches that are not below another match. This is for commands that work on whole trees.
     Outermost,
-    /// Those that have a setting, which the function lists.
+    /// Only matches among the paths that this function returns, which are those that have some setting.
     Among(&'a dyn Fn() -> Result<Vec<String>, Error>),
 }
 
@@ -37,7 +37,7 @@ enum Part {
 struct Search<'a> {
     client: &'a Client,
     global: &'a GlobalArgs,
-    /// Empty unless the pattern has `**`.
+    /// The mounts, which are needed to detect symbolic links. They are fetched only if the pattern has `**`.
     mounts: Vec<MountInfo>,
     is_for_directories: bool,
     found: BTreeSet<String>,
@@ -153,7 +153,7 @@ impl Search<'_> {
                     if rest.is_empty() {
                         self.add(&child, kind)?;
                     }
-                    // As in a shell. Otherwise `rm` would reach files outside the tree.
+                    // `**` does not follow links, as in a shell. Otherwise `rm` would reach files outside the tree.
                     if kind == EntryKind::Directory && !is_link(self.client, &self.mounts, &child)? {
                         self.visit(&child, kind, parts)?;
                     }
@@ -175,7 +175,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Reads the whole listing first, because each open one takes a connection.
+    /// Returns the wanted children of a directory. The listing is read to its end before the search descends, because
+    /// each open listing takes a connection.
     fn children(&self, dir: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<(String, EntryKind)>, Error> {
         let mut children = Vec::new();
         let dir_path = format!("{dir}/");
@@ -211,7 +212,8 @@ fn kind_of(client: &Client, path: &str) -> Result<Option<EntryKind>, Error> {
     }
 }
 
-/// Some under-stores allow no wildcards in names.
+/// Whether an error means that a path does not exist. `InvalidName` counts, because some under-stores allow no
+/// wildcards in names.
 fn is_missing(error: &Error) -> bool {
     matches!(error.status(), Status::NotFound | Status::NotADirectory | Status::InvalidName)
 }

@@ -55,7 +55,8 @@ fn named_key(client: &Client, name: &str) -> Result<AccessKey, CliError> {
     key.ok_or_else(|| CliError::not_found(format!("no key is named {name:?}: make it with `citius s3 key add`")))
 }
 
-/// The URL of the nearest endpoint, and the key of this name or else that of the caller.
+/// Returns the URL of the nearest S3 endpoint, and the named access key. Without a name, it returns the caller's own
+/// key or the default key.
 pub(super) fn endpoint_and_key(client: &Client, name: Option<&str>) -> Result<(String, AccessKey), CliError> {
     let served = client.cluster()?.interfaces.into_iter().filter(|it| it.interface == Interface::S3);
     let own = format!("//{}:", crate::serve::host_name());
@@ -73,7 +74,7 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -
         ("AWS_REGION", citius_s3::REGION),
         ("AWS_DEFAULT_REGION", citius_s3::REGION),
     ];
-    // The crate object_store, and so polars, Delta and Lance, refuse plain HTTP without it.
+    // The crate object_store, and so polars, Delta and Lance, refuse plain HTTP without this variable.
     variables.extend(url.starts_with("http:").then_some(("AWS_ALLOW_HTTP", "true")));
     if url.starts_with("https:") && !global.quiet && !global.json {
         eprint_line!("unless the endpoint has its own certificate, set AWS_CA_BUNDLE to a file from `citius tls ca`");

@@ -14,7 +14,7 @@ pub(super) const SCHEME: &str = "citius://";
 /// Removes the addresses from the paths of a command, and returns them. The first becomes the master of `global` if that has none,
 /// and no path relies on the default cluster.
 pub(super) fn take_addresses(command: &mut Command, global: &mut GlobalArgs) -> Result<Vec<String>, CliError> {
-    // For these, the scheme also says that a path is not on this machine.
+    // `cp` and `mv` keep the scheme, because it tells them that a path is not local.
     let prefix = if matches!(command, Command::Cp(_) | Command::Mv(_)) { SCHEME } else { "" };
     let (mut addresses, mut uses_default) = (Vec::new(), false);
     for text in paths_of(command) {

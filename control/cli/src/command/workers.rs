@@ -69,7 +69,7 @@ fn drain(client: &Client, global: &GlobalArgs, listed: WorkerStatus) -> Result<W
     if listed.state == WorkerState::Down {
         return Err(down("is not running"));
     }
-    // While it hands its cache on, the other workers read from it.
+    // Bytes served count as progress, because other workers read from the draining one while it hands over its cache.
     let mut served_bytes = None;
     let mut has_served_more = || {
         let worker = client.cluster()?.workers.into_iter().find(|worker| worker.worker == id);

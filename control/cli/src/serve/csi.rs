@@ -12,7 +12,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
     if global.act_for.is_some() {
         return Err(CliError::usage("the driver acts for each pod, so it cannot be used with --act-for"));
     }
-    // The kubelet sends the escaped path as the authority of its requests, and hyper accepts escapes only before an @.
+    // The socket's name must end with `@localhost`. The kubelet sends the escaped path as the authority of its
+    // requests, and hyper accepts escapes only before an @.
     if args.socket.parent().is_some_and(|dir| dir.ends_with("plugins_registry"))
         && !args.socket.to_string_lossy().ends_with("@localhost")
     {
@@ -21,7 +22,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
         ));
     }
     super::raise_open_files_limit()?;
-    // With them, the allocator keeps twice the memory for volumes that are idle again. Files that are passed through still have theirs.
+    // With transparent huge pages, the allocator keeps twice the memory for volumes that have become idle. Files that
+    // are passed through still use huge pages.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let config = client_config(global, Config { host_name: args.node.clone(), ..Config::default() });
     let cluster = Cluster::new(crate::endpoint(global)?, config);

@@ -20,13 +20,14 @@ use std::sync::Once;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Threads that copy for a server.
+/// Limit for the threads with which a mount's server copies data.
 const THREADS_MAX: usize = 8;
-/// How often a server tries to reach a master, and a command looks whether its mount in the background is there.
+/// The polling interval while a server waits for a master, and while the command waits for its background mount to
+/// appear.
 const START_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new mount waits until cached files can be passed through. The worker then goes on by itself.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// An unmount that takes longer says why.
+/// If an unmount takes longer than this, the command prints the reason.
 const QUIET_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(global: &GlobalArgs, args: &FuseArgs, arguments: &[OsString]) -> Result<(), CliError> {
@@ -89,7 +90,7 @@ pub(super) async fn start_local(
     start(&global, &FuseArgs::parse_from([Path::new("fuse"), &dir])).await
 }
 
-/// Keeps a mount until `end`, if there is one. The cluster goes on after an unmount.
+/// Supervises the mount, if there is one, until `end` completes. The cluster keeps running after an unmount.
 pub(super) async fn keep_until<T>(mount: &mut Option<Supervisor>, end: impl Future<Output = T>) -> T {
     let keep = async {
         if let Some(supervisor) = mount
@@ -161,7 +162,7 @@ async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliErr
         }
         citius_mount::unmount(&dir)?;
     }
-    // A mount that contains its own storage would wait for itself.
+    // A mount point inside an under-store is refused, because the mount could deadlock on its own files.
     let mounts = client.mounts().await?;
     let mut folders = mounts.iter().filter_map(|mount| citius_control::mounted_folder(&mount.uri));
     if let Some(folder) = folders.find(|folder| dir.starts_with(folder)) {
@@ -201,7 +202,8 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--timeout", global.has_timeout.then(|| time(global.timeout))),
         ("--path", Some(args.path.clone().into())),
         ("--write-type", (!args.write_back).then(|| WriteType::from(args.write_type).name().into())),
-        // An earlier release may take the mount over.
+        // This flag is passed only if it differs from the default, because a server of an earlier release may take over
+        // the mount.
         ("--hold-back-temporary", (!args.hold_back_temporary).then(|| "false".into())),
         ("--spool-dir", Some(args.spool.dir().into())),
         ("--spool-size", args.spool.spool_size.map(|bytes| bytes.to_string().into())),

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// How often the worker's own cache is looked at. That costs no request.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause before the next look at an incomplete file doubles up to this.
+/// The pause between checks of an incompletely cached file doubles up to this limit.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(120);
 const PIECE_BYTES: usize = 1 << 20;
 
@@ -64,7 +64,7 @@ fn check_due_files(
     files.into_iter().map(|(version, mount, path)| (version, advance(version, mount, &path))).collect()
 }
 
-/// Returns whether the file is complete and right.
+/// Returns whether a file is completely cached and matches its hash.
 fn check(endpoint: &Endpoint, mount: MountId, store_path: &str) -> Result<bool, Error> {
     let client = Client::connect(endpoint.clone(), Config::without_leases())?;
     let Some(mount) = client.mounts()?.into_iter().find(|info| info.mount == mount) else { return Ok(false) };
@@ -72,7 +72,7 @@ fn check(endpoint: &Endpoint, mount: MountId, store_path: &str) -> Result<bool, 
     let file = client.open_with(&path, ReadType::NoCache)?;
     let entry =
         TreeEntry::with_attributes(EntryType::File, path.clone(), file.len(), &client.extended_attributes(&path)?);
-    // An update may have moved the branch since the open.
+    // The version is checked again, because an update may have moved the branch since the open.
     if client.cached([&path].into_iter())?.files == 0 || client.stat(&path)?.version != file.info().version {
         return Ok(false);
     }

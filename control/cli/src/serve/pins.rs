@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 
 /// How often the worker's own counters are looked at. That costs no request.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Files that are loaded at the same time.
+/// Limit for the files that are loaded at the same time.
 const THREADS_MAX: usize = 8;
 
-/// Runs rounds until it is dropped.
+/// Loads pinned files in the background until it is dropped.
 pub(super) struct PinLoader {
     is_stopped: Arc<AtomicBool>,
 }
@@ -45,7 +45,7 @@ struct Rounds {
     pins: Pins,
     endpoint: Endpoint,
     is_stopped: Arc<AtomicBool>,
-    /// The versions that were found complete since the last loss.
+    /// The file versions that were found completely cached since the worker last lost pinned blocks.
     loaded: HashSet<FileKey>,
 }
 
@@ -71,7 +71,8 @@ impl Rounds {
         }
     }
 
-    /// Lists all pins before it loads any, because one may make room for another.
+    /// Runs one round. All pins are listed before any is loaded, because unpinning the stale blocks of one may make
+    /// room for another.
     fn round(&mut self) -> Result<(), Error> {
         let view = self.pins.view_version();
         let client = Client::connect(self.endpoint.clone(), Config::without_leases())?;
@@ -108,7 +109,7 @@ impl Rounds {
                     }
                     listed.insert(entry.info.version, ListedFile { path, owned_blocks });
                 }
-                // A listing with a gap would take the pin from files that exist.
+                // An incomplete listing is not applied, because it would unpin files that still exist.
                 Err(WalkError::Failed(error)) if error.status() != Status::NotFound => return Err(error),
                 _ => {}
             }
@@ -117,8 +118,8 @@ impl Rounds {
         Ok(())
     }
 
-    /// Goes on after the failure of one file, unless the others would fail too. Ends with the `view`, because the files may
-    /// have been unpinned; the next round takes over.
+    /// Loads the missing blocks of these files. It continues after a failure, unless the other files would fail too. It
+    /// stops when the cluster view changes, because the files may have been unpinned.
     fn load(&mut self, client: &Client, view: Option<u64>, files: Vec<(String, FileKey)>) -> Result<(), Error> {
         let (threads, is_in_vain, failure) = (files.len().min(THREADS_MAX), AtomicBool::new(false), OnceLock::new());
         let (files, loaded, is_stopped) =

@@ -11,13 +11,15 @@ use std::time::Duration;
 
 const PORT_DEFAULT: u16 = 7703;
 const UPLOAD_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// A request that waits for room gets the reason before its client gives up, which boto3 does after a minute.
+/// How long a request waits for room. It must fail with the reason before its client gives up, which boto3 does after a
+/// minute.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// An endpoint whose flags are checked and whose port is taken, before its worker joins the cluster.
 pub(super) struct Prepared(TcpListener, Config);
 
-/// `local_listen` is the address of `citius local`, which serves S3 without being asked. `advertise` is that of a worker.
+/// Checks the S3 flags and binds the port. `local_listen` is the address of `citius local`, which serves S3 by default.
+/// `advertise` is a worker's advertised address.
 pub(super) fn prepare(
     flags: &S3Flags,
     tls: &Tls,
@@ -65,7 +67,7 @@ pub(super) fn prepare(
 
 pub(super) async fn start(prepared: Option<Prepared>, endpoint: Endpoint) -> Result<Option<Server>, CliError> {
     let Some(Prepared(listener, config)) = prepared else { return Ok(None) };
-    // The master knows an endpoint by this name.
+    // The master recognizes an S3 endpoint by this interface name.
     let interface = citius_client::raw::wire::Interface::S3.name();
     let limits = citius_client::Config { interface, wait_timeout: Some(WAIT_TIMEOUT), ..Default::default() };
     let client = Box::pin(AsyncClient::connect(endpoint, limits)).await?;

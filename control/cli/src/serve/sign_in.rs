@@ -12,12 +12,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
-/// Processes that are answered at the same time. Each takes one of the master's slots for handshakes.
+/// Limit for concurrent sign-ins. Each takes one of the master's slots for handshakes.
 const SIGN_INS_MAX: usize = 4;
 /// The pause after an error that only time resolves, such as too many open files.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Dropping it removes the socket.
+/// The listening socket for sign-ins. Dropping this value removes the socket file.
 pub(super) struct SignInSocket {
     path: PathBuf,
     _tasks: JoinSet<()>,
@@ -28,7 +28,7 @@ pub(super) async fn start(path: Option<&Path>, endpoint: Endpoint) -> Result<Opt
     let listener = Arc::new(listen(path).map_err(|error| {
         CliError::failure(format!("cannot listen on {}: {error}; choose another --sign-in-socket", path.display()))
     })?);
-    // A client learns of the other masters, which the worker need not have been given.
+    // A full client is used because it discovers the other masters, which the worker's flags need not name.
     let client =
         Box::pin(AsyncClient::connect(endpoint, Config { interface: "socket", ..Config::without_leases() })).await?;
     let tasks = (0..SIGN_INS_MAX).map(|_| serve(Arc::clone(&listener), client.clone())).collect();
@@ -37,7 +37,7 @@ pub(super) async fn start(path: Option<&Path>, endpoint: Endpoint) -> Result<Opt
 
 impl Drop for SignInSocket {
     fn drop(&mut self) {
-        // The next start replaces a socket that is left.
+        // A failure is ignored, because the next start replaces a leftover socket.
         drop(fs::remove_file(&self.path));
     }
 }
@@ -60,7 +60,7 @@ async fn serve(listener: Arc<UnixListener>, client: AsyncClient) {
         };
         let (reply, mut frame) = (sign_in(&stream, &client).await, Vec::new());
         Encoder::default().reply::<SignIn>(&mut frame, 0, &reply);
-        // It fits into the socket's buffer, and fails only if the process has gone.
+        // The reply fits into the socket's buffer, so the write fails only if the process has gone.
         drop(stream.write_all(&frame).await);
     }
 }

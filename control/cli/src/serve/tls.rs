@@ -14,7 +14,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Also warns if TLS is off.
+    /// Reads the certificate files that the flags name, and warns if TLS is off.
     pub(super) fn prepare(flags: &TlsFlags, token: &Token) -> Result<Self, CliError> {
         if TlsMode::of_process() == TlsMode::Off {
             tracing::warn!(
@@ -25,7 +25,7 @@ impl Tls {
         Ok(Self { files, token: token.clone() })
     }
 
-    /// The acceptor of a listener that clients know by these names, by that of this host, or by the one in `advertise`.
+    /// Returns a TLS acceptor for `names`, this machine's host name and the host in `advertise`.
     pub(super) fn acceptor(&self, names: impl IntoIterator<Item = String>, advertise: Option<&str>) -> Acceptor {
         let advertised = advertise.and_then(|address| address.rsplit_once(':')).map(|(host, _)| host.to_owned());
         let mut acceptor = Acceptor::new(&self.token, names.into_iter().chain(advertised).chain([super::host_name()]));

@@ -13,7 +13,7 @@ use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, Change, Mount, State};
 
-/// Items in one reply; with the longest names they still fit into a frame.
+/// Limits for the users and the tokens in one reply. A page fits into a frame even with the longest names.
 const PAGE_USERS_MAX: usize = 64;
 const PAGE_TOKENS_MAX: usize = 512;
 
@@ -98,13 +98,13 @@ impl Access {
     fn new_token(&self, user: String, note: String, lifetime_ms: Option<u64>) -> Result<TokenInfo, Failure> {
         let mut id = TokenId([0; 8]);
         getrandom::fill(&mut id.0).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
-        // Far enough for any purpose, and near enough to be shown as a date.
+        // The lifetime is capped at about 2,000 years, so that the expiry can still be shown as a date.
         let expires_ms = lifetime_ms.map(|lifetime_ms| self.leader.now_ms() + lifetime_ms.min(1 << 46));
         Ok(TokenInfo { id, user, note, expires_ms })
     }
 
-    /// Adds a user or replaces the groups, as far as the settings of a provider ask for that. Returns the user if it
-    /// has changed.
+    /// Adds a user or replaces the user's groups, if the identity provider is configured to do so. Returns the user if
+    /// anything has changed.
     pub(crate) async fn follow_provider(&self, subject: &Subject) -> Result<Option<User>, Failure> {
         let known = self.leader.state(|state| state.user(&subject.user).cloned());
         let mut user = match (&known, subject.role_if_new) {
@@ -119,14 +119,14 @@ impl Access {
             None => AccessChange::AddUser(user.clone()),
         };
         match self.leader.propose(None, change.into()).await {
-            // The tasks of a job sign in at the same time.
+            // A concurrent sign-in has added the user, which is common when the tasks of a job start together.
             Err(failure) if failure.status == Status::AlreadyExists => Ok(None),
             logged => logged.map(|_| Some(user)),
         }
     }
 
-    /// A token for a user whose identity is verified. `note` names the proof: those who show the same one share a token while it has half
-    /// of `lifetime_ms` left, so most commands need no log entry to sign in.
+    /// Returns a token for a user whose identity is verified. `note` names the credential that was shown. Sign-ins with
+    /// the same credential share a token while half of `lifetime_ms` is left, so most of them need no log entry.
     pub(crate) async fn sign_in(&self, user: &str, note: &str, lifetime_ms: u64) -> Result<SignedIn, Failure> {
         self.leader.check_read_lease()?;
         let Some(known) = self.leader.state(|state| state.user(user).cloned()).filter(|_| !is_built_in(user)) else {
@@ -161,7 +161,8 @@ impl Access {
             ));
         }
         let mut permissions = self.leader.rights(|rights| rights.permissions(path, is_directory))?;
-        // The result is set on the file, which must not lose a private mode of its own.
+        // The edit starts from the file's own mode. The result is written to the file, and must not open up a private
+        // one.
         let kind = if is_directory { EntryKind::Directory } else { EntryKind::File };
         let shown = |own: u16| {
             self.leader
@@ -174,12 +175,12 @@ impl Access {
         Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions.change(change)?))
     }
 
-    /// The reply to the one who has asked for a token.
+    /// Builds the reply that gives a newly issued token to the caller.
     pub(crate) fn issued_token(&self, id: TokenId) -> Outcome {
         Outcome::Access(Box::new(AccessOutcome::Issued(Secret::from(self.leader.config.token.for_user(id).to_hex()))))
     }
 
-    /// Logs with whose rights a TTL that is about to be set will delete its path.
+    /// Logs the owner of a TTL that is about to be set. The TTL will delete its path with that user's rights.
     pub(crate) async fn log_ttl_owner(
         &self,
         principal: &Principal,
@@ -203,7 +204,8 @@ fn is_built_in(user: &str) -> bool {
     [ADMIN_USER, CLIENT_USER].contains(&user)
 }
 
-/// Without users, and with `permissions=folder`, the names are those of other systems. So are numbers.
+/// Checks that the named users and groups exist. Numeric ids are not checked, nor are names in a cluster without users
+/// or with `permissions=folder`, because they belong to other systems.
 fn check_names(state: &State, path: &NamespacePath, names: &[AclTag]) -> Result<(), Failure> {
     if state.added_users().next().is_none() || state.mount_of(path).is_some_and(Mount::has_folder_permissions) {
         return Ok(());

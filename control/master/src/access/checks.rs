@@ -24,7 +24,7 @@ impl Access {
         self.check_rule(&principal.user, &Rule::of_listing(path))
     }
 
-    /// Checks the paths of a rule.
+    /// Checks that a user has the rule's rights on its first path, and can reach its second path.
     fn check_rule(&self, user: &User, Rule { paths, rights, .. }: &Rule<'_>) -> Result<(), Failure> {
         paths
             .iter()
@@ -33,8 +33,8 @@ impl Access {
             .try_for_each(|(path, wanted)| self.leader.check_rights(user, path, wanted))
     }
 
-    /// Checks all rights of an operation but its role. A change calls this with its paths locked. New names are checked when
-    /// they are found to be new: see [`Self::claim_name`].
+    /// Checks the permissions that an operation needs, apart from the user's role. For a change, the paths must be
+    /// locked. The right to create a name is checked later, by [`Self::claim_name`].
     pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
         Parts::of(principal).check(operation)?;
         if self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote() {
@@ -62,13 +62,13 @@ impl Access {
             return Ok(());
         }
         let rule = operation.rule();
-        // The attributes of a bucket stay loaded only for some seconds.
+        // The attributes are loaded again, because those of a bucket may be evicted after some seconds.
         self.resolver.stored.load(&Vec::from_iter(rule.paths.into_iter().flatten()), Use::Name).await?;
         self.check_rule(&principal.user, &rule)
     }
 
-    /// Checks that the user of a write could still begin it, now that it is to take effect. An owner may have taken
-    /// away its own rights meanwhile, as tar does.
+    /// Checks that the user who began a write is still allowed to write, now that the file is to be published. An owner
+    /// passes even after removing their own permissions, as tar does.
     pub(crate) fn check_publication(&self, file: FileKey) -> Result<(), Failure> {
         self.leader.rights(|rights| {
             let state = rights.state;
@@ -81,7 +81,7 @@ impl Access {
             let user = state.user_of(account).filter(|user| user.role >= UserRole::Writer);
             let user =
                 user.ok_or_else(|| denied(format!("the user who has begun to write {path} may no longer write")))?;
-            // In such a folder the kernel checks the rights of the publication itself.
+            // With `permissions=folder`, the kernel checks the permissions when the file is published.
             if self.leader.needs_folders(state, path.as_str()) {
                 return Ok(());
             }
@@ -92,8 +92,9 @@ impl Access {
         })
     }
 
-    /// Replaces the [sources](WriteTerms::sources) of a copy by the rights that keep the same users out. A new file has
-    /// been claimed. Without users, a replaced one keeps its mode, as with cp(1).
+    /// Replaces the [sources](WriteTerms::sources) in the terms of a copy by permissions that exclude the same users as
+    /// the sources do. A new name must already be claimed. In a cluster without users, a replaced file keeps its mode,
+    /// as with cp(1).
     pub(crate) fn close_copy(
         &self,
         user: &User,
@@ -139,7 +140,7 @@ impl Access {
         let purpose = match operation {
             Operation::Stat { .. } | Operation::Lease { .. } => Use::Name,
             Operation::Object(object) if matches!(**object, ObjectOperation::DirectoryProperties(_)) => Use::Name,
-            // These neither show nor change attributes, and must work while the under-store is away.
+            // These operations neither show nor change attributes, and must work while the under-store is unreachable.
             Operation::MountCheck { .. }
             | Operation::ReportEvents { .. }
             | Operation::SetPinned { .. }
@@ -173,7 +174,8 @@ impl Access {
                 self.check_rename(user, &one, &other).await?;
                 self.check_rename(user, &other, &one).await
             }
-            // Its owner could change the file through the new name, so all others get a copy.
+            // Only the owner may link a file, because the link's owner could change the file through it. Other users
+            // get `Unsupported`, so that they copy instead.
             Operation::Link(from, to) => self.leader.rights(|rights| {
                 rights.check_rights(user, &parse(to)?.parent().unwrap_or_else(NamespacePath::root), WRITE | SEARCH)?;
                 rights
@@ -299,7 +301,8 @@ impl Access {
         }
     }
 
-    /// Keeps users from pointing a relative link at other files by a rename, where the store would follow it for them.
+    /// Refuses a user's move of a symbolic link to another directory. A relative link would then point at other files,
+    /// which the store would open without checking the user's rights.
     pub(crate) fn check_move_of_link(&self, user: &User, rename: &Change) -> Result<(), Failure> {
         if let Change::IntentBegin { mount, action: Action::Rename { from, to, .. }, versions } = rename
             && versions.source.as_ref().is_some_and(Vec::is_empty)
@@ -313,7 +316,7 @@ impl Access {
         Ok(())
     }
 
-    /// A TTL deletes only what its user could delete now.
+    /// Checks that the user who set a TTL is still allowed to delete its path.
     async fn authorize_expiry(&self, path: &NamespacePath) -> Result<(), Failure> {
         let owner =
             self.leader.state(|state| state.ttl_owner(path).map(|name| (name.to_owned(), state.user(name).cloned())));
@@ -324,7 +327,8 @@ impl Access {
         }
     }
 
-    /// The tasks check each file. This keeps the checks of the submission from telling what exists.
+    /// Checks that a user can reach the paths of a job and may set its TTL, so that the errors of a submission do not
+    /// reveal which paths exist. The job's tasks check each file later.
     fn check_job_paths(&self, user: &User, spec: &JobSpec) -> Result<(), Failure> {
         if spec.ttl.is_some_and(|ttl| ttl.action == TtlAction::Delete) {
             return Err(denied(
@@ -388,7 +392,7 @@ impl Access {
 }
 
 impl Principal {
-    /// Replaces the ids of clients in an operation by those of this user.
+    /// Maps the client ids in an operation into this user's range of ids.
     pub(crate) fn translate(&self, operation: &mut Operation) {
         let id: &mut ClientId = match operation {
             Operation::AbortWrites(client) if !self.user.is_superuser() => client,
@@ -410,7 +414,8 @@ fn check_manages(principal: &Principal, owner: Option<&str>, work: &str) -> Resu
     }
 }
 
-/// The parts of an upload have no permissions, so only the user who has begun it can use it.
+/// Checks that the caller began the upload or is a superuser. This is the only protection of its parts, which have no
+/// permissions.
 fn check_upload(state: &State, principal: &Principal, name: &UploadName) -> Result<(), Failure> {
     state.upload(name).map_or(Ok(()), |_| check_manages(principal, state.upload_owner(name), "the upload"))
 }
@@ -428,7 +433,7 @@ fn check_owner_or_writer(rights: Rights<'_>, user: &User, path: &NamespacePath) 
     rights.check_owner(user, path).or_else(|_| rights.check_rights(user, path, WRITE))
 }
 
-/// The rules of chown(2), chmod(2) and utimensat(2).
+/// Checks a change of attributes by the rules of chown(2), chmod(2) and utimensat(2).
 fn check_attributes(rights: Rights<'_>, user: &User, path: &NamespacePath, change: &Attributes) -> Result<(), Failure> {
     if !change.has_rights() {
         return check_owner_or_writer(rights, user, path);
@@ -437,8 +442,8 @@ fn check_attributes(rights: Rights<'_>, user: &User, path: &NamespacePath, chang
     check_owners(user, path, change, rights.permissions(path, false)?.group.as_deref())
 }
 
-/// With `permissions=folder`, a user's new content gets the group of the file that it replaces. Content that is meant
-/// for another group must not go to that one.
+/// Refuses to change the group while replacing a file in a mount with `permissions=folder`. New content there inherits
+/// the old file's group, so the wrong group could read it.
 fn check_group_of_replacement(
     rights: Rights<'_>,
     user: &User,
@@ -455,7 +460,7 @@ fn check_group_of_replacement(
     Err(denied(format!("new content keeps the group of {path}: change its group first, or remove it")))
 }
 
-/// Checks the owner and the group that the owner of a path, which has this group, gives to it.
+/// Checks that the owner of a path may set the owner and group in `change`. `group` is the path's current group.
 pub(super) fn check_owners(
     user: &User,
     path: &NamespacePath,

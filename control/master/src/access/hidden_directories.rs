@@ -1,8 +1,10 @@
 //! Guards the escaped name of a directory that an object hides: `a→/x` for the key `a/x`, beside an object `a`.
 //!
-//! Unlike other escaped names, it is a second path to its objects, and it ends with the object `a`. Two rules follow:
-//! - It would pass the permissions of the usual paths, so it is closed while the log has any.
-//! - A new file would be stranded there, so its files can only be read, deleted, and moved out.
+//! Unlike other escaped names, this one is a second path to the same objects, and it disappears when the object `a`
+//! does. Two rules follow:
+//! - The escaped path would bypass the permissions of the usual paths, so it is refused while the log has any for them.
+//! - A new file would become unreachable when the escaped name disappears, so files there can only be read, deleted and
+//!   moved out.
 
 use citius_wire::UserRole::Writer;
 use citius_wire::{Callers, Failure, JobOperation, NamespacePath, ObjectOperation, Operation, Status};
@@ -18,7 +20,7 @@ pub(super) enum PathUse {
 }
 
 impl PathUse {
-    /// The use of the first path of an operation's rule, or of the sources of a job. Other paths are always written.
+    /// Returns how an operation uses its first path, or how a job uses its sources. All other paths count as written.
     fn of(operation: &Operation) -> Self {
         let is_written = match operation {
             Operation::Delete { .. } | Operation::Rename { .. } | Operation::Persist { .. } => false,
@@ -68,7 +70,8 @@ impl Access {
         Ok(())
     }
 
-    /// `None` unless `directory` has such an escaped name.
+    /// Returns the path of the object that hides `directory`, or `None` if `directory` is not the escaped name of a
+    /// hidden directory.
     fn hiding_object(&self, directory: &NamespacePath) -> Result<Option<NamespacePath>, Failure> {
         if directory.name().and_then(hiding_name).is_none() {
             return Ok(None);

@@ -28,7 +28,7 @@ pub(crate) struct NewName<'a> {
     pub(crate) path: &'a NamespacePath,
     pub(crate) kind: EntryKind,
     pub(crate) parents: Parents,
-    /// Those that it is to get besides its permissions.
+    /// The attributes that the caller has requested for the new name.
     pub(crate) attributes: Option<&'a Attributes>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct NewName<'a> {
 pub(crate) enum Parents {
     Exist,
     Required,
-    /// Missing ones are created with it.
+    /// Missing parents are created along with the name.
     Created,
 }
 
@@ -61,14 +61,14 @@ impl Access {
         if self.needs_claim(user, new.path) { Box::pin(self.log_claims(user, new, batch_cache)).await } else { Ok(()) }
     }
 
-    /// A user's directory that another program has removed leaves its permissions behind. A superuser's new tree must
-    /// not inherit them.
+    /// Clears the permissions of parent directories that a user owned and another program has removed. A superuser's
+    /// new tree must not inherit them.
     async fn clear_vanished_parents(&self, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
         let mut entry = new.path.clone();
         while let Some(directory) = entry.parent().filter(|directory| *directory != new.mounted.path) {
             if self.leader.state(|state| state.has_user_as_owner(&directory)) {
                 let checked = self.resolver.check_parent(&entry, None, batch_cache).await;
-                // Its user may have claimed it just now, and be about to make it.
+                // A recently claimed directory keeps its permissions, because its user may be about to create it.
                 if self.recent_claims.contains(&directory, self.leader.now_ms())
                     || !checked.is_err_and(|failure| failure.status == Status::NotFound)
                 {
@@ -83,7 +83,8 @@ impl Access {
         Ok(())
     }
 
-    /// Whether a new name gets permissions, or loses those of an earlier file.
+    /// Whether creating `path` needs a log entry, to give it permissions or to clear those that an earlier file left
+    /// there.
     pub(crate) fn needs_claim(&self, user: &User, path: &NamespacePath) -> bool {
         !user.is_superuser() || self.leader.state(|state| state.may_inherit_acl(path) || state.has_user_as_owner(path))
     }
@@ -103,7 +104,8 @@ impl Access {
         }
         let directory = top.parent().unwrap_or_else(NamespacePath::root);
         self.leader.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
-        // The cache may have said that it is missing. A file that another program has just put there must not become readable.
+        // The path may be missing only according to the cache. If the claim would give the user read access, the store
+        // is asked again, so that another program's new file is not exposed.
         let is_secret = self.leader.rights(|rights| rights.check_rights(user, path, READ)).is_err();
         if is_secret && self.leader.state(|state| state.deferred_at(path.as_str()).is_some()) {
             self.leader.state(|state| state.check_caught_up(path))?;
@@ -135,12 +137,13 @@ impl Access {
             if kind == EntryKind::Directory || !names.is_empty() {
                 self.recent_claims.record(&name, self.leader.now_ms());
             }
-            // A directory that is made for its user has its own.
+            // With `permissions=folder`, a parent is created as the user and gets its permissions from the folder, so
+            // it needs no claim.
             if names.is_empty() || mounted.folder_permissions.is_none() {
                 commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
             }
         }
-        // Before the claim, which would outlast a refusal.
+        // The owners are checked before the claim is logged, because the claim would remain after a refusal.
         attributes.iter().try_for_each(|attributes| check_owners(user, path, attributes, above.group.as_deref()))?;
         self.leader.propose_all(&commands).await.into_iter().try_for_each(|result| result.map(drop))
     }
@@ -188,7 +191,8 @@ impl Access {
         {
             return Ok(());
         }
-        // The log does not know which paths are directories, nor those without permissions of their own.
+        // The tree must be listed, because the log knows neither which paths are directories nor the paths that have no
+        // permissions of their own.
         let mut tree = TreeCheck { leader: &self.leader, user, directory: path.clone(), pending: vec![path.clone()] };
         while let Some(directory) = tree.pending.pop() {
             self.check_hidden_directory(directory.as_str(), PathUse::ReadOrRemove)?;
@@ -202,8 +206,8 @@ impl Access {
         Ok(())
     }
 
-    /// Lets a path keep the permissions that it inherits, through a rename that has passed its checks. That takes a
-    /// stat and a log entry, unless both directories pass on the same.
+    /// Copies the inherited permissions onto a path that is about to be renamed, so that it keeps them. This costs a
+    /// stat and a log entry, unless both directories pass on the same permissions.
     pub(crate) async fn keep_permissions(
         &self,
         user: &User,
@@ -219,7 +223,7 @@ impl Access {
         self.leader.propose(None, change.into()).await.map(drop)
     }
 
-    /// The rules of rename(2).
+    /// Checks the permissions for a rename by the rules of rename(2).
     pub(super) async fn check_rename(
         &self,
         user: &User,
@@ -234,7 +238,7 @@ impl Access {
         {
             return Err(refusal);
         }
-        // On Linux the entry `..` of a directory changes.
+        // Moving a directory to another parent needs write access to it, as on Linux, where its `..` entry changes.
         match self.leader.rights(|rights| rights.check_rights(user, from, WRITE)) {
             Err(refusal)
                 if from.parent_str() != to.parent_str()
@@ -251,7 +255,7 @@ impl Access {
 struct TreeCheck<'a> {
     leader: &'a Leader,
     user: &'a User,
-    /// The one that is being listed.
+    /// The directory that is being listed.
     directory: NamespacePath,
     pending: Vec<NamespacePath>,
 }

@@ -1,4 +1,4 @@
-//! The fields of a line that say what an operation is about, and which rights it gives.
+//! The fields of an audit line that say what an operation is about, and which rights it gives.
 
 use citius_wire::{
     AccessOperation, AclChange, Attributes, DeferrableChange, JobOperation, LineageOperation, ObjectChange,
@@ -73,7 +73,7 @@ fn subject_of(operation: &Operation) -> Option<String> {
     }
 }
 
-/// The entries that a change sets. Those that it removes have a minus in front, and `*` stands for all.
+/// Formats an ACL change as a list of entries. Removed entries have a minus in front, and `*` stands for all entries.
 fn text_of(AclChange { access, default }: &AclChange) -> String {
     let mut words = Vec::new();
     for (prefix, edit) in [("", access), ("default:", default)] {

@@ -18,7 +18,7 @@ use super::{Source, notice};
 /// A file is rotated when it has this size, and this many old ones are kept.
 const FILE_BYTES_MAX: u64 = if cfg!(test) { 1000 } else { 64 << 20 };
 const OLD_FILES_MAX: u32 = if cfg!(test) { 2 } else { 15 };
-/// The bytes that one source may add to a shared file in one interval. A file of the overflow has as many.
+/// The bytes that one source may add to the shared file in one interval. This is also the size of an overflow file.
 const SOURCE_BYTES_MAX: u64 = FILE_BYTES_MAX / 4;
 const BUDGET_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const OVERFLOW_FILES_MAX: usize = if cfg!(test) { 4 } else { 64 };
@@ -31,9 +31,9 @@ pub(super) struct Files {
 }
 
 enum Budget {
-    /// The bytes that are left.
+    /// The bytes that the source may still add to the shared file.
     Left(u64),
-    /// The present file of the overflow.
+    /// The budget is used up, and the source's lines go to this overflow file.
     Spent(File),
 }
 

@@ -23,9 +23,9 @@ use parking_lot::{Condvar, Mutex};
 use crate::callers::{Peer, Principal};
 use files::Files;
 
-/// Lines that wait for the disk. A source may take half of the room that the others leave.
+/// Limit for the lines that are queued for the disk. One source may take half of the room that the others leave.
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// The source of callers who have proven nothing. No user can have this name.
+/// The source of unauthenticated callers. No user can have this name.
 const ANONYMOUS: &str = "(anonymous)";
 
 /// An open audit log. Dropping it writes the remaining lines.
@@ -43,14 +43,14 @@ struct Queue {
 
 #[derive(Default)]
 struct Pending {
-    /// Runs of lines, in their order.
+    /// The queued lines in order, grouped into runs from one source.
     lines: Vec<(Source, Vec<u8>)>,
     bytes: BTreeMap<Source, usize>,
     lost: BTreeMap<Source, u64>,
     is_closed: bool,
 }
 
-/// The party whose room a line takes.
+/// The party whose budget a line is charged to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     Trusted,
@@ -66,7 +66,8 @@ pub(crate) struct AuditDraft<'a> {
     head: Vec<u8>,
     /// The rest of each line without its result, one after the other.
     text: Vec<u8>,
-    /// The number of each operation, the end of its text, and whether only a refusal is logged.
+    /// For each operation: its index in the request, the offset at which it ends in `text`, and whether it is logged
+    /// only if refused.
     entries: Vec<(usize, usize, bool)>,
 }
 
@@ -77,8 +78,8 @@ impl std::fmt::Debug for AuditLog {
 }
 
 impl AuditLog {
-    /// Appends to the file at `path`, which only its owner can read. Older ones get the endings `.1`, `.2` and so on. With `has_opens`
-    /// it also has each open that a master sees.
+    /// Opens the audit log at `path` for appending. Only the file's owner can read it. Rotated files get the suffixes
+    /// `.1`, `.2` and so on. With `has_opens`, every open that a master sees is logged too.
     ///
     /// # Errors
     /// If the file cannot be opened.
@@ -103,13 +104,14 @@ impl AuditLog {
         field(&mut head, "interface", Some(peer.login.interface.as_str()).filter(|name| !name.is_empty()));
         let source = match principal {
             None => Source::Limited(ANONYMOUS.to_owned()),
-            // An endpoint writes the parts of all uploads in its own name.
+            // Superusers have no budget, except for an S3 endpoint in its own name, because that writes the parts of
+            // all users' uploads.
             Some(principal)
                 if principal.user.is_superuser() && (!principal.is_s3_endpoint() || peer.login.key_name.is_some()) =>
             {
                 Source::Trusted
             }
-            // An administrator can act for any text, which must not become the name of a file.
+            // Slashes are replaced because the name becomes a file name, and an administrator can act under any name.
             Some(principal) => Source::Limited(principal.user.name.replace('/', "_")),
         };
         AuditDraft { log: self, source, head, text: Vec::new(), entries: Vec::new() }
@@ -121,7 +123,7 @@ impl AuditLog {
         self.queue.changed.notify_one();
     }
 
-    /// Whether the log has an operation even if it is not refused.
+    /// Whether an operation is logged even if it is not refused.
     pub(crate) fn wants(&self, rule: &Rule<'_>) -> bool {
         rule.is_audited || self.has_opens && rule.action.starts_with("open")
     }
@@ -134,13 +136,14 @@ impl AuditDraft<'_> {
         self
     }
 
-    /// Names the user who has signed in, if any, and the role and groups if the sign-in has `changed` them.
+    /// Charges the line to the user who has signed in, if any, and adds the role and groups if the sign-in has
+    /// `changed` them.
     pub(crate) fn of_sign_in(mut self, user: Option<&str>, changed: Option<&User>) -> Self {
         changed.into_iter().for_each(|user| details::describe_user(&mut self.head, user));
         Self { source: user.map_or(self.source, |name| Source::Limited(name.to_owned())), ..self }
     }
 
-    /// Logs a request that is no batch.
+    /// Logs a single request that is not part of a batch.
     pub(crate) fn finish_one(mut self, rule: &Rule<'_>, failure: Option<&Failure>) {
         self.add(0, rule, None);
         self.finish(|_| failure);
@@ -155,7 +158,7 @@ impl AuditDraft<'_> {
         self.entries.push((number, self.text.len(), !self.log.wants(rule)));
     }
 
-    /// Logs the operations with their failures. One that its client will repeat is left out.
+    /// Logs the operations with their results. An operation that the client will retry is left out.
     pub(crate) fn finish<'f>(self, failure_of: impl Fn(usize) -> Option<&'f Failure>) {
         let mut lines = Vec::new();
         let mut start = 0;
@@ -167,7 +170,8 @@ impl AuditDraft<'_> {
             if is_refusal || !needs_refusal && !matches!(status, Some(Status::Busy | Status::NotLeader)) {
                 lines.extend_from_slice(&self.head);
                 lines.extend_from_slice(text);
-                // A worker names neither the user nor the path of the file that it may not publish.
+                // The reason is logged because a worker's request to publish a file names neither the user nor the
+                // path.
                 field(
                     &mut lines,
                     "reason",
@@ -213,7 +217,7 @@ impl Queue {
             let taken = std::mem::take(&mut *pending);
             drop(pending);
             taken.lost.into_iter().for_each(|(source, count)| *lost.entry(source).or_default() += count);
-            // A failed write may have ended within a line.
+            // A failed write may have left half a line, so a new line is started.
             let mut result = if has_failed { files.append(&Source::Trusted, b"\n") } else { Ok(()) };
             lost.retain(|source, count| files.append(source, &notice(source, "lost", Some(*count))).is_err());
             for (source, lines) in taken.lines {
@@ -241,7 +245,7 @@ impl Drop for AuditLog {
     fn drop(&mut self) {
         self.queue.pending.lock().is_closed = true;
         self.queue.changed.notify_one();
-        // A panic of the thread has been reported.
+        // The result is ignored, because a panic of the thread has already been reported.
         drop(self.writer.take().map(JoinHandle::join));
     }
 }
@@ -258,7 +262,7 @@ fn field(line: &mut Vec<u8>, name: &str, value: Option<&str>) {
     }
 }
 
-/// A line about the lines of a source.
+/// Builds a line that reports on the audit log itself, for example how many lines of a source were lost.
 fn notice(source: &Source, action: &str, count: Option<u64>) -> Vec<u8> {
     let mut line = head();
     if let Source::Limited(name) = source {

@@ -4,7 +4,8 @@ use citius_wire::{Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status};
 
 use super::Principal;
 
-/// How a caller sees symbolic links. One who sees them also gets the other [`FileInfo::own`] attributes.
+/// How a caller sees symbolic links. A caller that sees links as links also gets the other [`FileInfo::own`]
+/// attributes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Links {
     Seen,
@@ -12,19 +13,22 @@ pub(crate) enum Links {
 }
 
 impl Links {
-    /// Any client can introduce itself as a mount, so this proves no right.
+    /// Shows links only to POSIX mounts. Any client can claim to be a mount, so this must not be used as an access
+    /// check.
     pub(crate) fn of(principal: &Principal) -> Self {
         if principal.is_posix_mount() { Self::Seen } else { Self::Followed }
     }
 
-    /// Prepares an entry for a listing; `None` if the caller could do nothing with it, or would walk in a circle.
+    /// Filters an entry of a listing. For a caller that follows links, this drops links that dangle, leave the mount or
+    /// lead to an ancestor.
     pub(crate) fn listed(self, info: FileInfo) -> Option<FileInfo> {
         let is_hidden =
             self == Self::Followed && info.own.link.as_ref().is_some_and(|link| link.end != LinkEnd::Inside);
         (!is_hidden).then_some(info)
     }
 
-    /// Removes what the caller has no use for, because it costs more to send than the rest.
+    /// Removes the file's own attributes unless the caller is a POSIX mount. Other callers do not use them, and they
+    /// are costly to send.
     pub(crate) fn trim(self, info: &mut FileInfo) {
         if self == Self::Followed {
             info.own = OwnAttributes::default();

@@ -22,8 +22,8 @@ use citius_wire::{Failure, Status, UPLOAD_FILE_PREFIX};
 /// The end of the escaped name of a directory that an object hides.
 pub(crate) const ESCAPE: char = '\t';
 
-/// A quick test of a path that need not be normalized: whether it may name a part or a hidden directory. Shortcuts
-/// leave such a path to the general way, which checks it.
+/// Quickly tests whether a path, which need not be normalized, may name an upload part or a hidden directory. Fast
+/// paths leave such requests to the general code, which checks them.
 pub(crate) fn may_be_guarded(path: &str) -> bool {
     path.contains(UPLOAD_FILE_PREFIX) || path.contains(ESCAPE)
 }

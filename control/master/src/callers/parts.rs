@@ -14,7 +14,7 @@ use crate::state::check_not_part;
 
 const TEMPORARY_FILE_AGE_MS_MAX: u64 = 60 * 60 * 1000;
 
-/// Whether a caller gets the parts of uploads.
+/// Whether a caller may see the parts of multipart uploads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parts {
     Shown,

@@ -24,20 +24,20 @@ pub(crate) struct Principal {
     pub(crate) peer: Arc<Peer>,
     /// The user whose rights count.
     pub(crate) user: Arc<User>,
-    /// The user of the token, if that acts for another.
+    /// The owner of the token, if the owner is impersonating `user`.
     pub(crate) actor: Option<Arc<User>>,
     /// The id under which the master knows the client; see [`Principal::own_client`].
     pub(crate) client: ClientId,
 }
 
 impl Peer {
-    /// A caller that has proven nothing, only for the audit log.
+    /// An unauthenticated caller. It is used only for the audit log.
     pub(crate) fn unknown(address: IpAddr, interface: &str) -> Self {
         let login = Login { interface: interface.to_owned(), ..Login::default() };
         Self { client: ClientId([0; 16]), role: Role::Client, login, address }
     }
 
-    /// Whether its user can never change.
+    /// Whether the peer is the built-in administrator acting as itself, whose rights can never change.
     pub(crate) fn is_admin(&self) -> bool {
         self.role == Role::Administrator && self.login.acts_for.is_none()
     }
@@ -47,7 +47,7 @@ impl Peer {
         Ok(Principal { peer: Arc::clone(self), client: self.client.in_account(user.account()), user, actor })
     }
 
-    /// The user whose rights count, and that of the token if it is another.
+    /// Returns the effective user and, in the case of impersonation, the owner of the token.
     fn users(&self, state: &State, now_ms: u64) -> Result<(Arc<User>, Option<Arc<User>>), Failure> {
         let name = match (self.role, self.login.token) {
             (Role::Administrator, _) => ADMIN_USER,
@@ -68,7 +68,8 @@ fn impersonate(state: &State, actor: &User, name: &str) -> Result<Arc<User>, Fai
         Some(user) if actor.role == UserRole::Administrator || actor.can_impersonate && !user.is_superuser() => {
             Ok(Arc::clone(user))
         }
-        // The job of a removed user must still be claimed, so that it can fail.
+        // A worker must be able to claim the job of a removed user, so that the job can fail. The user gets the weakest
+        // role.
         None if actor.role == UserRole::Administrator => Ok(User::new(name, UserRole::Monitor).into()),
         _ => Err(denied(format!(
             "{} may not act for {name:?}: that needs `citius user set --impersonate`, and a user who exists and is no superuser",
@@ -87,33 +88,33 @@ impl Principal {
         Err(Failure::new(Status::Busy, format!("the user {} has just been changed: try again", self.user.name)))
     }
 
-    /// Clients choose their ids, which own open writes, locks and recorded replies. So each user has a range of ids, and cannot take
-    /// over the client of another.
+    /// Maps an id that a client has chosen into its user's range. Ids own open writes, locks and recorded replies, so
+    /// one user must not be able to take the id of another.
     pub(crate) fn own_client(&self, chosen: ClientId) -> ClientId {
         chosen.in_account(self.client.account())
     }
 
-    /// The user who owns the jobs of this caller; `None` if they have all rights.
+    /// Returns the name of the user, or `None` for a superuser. This is recorded as the owner of the caller's jobs.
     pub(crate) fn restricted_name(&self) -> Option<&str> {
         (!self.user.is_superuser()).then_some(&self.user.name)
     }
 
-    /// Whether it has introduced itself as an S3 endpoint. Any client can do so, so this proves no right.
+    /// Whether the caller has introduced itself as an S3 endpoint. Any client can do so, so this grants no rights.
     pub(crate) fn is_s3_endpoint(&self) -> bool {
         self.peer.login.interface == Interface::S3.name()
     }
 
-    /// Whether it serves `citius fuse` or a volume.
+    /// Whether the caller is `citius fuse` or a CSI volume.
     pub(crate) fn is_posix_mount(&self) -> bool {
         [citius_wire::MOUNT_INTERFACE, "csi"].contains(&self.peer.login.interface.as_str())
     }
 
-    /// Whether it may see and change work of this owner.
+    /// Whether the caller may see and change work that belongs to `owner`.
     pub(crate) fn can_manage(&self, owner: Option<&str>) -> bool {
         self.restricted_name().is_none_or(|name| owner == Some(name))
     }
 
-    /// Checks that its role allows an operation.
+    /// Checks that the caller's role allows an operation.
     pub(crate) fn check_role(&self, rule: &Rule<'_>) -> Result<(), Failure> {
         let User { name, role, .. } = &*self.user;
         let action = rule.action;

@@ -1,4 +1,4 @@
-//! The part of warnings and errors that their reader may see. They arise from the work of all users.
+//! Filters warnings and errors for the user who reads them, because they can name the files of other users.
 
 use std::fmt::Display;
 
@@ -23,17 +23,18 @@ impl<'a> Viewer<'a> {
         self.0.is_none()
     }
 
-    /// A report waits for no folder, so it hides the paths that have the permissions of one.
+    /// Whether the reader may see a path. Paths with `permissions=folder` are hidden, because a report does not wait to
+    /// read their permissions.
     pub(crate) fn sees(self, state: &State, path: &NamespacePath) -> bool {
         self.0.is_none_or(|user| Rights { state, folders: &|_, _| None }.is_visible_to(user, path.as_str()))
     }
 
-    /// An error of a store or a worker, which may name any file.
+    /// Formats an error of a store or a worker. Only superusers see the text, because it may name any file.
     pub(crate) fn cause(self, error: &dyn Display) -> String {
         if self.0.is_none() { error.to_string() } else { Self::HIDDEN.to_owned() }
     }
 
-    /// The failure of a file that the reader may not see.
+    /// Replaces the message of a failure that names a file which the reader may not see.
     pub(crate) fn hidden(failure: &Failure) -> Failure {
         Failure::new(failure.status, format!("a file cannot be saved yet {}", Self::HIDDEN))
     }

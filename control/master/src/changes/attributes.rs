@@ -18,7 +18,8 @@ impl Settings {
         reliance: Reliance,
     ) -> Result<Change, Failure> {
         attributes.check()?;
-        // Only a time belongs to one version.
+        // Only a modification time is tied to one version of the file. For other attributes it is enough to know that
+        // the path exists.
         let reliance = if attributes.modified.is_some() { reliance } else { reliance.for_directory() };
         let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
         if let PathEntry::StoredFile(file) = &resolved.entry {
@@ -35,8 +36,8 @@ impl Settings {
         Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms })
     }
 
-    /// Ends what described the previous object at a path, if another program has replaced it. A link would otherwise
-    /// keep its mode.
+    /// Clears the stamp and the content-related attributes of a path if another program has replaced its object. A
+    /// symbolic link would otherwise stay marked as one.
     async fn forget_replaced_content(&self, mount: MountId, store_path: &str, file: &FoundFile) -> Result<(), Failure> {
         let is_other =
             |stamp: &Stamp| matches!(&stamp.subject, Stamped::Version(token) if token != file.token.as_bytes());

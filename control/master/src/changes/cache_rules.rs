@@ -1,6 +1,7 @@
 //! Pins and quotas: setting them, and listing them with their use.
 //!
-//! Removing one does not ask the under-store: another program may have deleted the path, or the store may be down.
+//! Removing a pin or a quota does not ask the under-store: another program may have deleted the path, or the store may
+//! be down.
 
 use citius_wire::{CacheRuleInfo, Failure, NamespacePath, Status};
 

@@ -1,9 +1,9 @@
-//! Gives buckets the changes that were deferred. `deferred` in the state has the rules.
+//! Applies deferred changes to their buckets. The module `deferred` of the state has the rules.
 //!
-//! Each change begins with a stat, without a lock. So a store that is away keeps no program waiting, and an object
-//! that another program has written before that stat stays, also where no condition is checked.
+//! Each change begins with a stat, which takes no lock, so an unreachable store blocks no program. An object that
+//! another program wrote before the stat is left alone, even in stores without conditional requests.
 //!
-//! Budget: that stat, and what the intent of the change costs.
+//! Budget: the stat, plus the cost of the change's intent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,15 +24,17 @@ use crate::state::{Change, Deferred, DeferredChange, Lack, Reply, State};
 
 /// How long a file or a change waits before it goes to its store. Many are renamed or undone by then.
 pub(crate) const REST_MS: u64 = 250;
-/// A file that is being written at the path of a removal is likely to take that over.
+/// How long a removal waits while a file is being written at its path. That file will probably make the removal
+/// unnecessary.
 const REST_WITH_WRITER_MS: u64 = 10_000;
-/// Stores tell their time in whole seconds, and so the times of objects.
+/// The tolerance for comparing a store's times. Stores report both their clock and the times of objects in whole
+/// seconds.
 const STORE_CLOCK_ERROR_MS: u64 = 3_000;
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Changes of one mount in one round, and at the same time.
+/// Limits for the changes of one mount: in one round, and in flight at the same time.
 const ROUND_CHANGES_MAX: usize = 1024;
 const CONCURRENT_MAX: usize = 32;
-/// A change that fails pauses for a quarter of its age, up to this long.
+/// A failed change is retried after a quarter of its age, but after this long at the latest.
 const PAUSE_MS_MAX: u64 = 10_000;
 
 /// The last failures of deferred changes, each with the time of its next attempt. A new leader tries all at once.
@@ -40,14 +42,15 @@ const PAUSE_MS_MAX: u64 = 10_000;
 pub(crate) struct CatchUpFailures(Mutex<HashMap<NamespacePath, (Failure, u64)>>);
 
 impl CatchUpFailures {
-    /// Call this without the lock on the state.
+    /// Returns the last failure at a path. The caller must not hold the lock on the state.
     pub(crate) fn of(&self, path: &NamespacePath) -> Option<Failure> {
         self.0.lock().get(path).map(|(failure, _)| failure.clone())
     }
 }
 
 impl Intents {
-    /// The background task. Each mount has rounds of its own, so that a slow one does not delay the others.
+    /// The background task that applies deferred changes. Each mount has rounds of its own, so that a slow one does not
+    /// delay the others.
     pub(crate) async fn keep_catching_up(self: Arc<Self>) {
         let intents = &self;
         let mut busy = BTreeSet::new();
@@ -71,7 +74,7 @@ impl Intents {
         }
     }
 
-    /// Returns whether the bucket has got any change.
+    /// Applies the due changes of one mount. Returns whether any of them was completed.
     async fn catch_up_round(self: &Arc<Self>, mount: MountId) -> bool {
         let due = self.due_changes(mount);
         let results = join_bounded(due.len(), CONCURRENT_MAX, |i| self.catch_up(&due[i].0, &due[i].1)).await;
@@ -112,7 +115,7 @@ impl Intents {
         })
     }
 
-    /// Returns false if it must give way to a program that uses the path.
+    /// Applies one deferred change to the bucket. Returns false if the path is locked or the change is no longer due.
     async fn catch_up(self: &Arc<Self>, path: &NamespacePath, deferred: &Deferred) -> Result<bool, Failure> {
         let (likely, scope) = match deferred.lack {
             Lack::Directory => (Likely::DirectoryOrNothing, LockScope::Name),
@@ -132,7 +135,8 @@ impl Intents {
             }
             (Lack::Directory, _) | (Lack::RemovalOfDirectory, Found::Directory { .. }) => true,
             (Lack::RemovalOfFile(token), Found::File(file)) => {
-                // The same bytes may have the same token again.
+                // An object that was rewritten with the same bytes may have the same token, so its time is compared
+                // too.
                 let age_ms = self.leader.now_ms().saturating_sub(deferred.since_ms);
                 let is_newer = |now_ms: u64| file.modified_ms + age_ms > now_ms + STORE_CLOCK_ERROR_MS;
                 file.token.as_bytes() == token && !mounted.store()?.traffic().server_now_ms().is_some_and(is_newer)

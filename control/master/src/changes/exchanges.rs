@@ -18,7 +18,7 @@ use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Caller, Change, Exchange, ExchangeChange, IntentId, Reply, State};
 use crate::stored_attributes::Use;
 
-/// The pause before the next look at an exchange that waits. Its pending rename has pauses of its own.
+/// How often a waiting exchange is checked. Its pending rename is retried with a separate backoff.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Intents {
@@ -51,7 +51,7 @@ impl Intents {
         self.leader.state(|state| state.answer(caller)?.cloned().unwrap_or_else(|| Err(interrupted())).map(drop))
     }
 
-    /// Goes on with the exchanges of the previous leader. Call it before any request can take their locks.
+    /// Resumes the exchanges of the previous leader. Call it before any request can take their locks.
     pub(crate) fn resume_exchanges(self: &Arc<Self>) {
         for Exchange { id, paths, .. } in self.leader.state(|state| state.exchanges().cloned().collect::<Vec<_>>()) {
             let paths = paths.iter().flat_map(|path| NamespacePath::parse(path));
@@ -83,7 +83,7 @@ impl Intents {
     ) -> Result<(), Failure> {
         while let Some(exchange) = self.leader.state(|state| state.exchange(id).cloned()) {
             let is_pending = |state: &State| state.intents().any(|intent| exchange.is_next(&intent.action));
-            // In one look, because the end of a rename also changes the step.
+            // Both conditions are read under one lock, because the end of a rename also advances the step.
             let is_due = || self.leader.state(|state| !is_pending(state) && state.exchange(id) == Some(&exchange));
             if !is_due() {
                 return Err(interrupted());
@@ -94,7 +94,8 @@ impl Intents {
             };
             match renamed {
                 Ok(()) => {}
-                // It waits only if it must: a publication that is in its way needs one of its locks to end.
+                // The exchange waits for a retry only if it cannot be undone, because a publication that blocks it may
+                // need one of its locks to finish.
                 Err(failure) if !is_due() || (failure.status.is_retryable() && !exchange.can_be_undone()) => {
                     return Err(failure);
                 }
@@ -109,7 +110,8 @@ impl Intents {
     async fn rename_next(self: &Arc<Self>, exchange: &Exchange, guard: &Arc<LockGuard>) -> Result<(), Failure> {
         let [from, to] = exchange.next_rename().map(NamespacePath::parse);
         let [from, to] = [from?, to?];
-        // The backlog may be persisting the file there. Changes that wait for the directory wait for this exchange too.
+        // The temporary name is locked because the backlog may be persisting the file there. The lock skips the queue,
+        // since changes that wait for the directory also wait for this exchange.
         let aside = [LockRequest { path: NamespacePath::parse(&exchange.aside)?, scope: LockScope::Rename }];
         let _aside = self.resolver.wait_for_locks(&from, self.resolver.locks.lock_ahead(&aside)).await?;
         self.resolver.stored.load(&[from.as_str(), to.as_str()], Use::Contents).await?;
@@ -129,11 +131,11 @@ impl Intents {
     }
 }
 
-/// The fate of an exchange that has changed nothing yet.
+/// Whether to run or to abandon an exchange that has changed nothing yet.
 #[derive(Clone, Copy)]
 enum Start {
     Begin,
-    /// Its caller has seen it fail, and other programs may have changed the paths since.
+    /// Abandons the exchange. Its caller has seen it fail, and other programs may have changed the paths since.
     GiveUp,
 }
 

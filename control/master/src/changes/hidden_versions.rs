@@ -14,8 +14,9 @@ use crate::state::{Action, Change, ConditionChange, Intent, PersistCondition};
 use crate::stores::table::Mounted;
 
 impl Intents {
-    /// The token of the version in the under-store that a change of this path replaces or removes. Behind an unpersisted
-    /// file that is only the version which the file hides: nobody has seen what other programs have put there since.
+    /// Returns the token of the stored version that a change of this path replaces or removes. For an unpersisted file,
+    /// this is only ever the version that the file hides, because no client has seen what other programs wrote there
+    /// since.
     pub(crate) async fn version_to_replace(
         &self,
         resolved: &ResolvedPath,
@@ -23,7 +24,7 @@ impl Intents {
         reliance: Reliance,
     ) -> Result<Option<Vec<u8>>, Failure> {
         match &resolved.entry {
-            // If that version is gone, the backlog finds out.
+            // The store is not asked. If the hidden version is gone, that is detected when the file is persisted.
             PathEntry::MemoryFile(_)
                 if reliance == Reliance::Cached
                     && is_listed_object_store(&resolved.mounted)
@@ -40,7 +41,8 @@ impl Intents {
 
     /// The token of the version that the unpersisted file at a path hides, if the under-store still has it.
     async fn hidden_version(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Option<Vec<u8>>, Failure> {
-        // By path, because a close takes no lock and may have replaced the file. Its successor has the same condition.
+        // The condition is looked up by path, because a close takes no lock and may have replaced the file. The new
+        // file has the same condition.
         let condition = self.leader.state(|state| state.condition_at(path).cloned());
         let Some(condition) = condition.filter(|it| *it != PersistCondition::Absent) else { return Ok(None) };
         Ok(self.stored_token(mounted, path).await?.filter(|token| condition.allows(token)))
@@ -105,7 +107,7 @@ impl Intents {
     }
 }
 
-/// Refuses an unpersisted file in the place of a stored one, if the store could never make the exchange.
+/// Refuses to put an unpersisted file over a stored one if the store cannot overwrite files.
 pub(crate) fn check_replaceable(capabilities: &Capabilities, path: &NamespacePath) -> Result<(), Failure> {
     if capabilities.replace != ConditionalWrite::Unsupported {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Marks the directories that puts have implied, through an endpoint or straight into a bucket. Only these vanish with
-//! their last key.
+//! Marks directories as implied: they exist only because an object was put below them, through an S3 endpoint or
+//! directly into a bucket. Only marked directories vanish with their last key.
 //!
 //! The mark is a property in the log, so it follows renames above it and ends with its directory. A directory without
 //! a mark stays. A crash before the mark is logged, or a full table, therefore costs at most an empty directory.
@@ -19,14 +19,16 @@ use crate::state::{Change, Command};
 use crate::stores::table::Mounted;
 
 impl Intents {
-    /// Records the new directories of a request. Those of an S3 endpoint are implied, except for buckets.
+    /// Records the directories that a request has created. If it came from an S3 endpoint, they are marked as implied,
+    /// except for buckets.
     pub(crate) async fn note_new_directories(
         &self,
         principal: &Principal,
         mut directories: Vec<NamespacePath>,
     ) -> Result<(), Failure> {
         if !principal.is_s3_endpoint() {
-            // Another program may have deleted an implied directory of the same name, whose mark is still there.
+            // The mark is cleared, because it may be left over from an implied directory of the same name that another
+            // program has deleted.
             return self.set_implied(&directories, false).await;
         }
         let now_ms = self.leader.now_ms();
@@ -40,8 +42,8 @@ impl Intents {
         Ok(())
     }
 
-    /// Call this before an endpoint deletes `entry`. The store then gives its directory a marker, after which a mere
-    /// prefix would look like a directory that somebody has made.
+    /// Marks the parent of `entry` as implied if it is only a key prefix. Call this before an endpoint deletes `entry`,
+    /// because the store then adds a directory marker, and the prefix looks like an explicit directory.
     pub(super) async fn note_prefix(
         &self,
         principal: &Principal,
@@ -61,8 +63,8 @@ impl Intents {
         }
     }
 
-    /// Records that a user wants a directory, and with `parents` all above it. Call this before looking whether it
-    /// exists.
+    /// Records that a user has explicitly asked for a directory, and with `parents` for its ancestors, so that they are
+    /// not implied. Call this before checking whether the directory exists.
     pub(super) async fn keep_directory(&self, path: &NamespacePath, parents: bool) -> Result<(), Failure> {
         let next = |directory: &NamespacePath| directory.parent().filter(|_| parents);
         let directories: Vec<_> = successors(Some(path.clone()), next).collect();

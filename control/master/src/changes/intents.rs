@@ -5,8 +5,8 @@
 //!                       └ a crash, or a store that does not answer: later a background task looks what has happened
 //! ```
 //!
-//! An intent acts once. After an interruption nothing is deleted or replaced any more: the client has seen the failure, and
-//! what is at the paths then may be new.
+//! An intent is executed at most once. After an interruption it deletes and replaces nothing, because the client has
+//! seen the failure and the paths may have new files by then.
 //!
 //! An intent runs in a [`Fence`], so it stops with the lease of this master. Its paths stay locked until none of its requests can
 //! take effect any more, and a successor assumes such requests for each intent that it finds.
@@ -36,9 +36,9 @@ use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId};
 use crate::stores::table::Mounted;
 
-/// Intents of a group that wait for under-stores at the same time.
+/// Limit for the intents of one group that run in under-stores at the same time.
 const CONCURRENT_MAX: usize = 32;
-/// Copied files in one command.
+/// Limit for the copied files that one command records.
 const COPIED_FILES_MAX: usize = 1000;
 /// The pauses before a store that did not answer is asked again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
@@ -49,13 +49,14 @@ const FAILURES_MAX: u32 = 24;
 /// retries.
 const STORE_ERROR_WEIGHT: u32 = 3;
 
-/// How far an intent is.
+/// Whether an intent has been attempted before.
 #[derive(Clone, Copy)]
 enum Progress {
     New,
-    /// An earlier attempt may have done it, or a part of it.
+    /// An earlier attempt may have carried out all or part of the intent.
     Interrupted,
-    /// An earlier leader may have done it, or a part of it, and its requests may still be in transit.
+    /// An earlier leader may have carried out all or part of the intent, and that leader's requests may still be in
+    /// transit.
     Inherited,
 }
 
@@ -133,14 +134,14 @@ impl Intents {
         };
         let paths = intent.action.paths().filter_map(|path| NamespacePath::parse(path).ok());
         let requests: Vec<LockRequest> = paths.map(|path| LockRequest { path, scope }).collect();
-        // An exchange holds the locks for its renames.
+        // No locks are taken for the rename of an exchange, because the exchange already holds them.
         let is_locked = self.leader.state(|state| state.exchanges().any(|exchange| exchange.is_next(&intent.action)));
         let guard = self.resolver.locks.lock(if is_locked { &[] } else { &requests[..] }).await;
         self.settle(id, Progress::Inherited, &self.leader.fence()).await;
         drop(guard);
     }
 
-    /// Whether an intent is for a deferred change, which the next round of catching up begins anew.
+    /// Whether an intent applies a deferred change. If it fails, the next catch-up round begins a new one.
     fn will_be_repeated(&self, id: IntentId) -> bool {
         self.leader.state(|state| {
             let intent = state.intent(id).filter(|intent| intent.caller.is_none());
@@ -184,9 +185,11 @@ impl Intents {
         made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
     }
 
-    /// Makes a fence wait for the requests of the previous leader, which sent none after this term had begun.
+    /// Makes a fence wait until the previous leader's requests can no longer arrive. That leader sent none after this
+    /// term began.
     fn expect_inherited_requests(&self, fence: &Fence, store: &dyn UnderStore) {
-        // Also those of a lone master that has died: the store may be executing them, although their connections were reset.
+        // This is needed even after the crash of a lone master: the store may still be executing its requests, although
+        // their connections were reset.
         fence.expect_requests_until((self.leader.started + store.request_lifetime()).into());
     }
 
@@ -294,7 +297,8 @@ impl Intents {
         }
     }
 
-    /// Call this before making a directory; see [`Resolver::record_new_directory`].
+    /// Tells the metadata cache that a directory is about to be created. Pass the result to
+    /// [`Resolver::record_new_directory`].
     ///
     /// [`Resolver::record_new_directory`]: crate::namespace::Resolver::record_new_directory
     pub(super) fn begin_new_directory(&self, mounted: &Mounted, store_path: &str) -> Option<ListingStamp> {
@@ -302,7 +306,8 @@ impl Intents {
             .then(|| self.resolver.cache.begin_new_directory(mounted.id, store_path, mounted.interval))?
     }
 
-    /// Whether the first path of an intent is free once that has succeeded. An object may hide a directory.
+    /// Whether the first path of an intent is known to be empty after it succeeds. This is not certain, because
+    /// removing an object can uncover a directory of the same name.
     fn leaves_nothing(&self, mounted: &Mounted, intent: &Intent) -> bool {
         let hidden = format!("{}{ESCAPE}", intent.store_path);
         let is_fresh = |at_ms| mounted.interval.is_fresh(at_ms, self.leader.now_ms());
@@ -312,7 +317,7 @@ impl Intents {
             && self.resolver.cache.missing_since(mounted.id, &hidden).is_some_and(is_fresh)
     }
 
-    /// Whether the state has names in a directory.
+    /// Whether the state has any entry inside this directory.
     fn has_children(&self, path: &str) -> bool {
         NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|state| has_entries(state, &path)))
     }
@@ -324,8 +329,8 @@ impl Intents {
         Attempt::Retry(unknown_result(failure))
     }
 
-    /// Removes the paths of an intent from the metadata cache, with their subtrees if `is_tree`. `left` is what
-    /// its first path has now, if that is known. Returns the files that the cache had there.
+    /// Removes the paths of an intent from the metadata cache, with their subtrees if `is_tree`. `left` is the new
+    /// state of the intent's first path, if it is known. Returns the files that the cache had there.
     fn invalidate_cache(&self, intent: &Intent, is_tree: bool, mut left: Option<Found>) -> Vec<(String, FoundFile)> {
         let source = self.resolver.cache.last(intent.mount, &intent.store_path);
         let mut files =
@@ -353,7 +358,8 @@ fn copied_file(intent: &Intent, MovedFile { suffix, source, source_mtime_ms, cop
     }
 }
 
-/// The commands that keep the times of the files which a rename has copied. They follow the end of its intent.
+/// The commands that keep the times of the files which a rename has copied. They are logged after the rename's
+/// `IntentDone`.
 fn stamp_commands(attempt: &Attempt) -> Vec<Command> {
     let Attempt::Copied(mount, files) = attempt else { return Vec::new() };
     let change = |files: &[CopiedFile]| Change::Bucket(*mount, Box::new(BucketChange::Copied(files.to_vec())));

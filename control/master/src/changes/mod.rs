@@ -1,4 +1,5 @@
-//! Changes of the namespace: of its names, and of what users set on them.
+//! Changes of the namespace: creating, deleting and renaming paths, and setting their attributes, pins, quotas and
+//! TTLs.
 //!
 //! | file | content |
 //! |---|---|
@@ -9,7 +10,7 @@
 //! | `objects` | conditional deletes, properties, uploads and keys |
 //! | `implied` | marks the directories that puts through S3 have made |
 //! | `attributes` | owner, mode, times and extended attributes |
-//! | `on_files` | sets those on the files of a folder |
+//! | `on_files` | sets attributes on the files of a folder |
 //! | `cache_rules` | pins and quotas |
 //! | `ttls` | ends the TTLs of paths that have vanished |
 //! | `settings` | refuses changes that would replace or drop a pin, a quota or a TTL |

@@ -1,4 +1,5 @@
-//! Defers the rename of what is in a bucket already. `moves` in the state has the rules.
+//! Defers the rename of files and directories that are already in a bucket. The module `moves` of the state has the
+//! rules.
 //!
 //! Budget: for a tree, a listing of the attribute objects, and of each directory that was not listed within the sync
 //! interval. Later each object costs the
@@ -21,14 +22,17 @@ use crate::state::{Action, Change, DeferredChange, Move, MovedObject, Overlay, S
 use crate::stored_attributes::SeenFile;
 use crate::stores::table::Mounted;
 
-/// The bucket renames a larger tree with far fewer requests.
+/// Limit for the paths of a deferred rename. A larger tree is renamed in the bucket at once, which takes far fewer
+/// requests.
 const PATHS_MAX: usize = 2048;
-/// All of them are in one command.
+/// Limit for the total length of the paths of a deferred rename, which must fit into one command.
 const PATH_BYTES_MAX: usize = 512 << 10;
-/// Where the bucket copies no files, a worker reads and sends them.
+/// Limit for the data of a deferred rename in a bucket without server-side copy, where a worker must download and
+/// upload each file.
 const SENT_BYTES_MAX: u64 = 256 << 20;
 
-/// A slower bucket leaves a directory with the attributes of its sync interval, as a renamed file has them.
+/// How long the rename of a directory waits for a fresh listing of the attribute objects. After that it uses the cached
+/// attributes, as the rename of a file does.
 const AFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The objects and directories at and below a path.
@@ -60,7 +64,8 @@ impl Intents {
             return Ok(None);
         }
         if change.versions.source.is_none() {
-            // The rename would drop for good what another cluster has stored since the last listing.
+            // The attributes are listed afresh, or the rename would lose those that another cluster has stored since
+            // the last listing.
             drop(tokio::time::timeout(AFRESH_TIMEOUT, Box::pin(self.resolver.stored.list_afresh(&from))).await);
             Box::pin(self.resolver.stored.load_tree(&from)).await?;
         }
@@ -72,7 +77,7 @@ impl Intents {
         }
         change.directories = tree.directories.into_iter().map(NamespacePath::into_string).collect();
         for (path, file) in tree.files {
-            // Another cluster may just have made it, and have kept it private.
+            // The file's attributes are loaded because another cluster may have just created it as a private file.
             let FoundFile { version, length, modified_ms, .. } = file;
             Box::pin(self.resolver.stored.load_file(SeenFile {
                 mount,
@@ -90,13 +95,14 @@ impl Intents {
         Ok(can_move.then(|| Change::Deferred(Box::new(DeferredChange::Move(change)))))
     }
 
-    /// Undoes the rename of a moved file, if the failure of its copy will not pass.
+    /// Undoes the rename of a moved file if its copy has failed permanently.
     pub(crate) async fn check_failed_copy(&self, file: FileKey, failure: &Failure) -> Result<(), Failure> {
         let find = || self.leader.state(|state| Some((state.file(file)?.mount, state.source_of(file)?.clone())));
         let Some((mount, Source { path, token })) = find() else { return Ok(()) };
         let found =
             self.resolver.stat_uncached(&self.leader.stores.find(mount)?, &NamespacePath::parse(&path)?).await?;
-        // An archived object, for one, cannot be copied.
+        // The copy is retried if the source is unchanged, unless the store cannot copy it at all, as with an archived
+        // object.
         if failure.status != Status::Unsupported && found.file().is_some_and(|found| found.token.as_bytes() == token) {
             return Ok(());
         }
@@ -104,7 +110,8 @@ impl Intents {
         self.leader.propose(None, Change::Deferred(Box::new(DeferredChange::ForgetMoved(file)))).await.map(drop)
     }
 
-    /// `token` is that of a file at `top`. `None` if the tree is too large, or has keys that are no paths.
+    /// Collects the stored files and directories at and below `top`. If `top` is a file, `token` is its version.
+    /// Returns `None` if the tree is too large or has keys that are not valid paths.
     async fn stored_tree(
         &self,
         mounted: &Arc<Mounted>,
@@ -174,7 +181,7 @@ impl Intents {
         let is_valid = |path: &NamespacePath| {
             let moved = NamespacePath::parse(&format!("{to}{}", &path.as_str()[from.as_str().len()..]));
             let moved = moved.ok().filter(|moved| moved.is_under(&mounted.path));
-            // An escaped name is valid only where it is listed.
+            // Escaped names cannot be moved, because they are valid only at the place where a listing showed them.
             moved.is_some_and(|moved| {
                 !moved.as_str().contains(ESCAPE) && is_valid_name(&**store, relative_to_mount(mounted, &moved))
             }) && !path.as_str().contains(ESCAPE)

@@ -14,7 +14,7 @@ use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_fo
 use crate::state::{AccessChange, Change};
 
 impl Intents {
-    /// The caller has locked the path that the operation changes.
+    /// Checks an operation on objects, and returns the change to log. The caller has locked the path that it changes.
     pub(crate) async fn prepare_object(
         &self,
         principal: &Principal,
@@ -39,7 +39,8 @@ impl Intents {
             });
         }
         let path = NamespacePath::parse(operation.changed_path().expect("it is a delete"))?;
-        // First, because the close of an unpersisted file takes no lock. Without a writer now, the version stays.
+        // The writer is looked up before the version, because an unpersisted file is closed without a lock. If there is
+        // no writer now, the version cannot change.
         let has_writer = self.leader.state(|state| state.resolve(&path).map(|found| found.writer.is_some()))?;
         let resolved = self.resolver.resolve_uncached(&path).await?;
         match (operation, version_of(&resolved.entry, &path)?) {
@@ -69,8 +70,8 @@ impl Intents {
         Ok(delete)
     }
 
-    /// Refuses a delete that has outlasted its write lease, unless the path still has the version or directory that
-    /// its client has `seen`.
+    /// Checks a queued delete that arrives after its client's write lease has ended. It is refused unless the path
+    /// still has the version or directory that the client has `seen`.
     pub(crate) async fn check_queued_delete(
         &self,
         principal: &Principal,
@@ -94,7 +95,8 @@ impl Intents {
         }
     }
 
-    /// Clients of objects see no links, and delete a prefix by deleting all that they list. That must not empty the target of a link.
+    /// Refuses a delete that goes through a symbolic link. S3 clients do not see links, and delete a prefix by deleting
+    /// everything that they list, which would empty the link's target.
     async fn check_no_link(&self, directory: Option<NamespacePath>, top: &NamespacePath) -> Result<(), Failure> {
         for path in std::iter::successors(directory, NamespacePath::parent).take_while(|path| path != top) {
             match self.resolver.link_target(&path).await {
@@ -111,7 +113,8 @@ impl Intents {
         Ok(())
     }
 
-    /// The root of a read-only mount can have properties, because they are the settings of its bucket.
+    /// Checks that a path has `version` and that its properties may be changed. The root of a read-only mount is
+    /// allowed, because its properties are the settings of its bucket.
     async fn check_subject(&self, path: &NamespacePath, version: Option<FileKey>) -> Result<ResolvedPath, Failure> {
         let resolved = self.resolver.resolve_uncached(path).await?;
         if version_of(&resolved.entry, path)? != version {
@@ -145,11 +148,11 @@ impl Intents {
         let failed = |error| failure::of_store("reading the metadata of", &error, path);
         let mut metadata = match bucket.metadata(&store_path, &token).await {
             Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. }) => {
-                // The next open must find what is there now.
+                // Refreshes the metadata cache, so that the next open finds the current version.
                 self.resolver.stat_uncached(&resolved.mounted, path).await?;
                 return Err(changed());
             }
-            // A reader can do without, so its client must not retry.
+            // A reader can do without the metadata, so it gets a status that clients do not retry.
             Err(error) if tags == TagLookup::IfCounted => {
                 return Err(Failure { status: Status::UnderStore, ..failed(error) });
             }
@@ -194,7 +197,7 @@ impl Intents {
     }
 }
 
-/// Gives an object its tags in the bucket. Where that has none, only the log keeps them.
+/// Sets the tags of an object in its bucket. If the bucket does not support tags, only the log keeps them.
 async fn store_tags(resolved: &ResolvedPath, path: &NamespacePath, tags: &str) -> Result<(), Failure> {
     if let PathEntry::StoredFile(_) = resolved.entry
         && let Some(bucket) = resolved.mounted.store()?.bucket()
@@ -206,7 +209,7 @@ async fn store_tags(resolved: &ResolvedPath, path: &NamespacePath, tags: &str) -
     Ok(())
 }
 
-/// `None` for a directory.
+/// Returns the version of a file, `None` for a directory, or an error for a missing path.
 fn version_of(entry: &PathEntry, path: &NamespacePath) -> Result<Option<FileKey>, Failure> {
     match entry {
         PathEntry::Missing => Err(not_found(path)),

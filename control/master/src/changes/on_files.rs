@@ -28,7 +28,8 @@ fn has_new_acls(operation: &Operation) -> bool {
     matches!(operation, Operation::Access(access) if matches!(**access, AccessOperation::ChangeAcl(..)))
 }
 
-/// Whether links become real ones. The log's rights belong to paths, so a real link would lead users past them.
+/// Whether links are created as real links in the under-store. The log's permissions are attached to paths, so a real
+/// link would let users bypass them.
 pub(crate) fn makes_real_links(state: &State, kept: KeptAttributes) -> bool {
     kept == KeptAttributes::All || kept == KeptAttributes::AllButOwners && !state.has_added_users()
 }
@@ -50,11 +51,12 @@ pub(crate) fn keep_settable(mut change: AttributeChange, kept: KeptAttributes) -
 }
 
 impl Settings {
-    /// Passes on what an operation has logged. The caller still holds the lock on its path.
+    /// Applies the attributes that an operation has logged to the file in the under-store. The caller still holds the
+    /// lock on the path.
     ///
     /// # Errors
-    /// Only if the log cannot stand in for the file: with `permissions=folder`, and for the removal of an extended
-    /// attribute.
+    /// A refusal by the store is an error only if keeping the change in the log is not enough: with
+    /// `permissions=folder`, and when an extended attribute is removed.
     pub(crate) async fn set_on_file(&self, path: &NamespacePath, operation: &Operation) -> Result<(), Failure> {
         let mounted =
             self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
@@ -71,9 +73,9 @@ impl Settings {
             mounted.folder_permissions.is_some() || change.extended.iter().any(|(_, value)| value.is_none());
         let result = match set.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() })) {
             Ok(()) => Ok(()),
-            // It is not persisted yet.
+            // The file is not persisted yet, and gets its attributes when it is.
             Err(StoreError::NotFound { .. }) => return Ok(()),
-            // A new directory is its user's in any case.
+            // The mkdir still succeeds, because the new directory already belongs to its user.
             Err(_) if is_required && matches!(operation, Operation::Mkdir { .. }) => Ok(()),
             Err(error) if is_required => Err(failure::of_store("changing", &error, path)),
             Err(error) => {
@@ -89,8 +91,8 @@ impl Settings {
         result
     }
 
-    /// A file that is being replaced gets its attributes with its next content. Only what could not wait for that is
-    /// set now.
+    /// Returns the attributes to set on the stored file now. A file that is being replaced gets most attributes with
+    /// its next content instead.
     fn change_of_file(&self, mounted: &Mounted, path: &NamespacePath, operation: &Operation) -> AttributeChange {
         let kept = mounted.kept_attributes();
         let mut change = self

@@ -1,4 +1,4 @@
-//! Checks a mkdir, delete or rename, and fixes the versions that it may change, before its intent is logged.
+//! Checks a mkdir, delete or rename, and records the versions that it may change, before its intent is logged.
 
 use std::sync::Arc;
 
@@ -34,11 +34,13 @@ impl Intents {
     ) -> Result<Option<Change>, Failure> {
         let user = &*principal.user;
         attributes.iter().try_for_each(|attributes| attributes.check())?;
-        // An endpoint gives the directory a property afterwards, if its client has asked for that key.
+        // A mkdir from an S3 endpoint does not make the directory explicit. The endpoint sets a property afterwards if
+        // its client has put that very key.
         if !principal.is_s3_endpoint() {
             self.keep_directory(path, parents).await?;
         }
-        // Without a condition, a marker may replace another program's object. The catch-up asks for a deferred one.
+        // The path is assumed to be free only if that is verified later, by a conditional write or by the catch-up of a
+        // deferred mkdir. Otherwise the directory marker could replace another program's object.
         let assumed = match reliance == Reliance::Cached || self.checks_new_directories(path) {
             true => self.resolver.assume_new(path, reliance, batch_cache).await,
             false => None,
@@ -50,7 +52,8 @@ impl Intents {
         };
         match resolved.entry {
             PathEntry::Missing => {}
-            // The intent would make it again if it has vanished meanwhile, which only a superuser may do unchecked.
+            // No intent is logged, because it would recreate the directory without a permission check if that has
+            // vanished meanwhile.
             PathEntry::Directory { is_mount, .. } if parents && (is_mount || !user.is_superuser()) => return Ok(None),
             PathEntry::Directory { .. } if parents => {}
             PathEntry::Directory { .. } | PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
@@ -91,7 +94,8 @@ impl Intents {
         mounted.as_ref().and_then(|mounted| mounted.open()?.bucket()).is_some_and(Bucket::checks_new_directories)
     }
 
-    /// Prepares a hard link. It fails with `Unsupported` unless the file is stored in a folder, and at rest.
+    /// Prepares a hard link. It fails with `Unsupported` unless the file is stored in a folder and is not being
+    /// written.
     pub(crate) async fn prepare_link(&self, from: &str, to: &str, batch_cache: &BatchCache) -> Result<Change, Failure> {
         let [from, to] = [NamespacePath::parse(from)?, NamespacePath::parse(to)?];
         let source = self.resolver.resolve_uncached(&from).await?;
@@ -162,7 +166,8 @@ impl Intents {
         reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
-        // Unless the rename may be deferred, a stored source is asked for anyway, and its target at the same time.
+        // Cached metadata is used only if the rename may be deferred. Otherwise the store must be asked for the source
+        // anyway, and the target is looked up in parallel.
         let is_in_log = |state: &State| state.condition_at(from).is_some() || state.is_deferred_directory(from);
         let is_in_bucket = |state: &State| state.mount_of(from).is_some_and(|mount| state.is_bucket(mount.id));
         let is_deferrable = reliance == Reliance::Cached && self.leader.state(is_in_bucket);
@@ -189,7 +194,7 @@ impl Intents {
         let target = target?.seen_with(links);
         if target.mounted.id == source.mounted.id && from != to {
             match target.entry {
-                // The source proves the directories above it.
+                // The target's parent is an ancestor of the source, so it exists.
                 PathEntry::Missing if to.parent().is_some_and(|parent| *from != parent && from.is_under(&parent)) => {}
                 PathEntry::Missing => self.resolver.check_parent(to, None, batch_cache).await?,
                 PathEntry::Directory { .. } => {
@@ -214,7 +219,8 @@ impl Intents {
         };
         if target.mounted.id == source.mounted.id {
             if is_directory {
-                // A rename would drop for good what another cluster has stored since the last listing.
+                // The attributes are listed afresh, or the rename would lose those that another cluster has stored
+                // since the last listing.
                 if !is_deferrable && !self.leader.state(is_in_log) {
                     Box::pin(self.resolver.stored.list_afresh(from)).await?;
                 }
@@ -224,7 +230,7 @@ impl Intents {
                 if !is_deferrable {
                     self.drop_outdated_conditions(&source.mounted, from).await?;
                 }
-                // A user has chosen its new name.
+                // A renamed directory is no longer implied, because a user has chosen its name.
                 self.set_implied(std::slice::from_ref(from), false).await?;
             } else if matches!(source.entry, PathEntry::MemoryFile(_)) && versions.target.is_some() {
                 check_replaceable(&target.mounted.store()?.capabilities(), to)?;
@@ -238,12 +244,13 @@ impl Intents {
         Ok(begin_intent(source.mounted.id, Action::Rename { from, to, overwrite }, versions))
     }
 
-    /// The command that only the log carries out, if an intent can do without its bucket: because it has nothing to do
-    /// there, or because it `may_leave_work`.
+    /// Turns an intent into a deferred change if it need not wait for its bucket: either the bucket has nothing to do,
+    /// or `may_leave_work` lets it catch up later.
     pub(crate) fn defer_if_possible(&self, change: Change, may_leave_work: bool) -> Change {
         let Change::IntentBegin { mount, action, versions } = change else { return change };
         let can_defer = self.leader.stores.get(mount).is_some_and(|mounted| {
-            // The store refuses a name only when it gets it.
+            // Names are validated here, because the store would refuse an invalid one only after the change was
+            // acknowledged.
             let is_valid = |path: &str| {
                 let path = NamespacePath::parse(path).ok();
                 let store_path = path.as_ref().and_then(|path| path.relative_to(&mounted.path));
@@ -315,14 +322,14 @@ impl Intents {
         let stamp = self.begin_new_directory(&resolved.mounted, store_path.as_str());
         let existing = store_path.parent().filter(|_| has_parent);
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
-        // The directories of an object store have no time, so a stat would tell nothing new.
+        // In an object store the new directory is cached at once. It has no time there, so a stat would add nothing.
         let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
         match is_known {
             true => self.resolver.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),
             false => self.resolver.record_change(resolved.mounted.id, store_path.as_str(), None),
         }
         let made = created.map_err(|error| failure::of_store("making", &error, &parent))?;
-        // The directory above it has just been seen or made.
+        // The next directory up is cached too, because it has just been seen or created.
         if let Some(above) = store_path.parent().filter(|above| is_known && !has_parent && !above.is_root()) {
             self.resolver.record_directory(resolved.mounted.id, above.as_str());
         }
@@ -332,7 +339,7 @@ impl Intents {
     }
 }
 
-/// Whether the state has a file or a directory in a directory.
+/// Whether the state has any file or subdirectory inside `directory`.
 pub(super) fn has_entries(state: &State, directory: &NamespacePath) -> bool {
     state.children(directory, "").any(|(_, overlay)| overlay != Overlay::Hidden)
 }

@@ -9,7 +9,7 @@ use super::Settings;
 use crate::state::State;
 
 impl Settings {
-    /// Refuses a TTL for paths that have one with the other action, or will get one from an active job.
+    /// Refuses a TTL for paths that already have a TTL with a different action, or will get one from an active job.
     pub(crate) fn check_ttl_action(&self, paths: &[String], action: TtlAction) -> Result<(), Failure> {
         let paths = paths.iter().map(|path| NamespacePath::parse(path)).collect::<Result<Vec<_>, _>>()?;
         let names: HashSet<&str> = paths.iter().map(NamespacePath::as_str).collect();

@@ -31,7 +31,8 @@ pub(super) struct StoreChange<'a> {
     pub(super) to: &'a StorePath,
     /// Whether the source of a rename is a directory that may exist only in the state.
     pub(super) may_be_missing: bool,
-    /// Whether a mkdir was acknowledged already. A directory that another program has made then serves as well.
+    /// Whether the intent applies a deferred change. A deferred mkdir succeeds even if another program has created the
+    /// directory.
     pub(super) is_catch_up: bool,
 }
 
@@ -41,7 +42,7 @@ impl StoreChange<'_> {
         let Self { store, intent, at, to, may_be_missing, is_catch_up } = self;
         let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
-        // Paths below a link to a directory may be cached too.
+        // The whole subtree counts as changed for a link, because paths below a link to a directory may be cached.
         let is_empty_prefix =
             matches!(intent.action, Action::Delete { recursive: false, .. }) && !store.capabilities().real_directories;
         let is_one_name = seen.source.is_some() && !has_link(intent) || is_empty_prefix;
@@ -67,7 +68,8 @@ impl StoreChange<'_> {
                 }
             }
             Action::Rename { overwrite, .. } => {
-                // A directory replaces nothing, so what is at its target by now is another program's.
+                // Only a file may overwrite its target. Anything at the target of a directory was put there by another
+                // program.
                 let condition =
                     if *overwrite && seen.source.is_some() { Condition::Any } else { Condition::MustNotExist };
                 match store.rename_seen(at, to, &seen, &condition).await {
@@ -82,9 +84,9 @@ impl StoreChange<'_> {
         }
     }
 
-    /// Finds out what became of an intent that was interrupted, by a crash or because the store did not answer. Nothing is
-    /// deleted, created or replaced now: other programs may have put new files at its paths since, and whoever asked for the
-    /// change has seen it fail. A client that still waits is told to try again.
+    /// Finds out what became of an intent that was interrupted, by a crash or because the store did not answer. Nothing
+    /// is deleted, created or replaced now: other programs may have put new files at its paths since, and the client
+    /// that asked for the change has seen it fail. A client that still waits is told to try again.
     ///
     /// Only a rename that copies is continued, because its copies are already at the target. It moves the files that were
     /// there at `began_ms`, by the clock of the store.
@@ -128,8 +130,9 @@ impl StoreChange<'_> {
         });
         match (is_source_left, has_target_changed) {
             (false, false) if source.is_none() && may_be_missing => Ok(ChangedScope::Tree),
-            // In an object store, a version may be a digest: a file that is replaced by the same content keeps it. The source
-            // had another version if it was uploaded in parts, but also if another program deleted it before it was copied.
+            // The source is gone, but the target's version is unchanged. If versions are digests and both were equal,
+            // the rename has happened. Otherwise the result is unknown: the source may have had the same content under
+            // a multipart version, or another program may have deleted it before the copy.
             (false, false)
                 if source.is_none() && target.is_some_and(|stat| stat.is_file()) && prior.target.is_some() =>
             {
@@ -142,7 +145,7 @@ impl StoreChange<'_> {
             (false, true) => Ok(ChangedScope::Tree),
             (true, true) if !store.capabilities().native_rename => {
                 match store.finish_rename(at, to, began_ms).await {
-                    // The target is no copy of the source, so both stay.
+                    // The target is not a copy of the source, so both stay.
                     Err(StoreError::AlreadyExists { .. }) => Ok(ChangedScope::Nothing),
                     // The store may have executed the delete of the first attempt only now.
                     Err(error) if is_missing(&error) => Ok(ChangedScope::Unknown),
@@ -178,8 +181,8 @@ pub(super) async fn mkdir_all(store: &dyn UnderStore, path: &StorePath) -> citiu
     if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path, None).await.map(drop) }
 }
 
-/// The same for a directory that was just found missing. `existing` is one above it that need not be looked up.
-/// Returns the directories that it has made.
+/// Like `mkdir_all`, for a directory that was just found missing. `existing` is an ancestor that is known to exist.
+/// Returns the directories that were created.
 pub(super) async fn mkdir_all_missing(
     store: &dyn UnderStore,
     path: &StorePath,
@@ -203,7 +206,7 @@ pub(super) async fn mkdir_all_missing(
     Ok(made)
 }
 
-/// `false` if nothing is there, and an error for a file.
+/// Whether a directory exists at `path`. A file at that path is an error.
 async fn is_directory(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<bool> {
     if path.is_root() {
         return Ok(true);

@@ -1,5 +1,6 @@
-//! Ends the TTLs of paths that have ended without being deleted by name: a directory of an object store ends with its last
-//! object, and other programs delete files too. Such a TTL must not act on what is put at its path later.
+//! Removes the TTLs of paths that have vanished without a delete through Citius. A directory of an object store
+//! vanishes with its last object, and other programs delete files too. Such a TTL must not act on a later file at its
+//! path.
 //!
 //! So the paths with a TTL are looked at before Citius creates something at, below or above them, after it has removed something
 //! below them, and one after the other in the background.
@@ -14,10 +15,10 @@ use crate::namespace::resolve::PathEntry;
 use crate::path_locks::{LockRequest, LockScope};
 use crate::state::JobChange;
 
-/// Paths that the background looks at in one round, and the pause between two rounds.
+/// How many paths the background task checks in one round, and the pause between two rounds.
 const WATCHED_TOGETHER_MAX: usize = 16;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// A round goes on without the under-stores that have not answered by then.
+/// How long a round waits for under-stores before it goes on without their answers.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Settings {

@@ -20,14 +20,14 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// A backup is dropped when no piece was read for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The backups by id. The lock is held while one is written.
+/// The backups by id. The lock is held while a backup is written.
 #[derive(Default)]
 pub(crate) struct Backups(Mutex<HashMap<u64, Backup>>);
 
 struct Backup {
     file: Box<dyn File>,
     read_at: Instant,
-    /// Such a backup is kept only in case the reply with its last piece was lost.
+    /// Whether the last piece was read. The backup is then kept only in case that reply was lost.
     is_read: bool,
 }
 

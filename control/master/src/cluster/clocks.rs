@@ -12,14 +12,14 @@ use crate::cluster::masters;
 use crate::leader::wall_ms;
 use crate::state::Change;
 
-/// The time of day in the log is corrected when it is off by more.
+/// The time of day in the log is corrected when it is off by more than this.
 const TIME_OF_DAY_ERROR_MS_MAX: u64 = 1000;
 /// How long a new leader waits for another master's clock, and how often it looks.
 const READINGS_TIMEOUT: Duration = Duration::from_secs(2);
 const READINGS_INTERVAL: Duration = Duration::from_millis(20);
-/// A machine whose clock differs by more is a warning.
+/// A machine whose clock is off by more than this causes a warning.
 const MACHINE_DIFFERENCE_MS_MAX: u64 = 5000;
-/// The same for an under-store, whose answer may have been slow.
+/// An under-store whose clock is off by more than this causes a warning. The limit allows for slow answers.
 const STORE_DIFFERENCE_MS_MAX: u64 = 30_000;
 
 /// How far the wall clock of each worker was ahead of this master's, in milliseconds.
@@ -28,30 +28,31 @@ pub(crate) struct WorkerClocks(Mutex<BTreeMap<WorkerId, i64>>);
 
 /// The median of the masters' wall clocks.
 struct MedianClock {
-    /// How far it is ahead of this master's.
+    /// How far the median is ahead of this master's clock.
     ahead_ms: i64,
-    /// Whether it has the time of every master that answers.
+    /// Whether the median includes every reachable master.
     is_complete: bool,
 }
 
 impl MedianClock {
-    /// `None` while only this master's clock is known, and others may still answer.
+    /// Computes the median. Returns `None` while only this master's clock is known and others may still answer.
     fn of(readings: &[Option<i64>]) -> Option<Self> {
         let known: Vec<_> = readings.iter().flatten().copied().collect();
         let is_complete = known.len() == readings.len();
         (is_complete || known.len() > 1).then(|| Self { ahead_ms: median(known), is_complete })
     }
 
-    /// Whether the time of day moves by this much. An incomplete median may be a clock that is behind, so it only moves
-    /// the time forward.
+    /// Whether the time of day should be corrected by `step_ms`. An incomplete median may come from a clock that is
+    /// behind, so it may only move the time forward.
     fn corrects(&self, step_ms: i64) -> bool {
         step_ms.unsigned_abs() > TIME_OF_DAY_ERROR_MS_MAX && (step_ms > 0 || self.is_complete)
     }
 }
 
 impl Masters {
-    /// Corrects the time of day before a term serves. The clock of the log misses the time that no master has measured,
-    /// and a stamp that is too early makes its object look replaced. Only a leader that finds such a gap waits.
+    /// Corrects the time of day before a new leader serves requests. The log's clock stands still while no master runs,
+    /// and a stamp that is too early makes its object look replaced. The leader waits for the other masters' clocks
+    /// only if it finds such a gap.
     pub(crate) async fn catch_up_time_of_day(&self) {
         let is_behind = wall_ms() > self.leader.time_of_day_ms() + TIME_OF_DAY_ERROR_MS_MAX;
         let readings = async {
@@ -120,7 +121,7 @@ fn difference(time_ms: u64, other_ms: u64) -> i64 {
     (time_ms as i64).saturating_sub(other_ms as i64)
 }
 
-/// The lower one of an even number; 0 for none.
+/// Returns the median, taking the lower middle value of an even count. Returns 0 if there are no values.
 fn median(mut values: Vec<i64>) -> i64 {
     values.sort_unstable();
     values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or(0)

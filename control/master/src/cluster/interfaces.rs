@@ -1,4 +1,5 @@
-//! The traffic and the URLs that the servers of interfaces report. Pure: the time is an argument.
+//! The traffic and the URLs that S3 endpoints and POSIX mounts report. This module does no I/O, and takes the time as
+//! an argument.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -14,7 +15,7 @@ const SPOOL_HOLDERS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is no
 
 pub(crate) struct Interfaces {
     totals: [InterfaceTraffic; Interface::ALL.len()],
-    /// With their last report, and its time.
+    /// The URLs being served, each with its last report and the time of that report.
     urls: BTreeMap<String, (InterfaceTraffic, u64)>,
     /// The last reported use of each holder of a spool, and its time.
     spools: LruCache<String, (LimitUse, u64)>,
@@ -40,7 +41,7 @@ impl Interfaces {
         total.reread_bytes = total.reread_bytes.saturating_add(growth.reread_bytes);
         self.urls.extend(growth.urls.iter().map(|url| (url.clone(), (growth.clone(), now_ms))));
         for reported in &growth.spool {
-            // Any user can send a report, so the row says who did.
+            // Any user can send a report, so the row includes the sender's name and address.
             let holder: String = reported.user.chars().filter(|char| !char.is_control()).take(NAME_BYTES_MAX).collect();
             let user = format!("{holder} at {}@{}", sender.user.name, sender.peer.address);
             self.spools.put(user.clone(), (LimitUse { user, limit: LimitUse::SPOOL.to_owned(), ..*reported }, now_ms));
@@ -68,7 +69,8 @@ impl Interfaces {
         recent.map(|(row, _)| row.clone()).collect()
     }
 
-    /// The size and the usage of the turns or the buffers of each endpoint.
+    /// Returns the size and the usage of `limit` at each S3 endpoint. The limit is on either concurrent changes or
+    /// buffers.
     pub(crate) fn usages(&mut self, limit: SharedLimit, now_ms: u64) -> Vec<(u64, Usage)> {
         self.forget_silent(now_ms);
         let reported = self.urls.values().filter_map(|(report, _)| {

@@ -46,7 +46,7 @@ pub(crate) async fn execute(
             check_removal(&health(raft), *id)?;
             raft.remove_member(*id).await
         }
-        // A removal closes all connections, so its request often comes again.
+        // Removing an unknown master succeeds. A removal closes all connections, so clients often repeat the request.
         MastersOperation::Remove { .. } => raft.read_lease(),
         MastersOperation::Health => return Ok(Outcome::Masters(Box::new(MastersOutcome::Health(health(raft))))),
         MastersOperation::Probe(_) | MastersOperation::Backup { .. } => {
@@ -70,7 +70,7 @@ pub(crate) fn infos(raft: &Raft<StateMachine>) -> Vec<MasterInfo> {
     health(raft).into_iter().map(|master| master.info).collect()
 }
 
-/// The same, and whether they keep up.
+/// Returns all masters as this one sees them, with whether each is lagging or has a log error.
 pub(crate) fn health(raft: &Raft<StateMachine>) -> Vec<MasterHealth> {
     let log = raft.metrics();
     let masters = raft.members().into_iter().map(|member| {
@@ -144,7 +144,8 @@ fn check_join(raft: &Raft<StateMachine>, id: u64, address: &str, cluster: Option
     Err(Failure::new(Status::InvalidArgument, refusal))
 }
 
-/// The log refuses such a removal too, but only for now, so the client would repeat it until its timeout.
+/// Refuses a removal that would leave no quorum. The log refuses it too, but with a retryable error, so the client
+/// would retry until its timeout.
 fn check_removal(masters: &[MasterHealth], id: u64) -> Result<(), Failure> {
     let voters = || masters.iter().filter(|master| master.info.is_voter && master.info.id != id);
     let missing: Vec<_> = voters().filter(|master| !is_in_quorum(master)).map(|master| &*master.info.address).collect();

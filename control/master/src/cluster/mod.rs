@@ -67,7 +67,8 @@ pub(crate) struct Cluster {
     masters: Arc<Masters>,
     addresses: Addresses,
     pub(crate) interfaces: Mutex<Interfaces>,
-    /// Why this leader stays, although it is cut off from something that another master reaches.
+    /// A warning that says why this master is still the leader, although it cannot reach a store or worker that another
+    /// master reaches.
     pub(crate) cut_off_warning: Mutex<Option<String>>,
 }
 

@@ -1,4 +1,4 @@
-//! The time after a restore or a recovery, in which workers and under-stores may be ahead of the state.
+//! Protects data after a restore or a recovery, while workers and under-stores may be ahead of the state.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,10 +12,10 @@ use super::Masters;
 use crate::metadata_cache::Found;
 use crate::state::{Change, ExchangeChange};
 
-/// Outdated files that are looked up in their under-stores at the same time.
+/// Limit for the outdated files that are looked up in their under-stores at the same time.
 const LOOKUPS_MAX: usize = 16;
 
-/// The knowledge of a term about recoveries.
+/// The facts about recoveries that the leader has learned from workers in this term.
 #[derive(Default)]
 pub(crate) struct Recovering {
     /// For each worker, the number of unknown files in its last heartbeat.
@@ -24,7 +24,7 @@ pub(crate) struct Recovering {
 }
 
 impl Masters {
-    /// Whether the cluster was recovered without this master, as a worker has shown.
+    /// Whether a worker's heartbeat has revealed that the cluster was recovered without this master.
     pub(crate) fn is_superseded(&self) -> bool {
         self.recovering.is_superseded.load(Relaxed)
     }
@@ -34,7 +34,7 @@ impl Masters {
         if !self.leader.state(|state| state.is_superseded_by(heartbeat.view_version)) {
             return Ok(());
         }
-        // An unknown worker may be from another cluster.
+        // Only a known worker can retire this master, because an unknown one may belong to another cluster.
         let is_own = self.leader.state(|state| state.workers().any(|worker| worker.member.worker == heartbeat.worker));
         self.recovering.is_superseded.fetch_or(is_own, Relaxed);
         let message = "this master has no part in the recovery that the worker has seen: stop this master";
@@ -68,7 +68,8 @@ impl Masters {
         Err(Failure::new(Status::Busy, message))
     }
 
-    /// Takes back the tasks that drop unknown files from before the recovery, until it is finished.
+    /// Removes from `work` the tasks that would drop unknown files from before the recovery, as long as the recovery is
+    /// unfinished.
     pub(super) fn spare_unknown_files(&self, worker: WorkerId, work: &mut Vec<Work>) {
         if self.leader.state(|state| state.is_recovering()) {
             let prefix = self.leader.key_prefix();

@@ -16,9 +16,10 @@ use crate::state::{Presence, State};
 use crate::stores::table::Mounted;
 use crate::writes::backlog::BacklogScope;
 
-/// Files that one status looks at for a lost one, under the lock of the state. A worker holds a share of any large set.
+/// Limit for the files that a status request searches for a lost one, because the state is locked meanwhile. A sample
+/// is enough, since every worker holds part of any large set.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
-/// Mounts or keys that one warning names.
+/// Limit for the mounts or keys that one warning names.
 const NAMED_MAX: usize = 8;
 
 /// The URI of a mount without its secrets.
@@ -82,7 +83,8 @@ impl Cluster {
             })
             .collect();
         let mounts = self.mount_infos(viewer);
-        // Sign-in links are dated by this time, and checked by the wall clock.
+        // The report uses the wall clock, because sign-in links take their time from it and are checked against the
+        // wall clock.
         let now_ms = wall_ms();
         let backlog = BacklogInfo {
             now_ms,
@@ -137,7 +139,7 @@ impl Cluster {
             }
         }
         for MountInfo { mount, path, uri, traffic, .. } in mounts {
-            // While the master reaches the store, it is some workers that do not.
+            // If the master can reach the store, the problem lies with some workers, so the warning names their faults.
             let reached = self.leader.stores.get(*mount).filter(|mounted| {
                 mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
                     && !self.mounts.is_in_home(mounted)
@@ -254,7 +256,7 @@ impl Cluster {
     }
 }
 
-/// The ways past the permissions that are left, once a cluster has users.
+/// Warns about the remaining ways to bypass permissions in a cluster that has users.
 fn open_warnings(state: &State) -> Vec<String> {
     if state.added_users().next().is_none() {
         return Vec::new();

@@ -11,7 +11,8 @@ use crate::state::Worker;
 
 /// Missed heartbeats after which a worker is a suspect.
 const HEARTBEATS_MISSED_MIN: u32 = 2;
-/// How long a worker that has left the ring counts. It may have left only because this leader could not hear it.
+/// How long a worker that has left the ring is still probed. It may have left only because this leader could not hear
+/// it.
 const GONE_MS_MAX: u64 = 3_600_000;
 
 /// A set of under-stores and workers.
@@ -28,7 +29,8 @@ impl Cluster {
     pub(crate) fn suspects(&self, failing: &Targets) -> Targets {
         let mounts = self.leader.stores.all().into_iter().filter_map(|mounted| {
             let target = ProbeTarget::Mount(mounted.id);
-            // Requests to a local folder take shortcuts that record no use, and its probe costs next to nothing.
+            // A local folder is always probed. Its requests take fast paths that do not set `was_used`, and the probe
+            // is cheap.
             let is_closed_or_local = mounted.open().is_none_or(|store| store.local().is_some());
             (mounted.was_used.swap(false, Relaxed) || is_closed_or_local || failing.contains(&target)).then_some(target)
         });

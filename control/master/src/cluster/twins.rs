@@ -10,21 +10,22 @@ use citius_wire::{ClientId, Failure, Member, Status};
 
 use super::Cluster;
 
-/// Heartbeat intervals for which a possible twin waits. The first does not count: a heartbeat may outlive its sender.
+/// How many heartbeat intervals a possible twin waits while the other worker is watched. The first interval is ignored,
+/// because a heartbeat may arrive after its sender has died.
 const INTERVALS_WATCHED: u32 = 3;
 
 /// A run of a worker, and the address from which it has connected, if this master knows it.
 type Run<'a> = (&'a Member, Option<IpAddr>);
 
 impl Cluster {
-    /// Refuses a worker whose id another one has.
+    /// Refuses a worker whose id is in use by another worker.
     ///
     /// # Errors
-    /// `AlreadyExists` if the other one is running; `Unavailable` while it is silent, but still in the ring.
+    /// `AlreadyExists` if the other worker is running; `Unavailable` while it is silent, but still in the ring.
     pub(super) async fn check_no_twin(&self, new: &Member) -> Result<(), Failure> {
         let source = |it: &Member| self.writes.client_addresses.get(ClientId::of_worker(it.worker, it.incarnation));
         let find_other = || {
-            // Not from the ring, which a draining worker has left.
+            // All live workers are searched rather than the ring, because a draining worker has left the ring.
             let old = self.leader.state(|state| {
                 state.workers().find(|it| it.live && it.member.worker == new.worker).map(|it| it.member.clone())
             })?;
@@ -49,7 +50,7 @@ impl Cluster {
     }
 }
 
-/// Whether `new` is `old`, or a later run in its home. The path of the socket stands for that of the home.
+/// Whether `new` is the same run as `old`, or a later run in the same home. Homes are compared by their socket paths.
 fn is_same_home((old, old_source): Run<'_>, (new, new_source): Run<'_>) -> bool {
     let host_of = |member: &Member| member.data_address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let is_same_machine = old.host == new.host

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use axum::http::{HeaderMap, Uri, header};
 use citius_wire::Token;
 
-/// The token of a request, if it is one of this cluster. It may be revoked.
+/// Returns the bearer token of a request if this cluster has issued it. Revocation is not checked here.
 pub(super) fn token_of(headers: &HeaderMap, token: &Token) -> Option<Token> {
     let presented = headers.get(header::AUTHORIZATION);
     let presented = presented.and_then(|value| value.to_str().ok()).and_then(|value| {

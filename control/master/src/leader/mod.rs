@@ -59,7 +59,7 @@ pub(crate) struct ServiceConfig {
     pub(crate) cache_bytes_max: usize,
     /// The slots of the connections of the metadata RPC.
     pub(crate) connections: SharedPool,
-    /// The slots of the calls of the HTTP API, once that has started.
+    /// The slots of the calls of the HTTP API, once the HTTP server has started.
     pub(crate) http_calls: Arc<OnceLock<SharedPool>>,
     /// The URI of the folder that `HOME_ROOT` stands for.
     pub(crate) home_root: String,
@@ -81,7 +81,7 @@ pub(crate) enum Scope {
     Scratch,
 }
 
-/// The log and the tables that all parts of the service share. A new leader starts with another one.
+/// The log and the tables that all parts of the service share. Each term has its own instance.
 pub(crate) struct Leader {
     pub(crate) raft: Raft<StateMachine>,
     pub(crate) config: ServiceConfig,
@@ -100,7 +100,7 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    /// Its mounts are opened by [`Self::open_mounts`].
+    /// Creates the leader of a term. Call [`Self::open_mounts`] afterwards to open its mounts.
     pub(crate) fn new(raft: &Raft<StateMachine>, term: u64, config: ServiceConfig, runtime: Handle) -> Self {
         Self {
             raft: raft.for_term(term),
@@ -118,7 +118,7 @@ impl Leader {
         }
     }
 
-    /// The time of the log in milliseconds: for durations, and never to be compared with a wall clock.
+    /// The time of the log in milliseconds. Use it for durations, and never compare it with a wall clock.
     pub(crate) fn now_ms(&self) -> u64 {
         self.raft.now_ms()
     }
@@ -144,7 +144,7 @@ impl Leader {
         *self.raft.leadership().borrow() != Some(self.term)
     }
 
-    /// A fence for changes of under-stores that end with the term.
+    /// Returns a fence that stops changes to under-stores when this term ends.
     pub(crate) fn fence(&self) -> Fence {
         let raft = self.raft.clone();
         let term = self.term;
@@ -176,7 +176,7 @@ impl Leader {
         self.scratch.files.write().apply(command, self.now_ms())
     }
 
-    /// Refuses a command that would stop a master of an earlier release.
+    /// Refuses a command that a master of an earlier release could not decode, because that master would stop.
     fn check_format(&self, command: &Command, encoded: &[u8]) -> Result<(), Failure> {
         let format = if command.change.needs_shares_format() { SHARES_FORMAT } else { Command::format_of(encoded) };
         self.require_format(format)
@@ -299,7 +299,7 @@ impl Leader {
         self.config.fault.as_ref().is_some_and(|hook| hook.should_crash(point))
     }
 
-    /// Milliseconds since 1970, for showing.
+    /// The time of day that users are shown, in milliseconds since 1970.
     pub(crate) fn time_of_day_ms(&self) -> u64 {
         self.state(|state| state.time_of_day_ms(self.now_ms()))
     }

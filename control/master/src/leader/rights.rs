@@ -12,12 +12,12 @@ use crate::state::{Rights, State};
 use crate::stores::folder_permissions::Walk;
 
 impl Leader {
-    /// Decides on rights under a short lock. [`Self::read_folders`] must have seen the paths.
+    /// Runs a permission check while briefly locking the state. Call [`Self::read_folders`] for the paths first.
     pub(crate) fn rights<T>(&self, decide: impl FnOnce(Rights<'_>) -> T) -> T {
         self.state(|state| self.rights_in(state, decide))
     }
 
-    /// The same, for a caller that has the lock.
+    /// Like `rights`, for a caller that has already locked the state.
     pub(crate) fn rights_in<T>(&self, state: &State, decide: impl FnOnce(Rights<'_>) -> T) -> T {
         decide(Rights {
             state,
@@ -33,7 +33,7 @@ impl Leader {
                 .is_ok_and(|path| state.mounts().any(|it| it.has_folder_permissions() && path.is_under(&it.path)))
     }
 
-    /// Reads the permissions of these paths and of the directories above them, where their mounts use those of a folder.
+    /// Reads the permissions of these paths and of the directories above them, in mounts with `permissions=folder`.
     pub(crate) async fn read_folders(
         &self,
         paths: &[impl AsRef<str> + Sync],

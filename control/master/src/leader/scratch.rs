@@ -16,9 +16,9 @@ use crate::state::{CatalogChange, Effect, ScratchState, State};
 use crate::stores::directories::Directories;
 use citius_wire::MountId;
 
-/// The part that both leaders of a term share.
+/// The scratch state, which is shared by the `Leader` of the log and the `Leader` of the scratch directories.
 pub(crate) struct Scratch {
-    /// Locked after the logged state, and before `directories`.
+    /// Lock order: this is locked after the logged state and before `directories`.
     pub(crate) files: RwLock<ScratchState>,
     directories: Mutex<BTreeMap<MountId, Arc<Directories>>>,
     /// A random number, which tells this term from all others.
@@ -64,7 +64,8 @@ impl Leader {
         })
     }
 
-    /// Evicts empty directories if there are too many. Returns the changes that save the upper ones in the log.
+    /// Evicts empty directories if there are too many. Returns the changes that save the top levels of directories in
+    /// the log.
     pub(crate) fn tend_directories(&self) -> Vec<CatalogChange> {
         let all = self.scratch.directories.lock().clone();
         let tend = |(mount, directories): (MountId, Arc<Directories>)| {

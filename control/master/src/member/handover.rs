@@ -23,7 +23,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a follower waits for a target.
 pub(crate) const FOLLOWER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_PROBE_TIMEOUT: Duration = FOLLOWER_PROBE_TIMEOUT.saturating_mul(2);
-/// How long a follower may take for all targets.
+/// How long a follower may take to probe all targets.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 const HANDOVER_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
@@ -58,7 +58,7 @@ impl Member {
         better.first()?;
         let all = service.cluster.probe_targets();
         let answers = self.ask_all(better, &all).await;
-        // After the followers, so that a store which has just come back causes no handover.
+        // The leader probes after the followers, so that a store which has just come back causes no handover.
         let own = self.unreached(all, LEADER_PROBE_TIMEOUT).await;
         let describe = |(master, theirs): &(MasterInfo, Targets)| {
             let target = own.difference(theirs).find(|target| failing.contains(target))?;
@@ -103,8 +103,8 @@ impl Member {
     }
 }
 
-/// The master that misses the least, of those that miss only targets which the leader misses too, and that reach one with
-/// which the leader has been `failing`.
+/// Chooses the successor with the fewest unreached targets. A candidate must reach everything that the leader reaches,
+/// plus at least one of the `failing` targets.
 fn choose<'a, M>(failing: &Targets, own: &Targets, others: &'a [(M, Targets)]) -> Option<&'a (M, Targets)> {
     let is_better = |theirs: &Targets| theirs.is_subset(own) && own.difference(theirs).any(|it| failing.contains(it));
     others.iter().filter(|(_, theirs)| is_better(theirs)).min_by_key(|(_, theirs)| theirs.len())

@@ -1,4 +1,5 @@
-//! Joins a cluster, or tells it a new address. Both wait for as long as it has no leader: machines start in any order.
+//! Joins this master to a cluster, or tells the cluster its new address. Both wait until the cluster has a leader,
+//! because machines start in any order.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the reason for waiting is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// A founder's question, and the answer of a master without a log. Such a master cannot take part in the usual handshake.
+/// The question that a master asks before it founds a cluster, and the answer of a master without a log, which cannot
+/// take part in the usual handshake.
 const ARE_YOU_NEW: [u8; 16] = *b"citius: are new?";
 const I_AM_NEW: [u8; 16] = *b"citius: am new.\n";
 const QUESTIONS_MAX: usize = 64;
@@ -28,7 +30,8 @@ pub(crate) async fn home_root_of(masters: &str, token: &Token) -> Result<Option<
     Ok(list(&mut KnownMasters::new(masters), token).await?.1)
 }
 
-/// Waits until all these masters have said that they have no log, or one belongs to a cluster. A silent one may have the only log.
+/// Returns true once all these masters have said that they have no log, or false if one belongs to a cluster. It keeps
+/// waiting for a silent master, which may have the only log.
 pub(crate) async fn are_all_new(masters: &[&str], token: &Token) -> bool {
     let mut reported = Instant::now();
     loop {
@@ -45,7 +48,7 @@ pub(crate) async fn are_all_new(masters: &[&str], token: &Token) -> bool {
     }
 }
 
-/// `None` if it does not answer.
+/// Asks a master whether it has no log yet. Returns `None` if it does not answer.
 async fn is_new(address: &str, token: &Token) -> Option<bool> {
     let is_silence = |failure: Failure| matches!(failure.status, Status::Unavailable | Status::TimedOut);
     if !transport::connect(address, token, Target::Master).await.is_err_and(is_silence) {
@@ -59,7 +62,7 @@ async fn is_new(address: &str, token: &Token) -> Option<bool> {
     timeout(LIST_TIMEOUT, ask).await.ok()?
 }
 
-/// Tells founders that this master has no log, and closes other connections. Never returns.
+/// Tells masters that want to found a cluster that this master has no log, and closes other connections. Never returns.
 pub(crate) async fn answer_as_new<T>(listener: &TcpListener) -> T {
     let answer = |mut stream: TcpStream| async move {
         stream.read_u128().await.ok().filter(|question| question.to_be_bytes() == ARE_YOU_NEW)?;
@@ -87,8 +90,9 @@ async fn list(known: &mut KnownMasters, token: &Token) -> Result<(Vec<MasterInfo
 impl Member {
     /// Makes sure that this master is a voter at `address`. Without `seeds`, only a member's address is corrected.
     ///
-    /// A master is not told of its removal. But it cannot wait for a leader, whose election may need it. Returns false if it has
-    /// relied on its own log instead; then [`Member::confirm_membership`] must follow.
+    /// Only the leader knows for sure whether this master was removed, but the election of a leader may need this
+    /// master's vote. So if no leader answers, this relies on the local log and returns false. The caller must then run
+    /// [`Member::confirm_membership`].
     pub(crate) async fn join(&self, seeds: Option<&str>, address: &str) -> Result<bool, Failure> {
         if self.is_alone() {
             return Ok(true);
@@ -100,8 +104,8 @@ impl Member {
         Ok(self.join_unless_voter(&masters, &mut known, seeds, address).await? || is_confirmed)
     }
 
-    /// Waits for a leader, and joins if it does not have this master. It ends with the first heartbeat, which only members get:
-    /// a master that is removed while it runs must stay out.
+    /// Waits for a leader, and joins if the leader does not list this master. The task ends at the first heartbeat,
+    /// which proves membership, so a master that is removed later does not rejoin.
     pub(crate) async fn confirm_membership(&self, seeds: Option<&str>, address: &str) {
         let mut known = self.known_masters(seeds, address);
         loop {
@@ -126,12 +130,12 @@ impl Member {
 
     fn known_masters(&self, seeds: Option<&str>, address: &str) -> KnownMasters {
         let logged = self.master_addresses();
-        // This master may be elected meanwhile.
+        // This master's own address is included, because it may be elected meanwhile.
         let all: Vec<&str> = seeds.into_iter().chain(logged.iter().map(String::as_str)).chain([address]).collect();
         KnownMasters::new(&all.join(","))
     }
 
-    /// Returns whether this master had to join.
+    /// Joins the cluster unless this master is already a voter at `address`. Returns whether it had to join.
     async fn join_unless_voter(
         &self,
         masters: &[MasterInfo],
@@ -151,7 +155,7 @@ impl Member {
         let cluster = self.raft.with_state(|machine| machine.state.cluster());
         let join = MastersOperation::Join { id, address: address.to_owned(), cluster };
         ask_leader(known, &self.token, Operation::Masters(Box::new(join))).await?;
-        // This master can replace the leader only when the workers know it, which they do after their next heartbeat.
+        // Waits for one round of heartbeats, so that the workers know this master before it may replace the leader.
         let has_workers = self.raft.with_state(|machine| !machine.state.ring().members.is_empty());
         let heartbeat = Duration::from_millis(if has_workers { self.config.heartbeat_ms.into() } else { 0 });
         sleep(heartbeat + 2 * MEMBERS_POLL_INTERVAL).await;

@@ -16,10 +16,11 @@ use super::Member;
 use crate::cluster::suspects::Targets;
 use crate::stores::table::{open as open_unchecked, resolve_home_root, store_spec};
 
-/// Targets that are probed at the same time.
+/// Limit for the targets that are probed at the same time.
 const PROBES_MAX: usize = 64;
 
-/// The stores of earlier probes, by mount and generation. Using them again bounds the calls that hang in a folder.
+/// The stores of earlier probes, by mount and generation. Reusing them limits how many calls can be stuck in a folder
+/// that hangs.
 #[derive(Default)]
 pub(super) struct ProbeStores(Mutex<HashMap<(MountId, u64), Arc<dyn UnderStore>>>);
 
@@ -32,7 +33,7 @@ impl Member {
         let probes = targets.into_iter().map(|target| async move {
             let is_reached = match &target {
                 ProbeTarget::Mount(id) => self.probe_mount(*id, time_allowed).await.is_some(),
-                // No hello follows: the address of a dead worker may belong to anybody by now.
+                // The probe sends no handshake, because the address of a dead worker may belong to anybody by now.
                 ProbeTarget::Worker(address) => {
                     matches!(timeout(time_allowed, TcpStream::connect(address)).await, Ok(Ok(_)))
                 }
@@ -46,7 +47,7 @@ impl Member {
     async fn probe_mount(&self, id: MountId, time_allowed: Duration) -> Option<()> {
         let mount = self.raft.with_state(|machine| machine.state.mount(id).cloned())?;
         let key = (id, mount.generation);
-        // An open circuit breaker would report an outage that may be over.
+        // A store with an open circuit breaker is not reused, because it would report an outage that may be over.
         let kept = self.probe_stores.0.lock().get(&key).cloned();
         let kept = kept.filter(|store| store.traffic().totals().breaker == BreakerState::Closed);
         let probe = async {

@@ -1,9 +1,9 @@
 //! Keeps the masters from before a recovery from forming a second cluster over the same workers and under-stores.
 //!
-//! The leader calls their addresses for as long as they do not answer, more often than a master that starts can be elected. The
-//! notice is a handshake whose target names the former master. So only that master obeys it, and a stranger at its address can
-//! neither learn a secret nor confirm it. If the notice cannot get through, the heartbeat of any worker that has seen the
-//! recovered cluster has the same effect (cluster/recovery.rs).
+//! The leader keeps sending a retirement notice to each former master until it answers, often enough to reach one that
+//! restarts before it can be elected. The notice is a handshake whose target names the former master. So only that
+//! master obeys it, and a stranger at its address can neither learn a secret nor confirm it. If the notice cannot get
+//! through, the heartbeat of any worker that has seen the recovered cluster has the same effect (cluster/recovery.rs).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -15,12 +15,13 @@ use tokio::time::{sleep, timeout};
 use super::{Member, transport};
 
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval while another server has the address.
+/// The interval between notices while another server is listening at a former master's address.
 const OCCUPIED_INTERVAL: Duration = Duration::from_secs(30);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Member {
-    /// Sends notices while this master leads. It returns if all former masters have confirmed, or there are none.
+    /// Sends retirement notices while this master leads. It returns if all former masters have confirmed, or there are
+    /// none.
     pub(crate) async fn retire_former_masters(&self) {
         let mut services = self.watch_service();
         drop(services.wait_for(Option::is_some).await);
@@ -47,7 +48,7 @@ impl Member {
         }
     }
 
-    /// Takes a notice for the master with this id.
+    /// Handles a retirement notice. This master retires if the notice names its id.
     pub(crate) fn on_notice(&self, master: u64) -> Result<(), Failure> {
         if master != self.raft.id() {
             return Err(Failure::new(Status::Protocol, "the notice is for another master"));

@@ -76,7 +76,8 @@ impl Transport for TcpTransport {
         let address = address.to_owned();
         Box::pin(async move {
             let idle = this.idle.lock().get_mut(&address).and_then(Vec::pop);
-            // The peer may have restarted since. That must not cost an election, and the log tolerates duplicates.
+            // If an idle connection fails, the call is repeated on a new one. The peer may have restarted, which must
+            // not cost an election, and the log tolerates duplicates.
             if let Some(stream) = idle
                 && let Ok(reply) = this.call_on(&address, stream, &request, &progress).await
             {
@@ -142,7 +143,7 @@ fn dialer(token: &Token) -> Dialer {
 
 /// Connects to a master for anything but the log, whether it leads or not.
 pub(crate) async fn connect(address: &str, token: &Token, target: Target) -> Result<Channel, Failure> {
-    // The dialer limits the time.
+    // No deadline is needed, because the dialer has its own timeouts.
     let tcp = Address::Tcp(address.to_owned());
     let no_limit = Deadline::on(&Tokio, Duration::MAX);
     dialer(token).connect(&tcp, target, no_limit).await.map_err(|fault| fault.into_unreachable(address))

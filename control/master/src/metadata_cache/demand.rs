@@ -1,6 +1,8 @@
-//! Decides which directories are worth listing before anybody asks. Pure: the time is an argument.
+//! Decides which directories are worth listing before anybody asks. This module does no I/O, and takes the time as an
+//! argument.
 //!
-//! A page of a listing has the metadata of 1,000 files, and S3 bills it like 12 stats. So programs that use a few files cause none.
+//! A page of a listing has the metadata of 1,000 files, and S3 bills it like 12 stats. So nothing is listed for
+//! programs that use only a few files.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -9,32 +11,35 @@ use std::ops::Range;
 
 use lru::LruCache;
 
-/// Different files that readers must use for each page.
+/// How many different files of a directory must be read to justify listing one more page.
 const FILES_PER_PAGE: usize = 16;
-/// Pages of one directory: half of the default cache.
+/// Limit for the pages that are listed in one directory. That many fill half of the default cache.
 const PAGES_MAX: usize = 128;
-/// Directories that are followed.
+/// Limit for the directories whose use is tracked.
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).expect("it is not 0");
 /// A directory is idle when nobody has used it for this long.
 const IDLE_TIMEOUT_MS: u64 = 120_000;
-/// Siblings that make a walk when they are listed in ascending order.
+/// A tree walk is detected when this many sibling directories are listed in ascending order.
 const WALK_DIRECTORIES: u32 = 3;
-/// A page of a tree must save this many listings on average, and a walk can have saved at most this many for later.
+/// A walk earns one credit for each listing that the cache answers. Fetching a page costs `WALK_PAGE_COST` credits, and
+/// a walk can save up `WALK_CREDIT_MAX`.
 const WALK_PAGE_COST: i32 = 2;
 const WALK_CREDIT_MAX: i32 = 8;
-/// Siblings that make a walk in any order, as that of a POSIX mount. Then, and whenever they have doubled, their whole tree is listed
-/// if that takes at most so many pages for each of them.
+/// A walk in any order, such as that of a POSIX mount, is detected after this many sibling directories. Then, and each
+/// time that number doubles, the whole tree is listed if that takes at most `SHUFFLED_PAGES_PER_MISS` pages for each
+/// sibling listed so far.
 const SHUFFLED_DIRECTORIES: u32 = 6;
 const SHUFFLED_PAGES_PER_MISS: u32 = 4;
-/// Directories further down that make such a walk too. Source trees are deep, and have few siblings. Their size is
-/// hard to estimate, so the walk may spend only as much as these listings have cost, and then what it saves.
+/// A walk in any order is also detected after this many listings deeper in the tree, because source trees are deep and
+/// have few siblings. Their size is hard to estimate, so such a walk may spend only as many requests as these listings
+/// have cost, plus those that it saves later.
 const DEEPER_DIRECTORIES: u32 = 8;
-/// Pages that one listing of such a walk waits for.
+/// Limit for the pages that one listing waits for during a walk in any order.
 const SHUFFLED_PAGES_MAX: usize = 32;
-/// The start of the listing of a whole tree. It is before the first subdirectory, because SeaweedFS 4.48 leaves out
-/// all of a directory whose name is the start.
+/// The name after which the listing of a whole tree starts. It sorts before the first subdirectory, because SeaweedFS
+/// 4.48 omits the contents of a directory whose name is given as the start.
 const FIRST_NAME: &str = "!";
-/// Walks that are followed.
+/// Limit for the walks that are tracked.
 const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
 
 /// Identifies the task that revalidates a directory.
@@ -78,7 +83,7 @@ impl Readers {
         })
     }
 
-    /// Forgets the use of a name, unless that has earned a task already.
+    /// Forgets the lookup of a name that is now being created, unless the directory already has a revalidation task.
     pub(crate) fn on_create(&mut self, directory: &str, name: &str) {
         if let Some(usage) = self.directories.peek_mut(directory).filter(|usage| usage.task.is_none()) {
             usage.name_hashes.remove(&(self.hasher.hash_one(name) as u32));
@@ -91,7 +96,8 @@ impl Readers {
         (now_ms <= usage.used_ms + IDLE_TIMEOUT_MS).then_some(usage.name_hashes.len() / FILES_PER_PAGE)
     }
 
-    /// Records the end of a task. The next one must be earned anew.
+    /// Records the end of a revalidation task and resets the directory's usage, so that another task starts only after
+    /// new reads.
     pub(crate) fn on_end(&mut self, directory: &str, task: RevalidationId) {
         if self.directories.peek(directory).is_some_and(|usage| usage.task == Some(task)) {
             self.directories.pop(directory);
@@ -104,31 +110,32 @@ pub(crate) struct Walks<T>(LruCache<String, Walk<T>>);
 
 #[derive(Default)]
 struct Walk<T> {
-    /// The last subdirectory that has counted. The listing starts there.
+    /// The last subdirectory that counted towards detecting the walk. The listing of the tree starts there.
     first: String,
     directories: u32,
     credit: i32,
     until_ms: u64,
     listing: T,
-    /// Subdirectories that were listed on their own, in any order.
+    /// The number of subdirectories that were listed individually, in any order.
     misses: u32,
-    /// The same below the subdirectories.
+    /// The number of deeper directories that were listed individually.
     deeper_misses: u32,
     is_shuffled: bool,
 }
 
-/// The listing that may have a directory.
+/// The tree listing whose next pages may contain a requested directory.
 pub(crate) struct WalkStep<'a, T> {
     pub(crate) top: &'a str,
-    /// The directory at which it starts.
+    /// The directory at which the listing starts.
     pub(crate) first: String,
     pub(crate) listing: T,
-    /// Pages that are worth waiting for.
+    /// How many pages the caller should wait for at most.
     pub(crate) pages_max: usize,
 }
 
 impl<T: Clone + Default> Walk<T> {
-    /// Begins to list all below `top`, if that is likely to take at most `pages_max` pages. Returns whether it has.
+    /// Starts listing the whole tree below `top` if that is likely to take at most `pages_max` pages. Returns whether
+    /// it started.
     fn begin_shuffled(
         &mut self,
         top: &str,
@@ -168,7 +175,8 @@ fn ancestors(path: &str) -> impl DoubleEndedIterator<Item = &str> {
 }
 
 impl<T: Clone + Default> Walks<T> {
-    /// Counts a directory that is not cached. Returns the walk whose next page may have it; that lasts for `period_ms`.
+    /// Counts the listing of a directory that is not cached. Returns the walk whose next page may contain the
+    /// directory. A new walk lasts for `period_ms`.
     pub(crate) fn on_miss<'a>(
         &mut self,
         directory: &'a str,
@@ -220,7 +228,7 @@ impl<T: Clone + Default> Walks<T> {
         }
     }
 
-    /// Whether a walk has earned another page.
+    /// Charges a walk for one more page. Returns false if it has no credit left.
     pub(crate) fn take_page(&mut self, top: &str) -> bool {
         self.0.peek_mut(top).filter(|walk| walk.credit > 0).map(|walk| walk.credit -= WALK_PAGE_COST).is_some()
     }

@@ -1,4 +1,5 @@
-//! The names of listed directories, and when the gaps between them were seen to be empty. Pure: the time is an argument.
+//! The names of listed directories, and when the gaps between them were seen to be empty. This module does no I/O, and
+//! takes the time as an argument.
 //!
 //! ```text
 //!  ""  ─ empty at 12:00 ─  "a"  ─ empty at 12:00 ─  "c"  ─ unknown ─  "x"  ─ empty at 12:01 ─▶
@@ -16,16 +17,18 @@ use lru::LruCache;
 
 use super::SyncInterval;
 
-/// Listings of whole trees at a time, and the directories that may change in one before it is given up.
+/// Limits for the tree listings that run at a time, and for the directories that may change during one before it is
+/// abandoned.
 const TREES_MAX: usize = 32;
 const TREE_CHANGES_MAX: usize = 1024;
 
-/// The memory of a name beside its text. The nodes of a tree that is filled in order are half empty.
+/// The memory that a name takes in addition to its text. The factor is 2 because the nodes of a B-tree that is filled
+/// in order are half empty.
 const NAME_BYTES: usize = 2 * size_of::<(Box<str>, Name)>();
-/// The memory of a directory without names, whose tree has one node.
+/// The memory of a directory without names, including the one node of its B-tree.
 const DIRECTORY_BYTES: usize = 640;
 
-/// The beginning of a listing.
+/// Records when a listing began, so that its pages do not override later changes.
 #[derive(Clone, Debug)]
 pub(crate) struct ListingStamp {
     pub(super) directory: DirectoryKey,
@@ -46,10 +49,10 @@ pub(super) struct Directories {
     trees: VecDeque<Tree>,
 }
 
-/// A listing of all directories below one. Which these are is not known at its beginning.
+/// A running listing of a whole tree. The directories in the tree are not known when it begins.
 struct Tree {
     stamp: ListingStamp,
-    /// Those of which the cache has learnt something since.
+    /// The directories for which the cache has got newer information since the listing began.
     outdated: BTreeSet<String>,
 }
 
@@ -60,26 +63,26 @@ impl Tree {
 }
 
 pub(super) struct Directory {
-    /// The empty name has the gap in front of the first one.
+    /// The known names. The entry for the empty name describes the gap before the first real name.
     names: BTreeMap<Box<str>, Name>,
-    /// The memory that it takes.
+    /// The memory that this directory takes.
     bytes: usize,
-    /// Listings that began earlier are ignored: the changes since then are no longer all known.
+    /// Listings with a lower serial are ignored, because the changes since they began are no longer all known.
     serial_min: u64,
-    /// When a listing began whose first page may still arrive.
+    /// The start time of a listing whose first page may still arrive.
     begun_ms: Option<u64>,
-    /// Whether the last stat of one of its names has found a directory or nothing.
+    /// Whether the last stat in this directory has found a directory or nothing.
     pub(super) has_missed_file: bool,
-    /// When it was last listed for readers.
+    /// When the directory was last listed for readers.
     pub(super) read_ms: Option<u64>,
-    /// Until then, no change lists it again.
+    /// Until this time, the directory is not listed again on behalf of a change.
     pub(super) claimed_until_ms: u64,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Name {
     changed_serial: u64,
-    /// When the store had nothing between this name and the next.
+    /// When a listing last showed that the store has nothing between this name and the next.
     gap_ms: Option<u64>,
 }
 
@@ -97,7 +100,7 @@ impl Directories {
         self.by_path.get(&(mount, path.to_owned()))
     }
 
-    /// From now on the changes in this directory are recorded.
+    /// Returns a directory's record, and creates it if needed, so that its changes are tracked from now on.
     pub(super) fn follow(&mut self, directory: &DirectoryKey) -> &mut Directory {
         self.trim();
         self.serial += 1;
@@ -136,7 +139,8 @@ impl Directories {
         stamp
     }
 
-    /// The stamp for a directory that the listing of a tree has shown, unless that is outdated.
+    /// Returns the stamp for caching a directory that a tree listing has shown, or `None` if the cache has newer
+    /// information.
     pub(super) fn stamp_in_tree(&mut self, tree: &ListingStamp, path: &str) -> Option<ListingStamp> {
         let directory = (tree.directory.0, path.to_owned());
         self.trees.iter().find(|it| it.stamp.serial == tree.serial && !it.outdated.contains(path))?;
@@ -150,7 +154,7 @@ impl Directories {
         self.trees.retain(|it| it.stamp.serial != tree.serial);
     }
 
-    /// When the listings of trees began that may still show a directory.
+    /// Returns the start times of the tree listings that may still deliver this directory.
     pub(super) fn trees_begun_ms(&self, mount: MountId, path: &str) -> impl Iterator<Item = u64> {
         self.trees.iter().filter(move |tree| tree.covers(mount, path)).map(|tree| tree.stamp.at_ms)
     }
@@ -205,29 +209,29 @@ impl Directories {
 }
 
 impl Directory {
-    /// The last known name up to `name`, and the time of the gap behind it.
+    /// Returns the last known name up to `name`, and when the gap after that name was seen to be empty.
     pub(super) fn gap_at(&self, name: &str) -> (&str, Option<u64>) {
         let last = self.names.range::<str, _>((Unbounded, Included(name))).next_back();
         last.map(|(name, it)| (&**name, it.gap_ms)).expect("the empty name is the first")
     }
 
-    /// Whether it was listed to its end, and is small.
+    /// Whether the directory was listed completely and fits into one page.
     pub(super) fn fits_one_page(&self) -> bool {
         self.names.len() < LIST_PAGE_ENTRIES_MAX && self.names.values().all(|name| name.gap_ms.is_some())
     }
 
-    /// When the store had no such name.
+    /// Returns when a listing last showed that `name` does not exist.
     pub(super) fn missing_since(&self, name: &str) -> Option<u64> {
         let (before, gap_ms) = self.gap_at(name);
         gap_ms.filter(|_| before != name)
     }
 
-    /// The names behind `after`, each with the time of the gap behind it.
+    /// Returns the names after `after`, each with the time at which the gap following it was seen to be empty.
     pub(super) fn names_after(&self, after: &str) -> impl Iterator<Item = (&str, Option<u64>)> {
         self.names.range::<str, _>((Excluded(after), Unbounded)).map(|(name, it)| (&**name, it.gap_ms))
     }
 
-    /// The time of the oldest listing that can be served from now on.
+    /// Returns the start time of the oldest listing of this directory that the cache may still serve.
     pub(super) fn listed_ms(&self, is_fresh: impl Fn(&u64) -> bool) -> Option<u64> {
         self.gap_at("").1.into_iter().chain(self.begun_ms).find(is_fresh)
     }
@@ -236,8 +240,9 @@ impl Directory {
         self.names.get(name).is_some_and(|it| it.changed_serial > stamp.serial)
     }
 
-    /// Records that the store had exactly the `listed` names from `after` up to the last of them, or none behind `after` if there
-    /// are none. An unlisted name that `is_known_to_exist` makes all gaps unknown, because the listings of some stores lag.
+    /// Records that the store had exactly the `listed` names from `after` up to the last of them, or none behind
+    /// `after` if there are none. If the listing lacks a name that `is_known_to_exist`, all gaps become unknown,
+    /// because the listings of some stores lag.
     pub(super) fn replace(
         &mut self,
         stamp: &ListingStamp,

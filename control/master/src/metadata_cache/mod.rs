@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `cache` | the metadata of single paths |
 //! | `directories` | the names that listings have shown, and the gaps between them |
-//! | `pages` | listings, into and out of those two |
+//! | `pages` | stores listings in `cache` and `directories`, and serves listings from them |
 //! | `demand` | which directories are worth listing before anybody asks |
 
 mod cache;

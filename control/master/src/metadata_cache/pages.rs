@@ -1,4 +1,5 @@
-//! Pages of listings on their way into and out of the cache. The directories are locked before a shard.
+//! Stores pages of listings in the cache, and serves them from it. Lock order: the directories are locked before a
+//! shard.
 
 use std::ops::Range;
 
@@ -15,14 +16,16 @@ pub(crate) struct ListedPage {
     pub(crate) at_ms: u64,
 }
 
-/// Whether a listing may contradict the cache. Those of some stores lag, or show directories that have just been deleted.
+/// Whether a listing may override the cache. The listings of some stores lag, or show directories that have just been
+/// deleted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// Yes: a client gets it, and must not open older versions afterwards.
+    /// The listing overrides the cache, because a client receives it and must not open older versions afterwards.
     Replaces,
-    /// No: a difference is left to the next stat.
+    /// The listing only confirms cached entries. A difference is left for the next stat to resolve.
     Confirms,
-    /// No, and it is only for changes. Readers have not asked, so they would not expect its age.
+    /// Like `Confirms`, but only changes may use the listing. Readers have not asked for it, so they would not expect
+    /// answers of its age.
     Assumes,
 }
 
@@ -59,8 +62,8 @@ impl MetadataCache {
         keep("", entries) | entries.last().is_some_and(|(last, _)| keep(last, &[]))
     }
 
-    /// Estimates the pages of a tree from the cached listings of its top and of some subdirectories. `None` unless
-    /// listing it at once would save half of the requests for the other ones.
+    /// Estimates how many pages a listing of a whole tree takes, from the cached listings of its top and of some
+    /// subdirectories. Returns `None` unless that would save half of the requests for the remaining subdirectories.
     pub(crate) fn tree_pages(
         &self,
         (mount, top): (MountId, &str),
@@ -93,7 +96,7 @@ impl MetadataCache {
         self.directories.lock().begin_listing((mount, path.to_owned()), interval, now_ms)
     }
 
-    /// Caches a page that follows the name `after`. That is `None` if the store has names that pages cannot show.
+    /// Caches a page that follows the name `after`. `after` is `None` if the store has names that pages cannot show.
     /// Returns the names for which the page has replaced another answer.
     pub(crate) fn keep_page<'a>(
         &self,
@@ -140,7 +143,8 @@ impl MetadataCache {
         )
     }
 
-    /// For a page that is too old to be cached. Returns the names that it has dropped.
+    /// Drops the cached entries that a page contradicts, and returns their names. This is for a page that is too old to
+    /// be cached itself.
     fn drop_contradicted<'a>(&self, stamp: &ListingStamp, entries: &'a [(String, Found)]) -> Vec<&'a str> {
         let (mount, directory) = &stamp.directory;
         let mut dropped = Vec::new();
@@ -158,7 +162,8 @@ impl MetadataCache {
         dropped
     }
 
-    /// The page behind a name, if all of it is at most as old as [`MetadataCache::listing_age_ms`] has said.
+    /// Returns the cached page that follows the name `after`, if no part of it is older than
+    /// [`MetadataCache::listing_age_ms`] reports.
     pub(crate) fn page(
         &self,
         (mount, path): (MountId, &str),
@@ -182,7 +187,7 @@ impl MetadataCache {
         Some(ListedPage { entries, at_ms })
     }
 
-    /// How old a listing that starts now can be.
+    /// Returns the greatest age that a listing of this directory can have if it is served from the cache now.
     pub(crate) fn listing_age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
         let mut directories = self.directories.lock();
         let is_fresh = |at_ms: &u64| interval.is_fresh(*at_ms, now_ms);
@@ -191,7 +196,8 @@ impl MetadataCache {
         oldest_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
     }
 
-    /// When a listing has shown that nothing is at a path, unless something was found there before or since.
+    /// Returns the time of the listing that showed a path to be missing, unless the cache has a file or directory at
+    /// that path.
     pub(crate) fn missing_since(&self, mount: MountId, path: &str) -> Option<u64> {
         let (parent, name) = split(path);
         let mut directories = self.directories.lock();
@@ -199,13 +205,14 @@ impl MetadataCache {
         gap_ms.filter(|_| self.last(mount, path).is_none_or(|found| found == Found::Nothing))
     }
 
-    /// Whether the last listing of its directory lacked a path, however long ago, and took one request.
+    /// Whether a path was missing from the last listing of its directory, however old, and that listing fitted into one
+    /// page.
     pub(crate) fn was_missing_in_small_directory(&self, mount: MountId, path: &str) -> bool {
         self.missing_since(mount, path).is_some()
             && self.directories.lock().get(mount, split(path).0).is_some_and(Directory::fits_one_page)
     }
 
-    /// When a listing has last covered the place of a path in its directory.
+    /// Returns when the range of names around a path was last listed.
     pub(crate) fn listed_around_ms(&self, mount: MountId, path: &str) -> Option<u64> {
         let (parent, name) = split(path);
         self.directories.lock().get(mount, parent)?.gap_at(name).1
@@ -229,7 +236,7 @@ impl MetadataCache {
         read_ms.is_some_and(|read_ms| interval.is_fresh(read_ms, now_ms))
     }
 
-    /// Whether the caller may list the directory of a path. Nobody else may then, for the rest of `period_ms`.
+    /// Claims the right to list the parent of `path` for `period_ms`. Returns false if another caller has claimed it.
     pub(crate) fn claim_listing(&self, mount: MountId, path: &str, period_ms: Range<u64>) -> bool {
         let mut directories = self.directories.lock();
         let directory = directories.follow(&(mount, split(path).0.to_owned()));
@@ -275,12 +282,13 @@ impl MetadataCache {
         self.directories.lock().get(mount, parent).is_some_and(|directory| directory.gap_at(name).0 == name)
     }
 
-    /// False if the last stat in the directory of a path has found no file. A program that probes for names mostly goes on so.
+    /// Returns false if the last stat in the parent of `path` found no file. A program that probes for missing names
+    /// usually continues to do so.
     pub(crate) fn has_found_file_beside(&self, mount: MountId, path: &str) -> bool {
         self.directories.lock().get(mount, split(path).0).is_none_or(|directory| !directory.has_missed_file)
     }
 
-    /// The name behind which a listing must begin to cover a path.
+    /// The name after which a listing must begin to cover a path.
     pub(crate) fn name_before(&self, mount: MountId, path: &str) -> String {
         let (parent, name) = split(path);
         self.directories

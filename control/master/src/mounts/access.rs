@@ -1,8 +1,9 @@
 //! Which workers can use the under-store of each mount, and whether this master has the folder that its workers have.
 //!
-//! A worker with a fault publishes no file of that mount while another one can. The master's folder is the reference for
-//! the workers, with one exception: if at least as many workers have lost the match as have it, although their own folders
-//! have not changed, it is the master's that has. The mount is then *disputed*, and degraded until they agree again.
+//! A worker with a fault publishes no file of that mount while another worker can. Each worker's folder is compared
+//! with the master's. If the workers that have stopped matching, although their own folders are unchanged, are at least
+//! as many as those that still match, then the master's folder must have changed. The mount is then *disputed*, and
+//! degraded until they agree again.
 //!
 //! All of it is in memory only: workers repeat their reports and comparisons.
 
@@ -24,9 +25,9 @@ use crate::stores::table::{HOME_ROOT, Mounted};
 /// How long after its start a leader delays changes, until most workers have compared their folders with its own.
 const FIRST_COMPARISONS_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_COMPARISONS_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Places that are tried for a new file, for each worker of the ring.
+/// How many placements are tried for a new file, per worker of the ring.
 const PLACES_PER_WORKER_MAX: u64 = 32;
-/// Workers that one warning names.
+/// Limit for the workers that one warning names.
 const NAMED_MAX: usize = 5;
 
 /// The result of comparing a worker's folder with the master's.
@@ -34,11 +35,11 @@ const NAMED_MAX: usize = 5;
 enum Verdict {
     Same,
     Different,
-    /// Different, although it was the same as the folder of a master before.
+    /// The worker's folder differs now, but it matched a master's folder earlier.
     NoLongerSame,
 }
 
-/// Workers, by mount.
+/// The workers that must not persist files, by mount.
 pub(crate) type Excluded = HashMap<MountId, Vec<WorkerId>>;
 
 /// The state of one worker for one mount.
@@ -48,7 +49,7 @@ struct Entry {
     verdict: Option<Verdict>,
 }
 
-/// The entries of live workers. Pure.
+/// The state of each live worker for each mount. This type does no I/O.
 #[derive(Default)]
 struct Table(HashMap<MountId, BTreeMap<WorkerId, Entry>>);
 
@@ -82,7 +83,7 @@ impl Table {
 /// The access of workers to mounts. Its mutex is taken before the state's lock.
 pub(crate) struct StoreAccess {
     table: Mutex<Table>,
-    /// Whether the term began with workers on other hosts. Those on this host cannot tell that it lacks a folder.
+    /// Whether the term began with workers on other hosts. Only those can reveal that this host lacks a shared folder.
     has_remote_workers: bool,
 }
 
@@ -150,14 +151,15 @@ impl Mounts {
 
     fn update_dispute(&self, table: &Table, mounted: &Mounted) {
         if mounted.is_disputed() != table.is_disputed(mounted.id) {
-            // Metadata of the wrong folder may be cached.
+            // The mount's cache is cleared, because it may have metadata of the wrong folder.
             self.resolver.cache.changed_under(mounted.id, "");
             mounted.set_disputed(!mounted.is_disputed());
             tracing::warn!(mount = %mounted.path, "{}", mounted.open_error().as_deref().unwrap_or("a degraded mount is open again"));
         }
     }
 
-    /// Delays the first changes of a term, so that a leader without a shared folder writes nothing to its own disk.
+    /// Delays the first changes of a term until workers have compared their folders with this master's. A leader that
+    /// lacks a shared folder would otherwise write to its own disk.
     pub(crate) async fn wait_for_first_comparisons(&self, operations: &[Operation]) {
         let is_early =
             || self.store_access.has_remote_workers && self.leader.started.elapsed() < FIRST_COMPARISONS_TIMEOUT;
@@ -175,7 +177,8 @@ impl Mounts {
         }
     }
 
-    /// The place of a new file. If its writer waits for the under-store, the publisher is a worker that can use the store.
+    /// Chooses the placement of a new file. If the write goes through to the under-store, the placement avoids a
+    /// publishing worker that cannot use the store.
     pub(crate) fn place_of_new_file(&self, mount: MountId, store_path: &str, write_type: WriteType) -> Place {
         let place = Place::of_path(mount, store_path);
         let faulty = self.store_access.faulty_workers(mount);
@@ -185,7 +188,8 @@ impl Mounts {
         place_avoiding(&self.leader.current_ring(), place, &faulty)
     }
 
-    /// The workers that must not persist files of each mount. If none can use it, all try, so that the backlog shows why.
+    /// The workers that must not persist files of each mount. If no worker can use a mount, all try, so that the
+    /// backlog shows why.
     pub(crate) fn excluded_from_persisting(&self) -> Excluded {
         let ring = self.leader.state(|state| state.persisting_ring());
         let excluded = self.leader.stores.all().into_iter().filter_map(|mounted| {

@@ -18,7 +18,7 @@ use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, s
 
 /// How long the removal of a mount waits for its attributes to be stored.
 const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(10);
-/// The mode of a mount with personal credentials, unless it is given one.
+/// The default mode of a mount that uses personal credentials.
 const CLOSED_MODE: u32 = 0o700;
 
 impl Mounts {
@@ -26,7 +26,8 @@ impl Mounts {
     pub(crate) async fn change_mounts(&self, caller: Caller, operation: Operation) -> Result<Reply, Failure> {
         let (path, scope) = match &operation {
             Operation::MountAdd { path, .. } | Operation::MountRemove { path } => (path, LockScope::Tree),
-            // Only the name: operations inside the mount hold locks too, and may be waiting for the new credentials.
+            // Only the name is locked, because operations inside the mount hold locks too and may be waiting for the
+            // new credentials.
             Operation::MountSet { path, .. } => (path, LockScope::Name),
             other => unreachable!("{other:?} is not about mounts"),
         };
@@ -54,7 +55,8 @@ impl Mounts {
                 }
                 let change = Change::MountAdd { path: path.to_string(), spec, permissions };
                 let reply = self.leader.propose_mount(caller, change, store).await?;
-                // The listing of its parent shows the rights of its root. The first request in it reports a failure.
+                // Loads the permissions of the new root, which a listing of its parent shows. A failure is ignored
+                // here, and reported by the first request in the mount.
                 drop(self.resolver.stored.load(&[path.as_str()], Use::Name).await);
                 Ok(reply)
             }
@@ -101,7 +103,7 @@ impl Mounts {
         let mounted =
             self.leader.stores.find(self.leader.state(|state| state.resolve(&path).map(|found| found.mount.id))?)?;
         let updated = mounted.store()?.update_revisions(&parse_store_path(&mounted, &path)?).await;
-        // Some may have moved before a failure.
+        // Caches are cleared even after a failure, because some revisions may have been updated before it.
         self.resolver.cache.changed_under(mounted.id, "");
         drop(self.leader.recall_for_path(&mounted.path).await);
         let updated = updated.map_err(|error| failure::of_store("updating", &error, &path))?;
@@ -110,7 +112,7 @@ impl Mounts {
         directories.collect::<Result<_, _>>().map(Outcome::Updated)
     }
 
-    /// Refuses personal credentials for a mount that is open only because nobody has decided on its mode.
+    /// Refuses to add personal credentials to a mount without a mode, because all users could then use them.
     fn check_has_mode(&self, path: &NamespacePath) -> Result<(), Failure> {
         if !self.leader.state(|state| state.mount_of(path).is_some_and(|mount| state.is_without_mode(mount))) {
             return Ok(());
@@ -121,7 +123,7 @@ impl Mounts {
     }
 
     /// Stores all attributes of a mount that is about to be removed. Its bucket may be gone for good, so a failure does
-    /// not keep the mount.
+    /// not prevent the unmount.
     async fn store_attributes(&self, mount: &NamespacePath) {
         let stored = timeout(STORE_ATTRIBUTES_TIMEOUT, self.resolver.stored.store_all(mount, |_| true)).await;
         if !matches!(stored, Ok(Ok(()))) {
@@ -141,8 +143,8 @@ impl Mounts {
         Err(Failure::new(Status::FileBusy, message))
     }
 
-    /// Checks that a new mount does not hide a file, and is not below one. An under-store that does not answer is no reason
-    /// against a mount.
+    /// Checks that a new mount does not hide a file, and is not below one. An under-store that does not answer does not
+    /// prevent the mount.
     async fn check_no_file(&self, path: &NamespacePath) -> Result<(), Failure> {
         let mut next = Some(path.clone());
         while let Some(at) = next {
@@ -158,7 +160,7 @@ impl Mounts {
         Ok(())
     }
 
-    /// Refuses the home and folders in it: they hold keys and logs, and no data.
+    /// Refuses to mount the master's home or a folder in it, because they hold keys and logs.
     async fn check_outside_home(&self, uri: &str) -> Result<(), Failure> {
         let Some(home) = Path::new(folder_of(&self.leader.config.home_root)).parent() else { return Ok(()) };
         let resolved = (tokio::fs::canonicalize(home).await, tokio::fs::canonicalize(folder_of(uri)).await);

@@ -7,8 +7,8 @@
 //! | Google Pub/Sub, pushed | "Pub/Sub notifications for Cloud Storage" |
 //! | Azure Event Grid | "Azure Blob Storage as an Event Grid source" |
 //!
-//! An event for a key that has not changed costs only a request. So buckets are not compared, and a key that can be read in two ways
-//! counts in both.
+//! A spurious event costs only one request. So bucket names are not checked, and a key that can be decoded in two ways
+//! is reported in both forms.
 
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -17,7 +17,7 @@ use serde_json::Value;
 pub(super) struct Event {
     pub(super) key: String,
     pub(super) kind: EventKind,
-    /// In milliseconds since 1970, by the clock of the store.
+    /// The time of the event in milliseconds since 1970, by the clock of the store.
     pub(super) time_ms: Option<u64>,
 }
 
@@ -26,11 +26,11 @@ pub(super) enum EventKind {
     Written,
     /// Possibly a deletion, with which directories may have vanished.
     Other,
-    /// All keys below it have changed too.
+    /// All keys below this key have changed too.
     Tree,
 }
 
-/// `None` for a message in no known format.
+/// Extracts the events from a message. Returns `None` if its format is unknown.
 pub(super) fn parse(message: &str) -> Option<Vec<Event>> {
     let mut message: Value = serde_json::from_str(message).ok()?;
     if let Some(wrapped) = message["Message"].as_str() {
@@ -47,7 +47,8 @@ fn parse_record(record: &Value) -> Option<Vec<Event>> {
     let keys = if is(&["TestEvent", "ObjectAccessed", "Microsoft.EventGrid."]) {
         Vec::new()
     } else if let Some(key) = text(&["/s3/object/key", "/detail/object/key"]) {
-        // Ceph does not encode keys. MinIO encodes slashes too.
+        // Ceph does not URL-encode keys, so the raw key is reported too. A key with an encoded slash, as MinIO sends
+        // it, is only reported decoded.
         let decoded = decode(&key.replace('+', " "));
         (decoded != key && !key.contains("%2F")).then(|| key.to_owned()).into_iter().chain([decoded]).collect()
     } else if let Some(key) = text(&["/message/attributes/objectId"]) {

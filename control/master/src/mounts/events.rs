@@ -16,7 +16,7 @@ use super::event_formats::{Event, EventKind, parse};
 use crate::namespace::resolve::relative_to_mount;
 use crate::stores::table::Mounted;
 
-/// Requests that wait at each queue. One returns at most ten messages.
+/// The number of concurrent long polls on each queue. Each poll returns at most ten messages.
 const RECEIVERS: usize = 4;
 /// How often the mounts are searched for new queues, and at most how often an empty queue is asked.
 const QUEUE_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,7 +38,8 @@ impl Mounts {
         let mut events =
             parse(message).ok_or_else(|| invalid("a message is no change event of S3, Google or Azure"))?;
         events.retain(|event| is_at_or_below(&event.key, prefix));
-        // First, so that a rename in progress cannot cache what these events drop.
+        // The events are counted first, so that a rename in progress notices them and does not cache metadata that they
+        // invalidate.
         mounted.events.lock().count += events.len() as u64;
         let mut paths = Vec::new();
         for Event { key, kind, .. } in &events {
@@ -82,7 +83,7 @@ impl Mounts {
         }
     }
 
-    /// Ends when the mount is removed, or gets other options.
+    /// Receives and applies the events of a mount's queue, until the mount is removed or its options change.
     async fn read_queue(self: Arc<Self>, mounted: Arc<Mounted>) {
         while self.leader.stores.get(mounted.id).is_some_and(|current| Arc::ptr_eq(&current, &mounted))
             && let Some(queue) = mounted.open().and_then(|store| store.event_queue())

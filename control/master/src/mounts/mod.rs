@@ -28,7 +28,7 @@ pub(crate) struct Mounts {
     resolver: Arc<Resolver>,
     settings: Arc<Settings>,
     pub(crate) store_access: StoreAccess,
-    /// Written while a mount is added or removed, and read while a job is logged.
+    /// Write-locked while a mount is added or removed, and read-locked while a job is logged.
     pub(crate) changing: RwLock<()>,
 }
 

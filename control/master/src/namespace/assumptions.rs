@@ -1,11 +1,11 @@
-//! Lets changes in a bucket go by the metadata cache, in place of a request for each name.
+//! Lets changes in a bucket rely on the metadata cache, instead of sending a request for each name.
 //!
-//! The cache can only let a change proceed; before a refusal the store is asked. If another program has changed the
-//! name meanwhile, that counts as having happened just after the change began: the condition of the request keeps that
-//! program's object.
+//! The cache can only allow a change. Before a change is refused, the store is asked. If another program has changed
+//! the name meanwhile, that counts as having happened just after the change began, and the conditional request
+//! preserves that program's object.
 //!
-//! Budget: nothing in a directory that was just made or listed. Otherwise one listing, and one more before that is
-//! outdated, while the directory gets new names.
+//! Budget: no request in a directory that was just created or listed. Otherwise one listing, which is refreshed before
+//! it expires for as long as the directory gets new names.
 
 use std::sync::Arc;
 
@@ -21,25 +21,28 @@ use crate::metadata_cache::{Found, SyncInterval, Trust};
 use crate::state::{Overlay, split};
 use crate::stores::table::Mounted;
 
-/// How old an answer may be for a change whose caller waits for the store anyway.
+/// How old cached metadata may be for a change whose caller waits for the store anyway.
 const RECENT_MS: u64 = 4_000;
-/// The least time between two listings of a directory for its changes. A page of a large one may not help the next.
+/// The minimum time between two listings of a directory on behalf of changes. In a large directory, the page that one
+/// change lists may not help the next.
 const LISTING_INTERVAL_MS: u64 = 1_000;
-/// A command that has sent this many requests works on many files, and not on one that somebody has typed.
+/// A CLI command that has sent this many requests is taken to be a bulk operation, which may rely on the cache.
 const COMMAND_REQUESTS_MAX: Serial = Serial(32);
 
 /// How far a change relies on the cache.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reliance {
     Never,
-    /// For some seconds.
+    /// The change uses cached metadata that is at most a few seconds old.
     Recent,
-    /// For the sync interval, because its caller does not want to wait for the store.
+    /// The change uses cached metadata for the whole sync interval, because its caller does not want to wait for the
+    /// store.
     Cached,
 }
 
 impl Reliance {
-    /// People often give a command a path that another program has just made, and gain nothing by a saved request.
+    /// Chooses how far a request relies on the cache. Interactive requests never do, because people often name a path
+    /// that another program has just made, and would not notice a saved request.
     pub(crate) fn of(principal: &Principal, serial: Serial, waits_for_store: bool) -> Self {
         match principal.peer.login.interface.as_str() {
             "http" => Self::Never,
@@ -49,7 +52,8 @@ impl Reliance {
         }
     }
 
-    /// For the existence of a directory, on which no content depends.
+    /// Returns the reliance for checking that a directory exists. Older metadata is good enough there, because no
+    /// content depends on it.
     pub(crate) fn for_directory(self) -> Self {
         if self == Self::Never { self } else { Self::Cached }
     }
@@ -78,7 +82,7 @@ impl Resolver {
         if self.cache.directory_seen_ms(mounted.id, store_path).is_none()
             && let Err(failure) = self.check_parent(path, None, batch_cache).await
         {
-            // Listing a missing directory would take three requests.
+            // The parent is not listed if it is missing, because that would take three requests.
             let is_free = failure.status == Status::NotFound && is_valid_name(&**mounted.open()?, store_path);
             return is_free.then_some(ResolvedPath { mounted, entry: PathEntry::Missing });
         }
@@ -96,8 +100,8 @@ impl Resolver {
         Some(ResolvedPath { entry: found?.into(), mounted })
     }
 
-    /// The cached file or directory at a path. A program that has listed its directory is working through it, so that
-    /// is listed again if need be.
+    /// Returns the cached file or directory at a path. If the parent's listing has expired, it is listed again, because
+    /// a program that listed it is probably working through its files.
     pub(crate) async fn assume_existing(&self, path: &NamespacePath, reliance: Reliance) -> Option<ResolvedPath> {
         let mounted = self.bucket_deciding(path, reliance)?;
         let found = match self.cached(&mounted, path, reliance.for_directory()) {
@@ -111,7 +115,7 @@ impl Resolver {
         (found != Found::Nothing).then(|| ResolvedPath { mounted, entry: found.into() })
     }
 
-    /// Spares a group the lookup of a path's directory, if the cache has it.
+    /// Records in `batch_cache` that the parent of a path exists, if the metadata cache says so. That saves a lookup.
     pub(crate) fn assume_parent(&self, path: &NamespacePath, reliance: Reliance, batch_cache: &BatchCache) {
         if let Some(parent) = path.parent_str().filter(|_| self.has_cached_parent(path, reliance)) {
             batch_cache.assume_directory(parent);
@@ -131,8 +135,9 @@ impl Resolver {
         self.bucket_deciding(path, Reliance::Cached).is_some_and(|mounted| self.is_read_beside(&mounted, path))
     }
 
-    /// Whether a listing tells a reader that a path is missing. A POSIX mount looks up each name that it creates, so it
-    /// shares what its changes assume. After a pause, one new listing serves its lookup, its create and the next files.
+    /// Whether a cached listing may tell this reader that a path is missing. A POSIX mount looks up each name before it
+    /// creates it, so its lookups may use the listings that its changes rely on. After a pause, one new listing serves
+    /// the lookup, the create and the following files.
     pub(super) async fn is_missing_for(
         &self,
         reader: &Principal,
@@ -172,7 +177,8 @@ impl Resolver {
         false
     }
 
-    /// Whether the log has a deferred change of each of these names in a directory that is empty in the log.
+    /// Whether each of these names has a deferred change. The directory must be empty in the log, so these changes are
+    /// removals.
     pub(crate) fn are_removed<'a>(&self, directory: &NamespacePath, mut names: impl Iterator<Item = &'a str>) -> bool {
         let directory = directory.as_str().trim_end_matches('/');
         self.leader.state(|state| names.all(|name| state.deferred_at(&format!("{directory}/{name}")).is_some()))
@@ -183,15 +189,16 @@ impl Resolver {
         self.leader.state(|state| state.resolve(path).is_ok_and(|it| it.overlay == Overlay::None && !it.is_changing))
     }
 
-    /// Makes the next attempt at a file ask its store, which has refused it. Another program may be at work in its
-    /// directory.
+    /// Invalidates the cache for a file that the store has refused, so that the next attempt asks the store. Another
+    /// program may be writing to the same directory.
     pub(crate) fn note_refused_file(&self, mounted: &Mounted, path: &NamespacePath) {
         let store_path = relative_to_mount(mounted, path);
         self.cache.changed(mounted.id, store_path, None, self.leader.now_ms());
         self.cache.forget_gaps_around(mounted.id, store_path);
     }
 
-    /// The mount of a path, if that is a bucket and the state leaves the answer to it.
+    /// Returns the mount of a path if the cache may be used for it: the mount is a bucket, and the state has nothing at
+    /// the path.
     fn bucket_deciding(&self, path: &NamespacePath, reliance: Reliance) -> Option<Arc<Mounted>> {
         if reliance == Reliance::Never || !self.leader.stores.has_remote() || !self.is_only_in_store(path) {
             return None;
@@ -212,7 +219,8 @@ impl Resolver {
         self.cache.claim_listing(mounted.id, relative_to_mount(mounted, path), now_ms..now_ms + LISTING_INTERVAL_MS)
     }
 
-    /// A failure is left to the stat that follows.
+    /// Lists the page around a path, and looks the path up in it. A failure returns `None`, and the caller falls back
+    /// to a stat.
     async fn list_and_look_up(
         &self,
         mounted: &Arc<Mounted>,

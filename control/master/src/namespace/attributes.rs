@@ -15,9 +15,9 @@ use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
 impl Reader {
-    /// Those that the log has of a path, and those that its file has in the under-store.
+    /// Returns the extended attributes of a path, merging those in the log with those on the file in the under-store.
     pub(crate) async fn extended_attributes(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
-        // First, because they leave the log only when the file has them.
+        // The log is read first. An attribute leaves the log only after the file has it, so this order misses none.
         let (mount, in_log) = self.leader.state(|state| {
             let found = state.resolve(path)?;
             Ok::<_, Failure>((found.mount.id, state.extended_attributes(found.mount.id, found.store_path).to_vec()))
@@ -46,14 +46,16 @@ impl Reader {
         let in_folders = entries.iter().filter(|info| info.is_mount || mounted.folder_permissions.is_some());
         let in_folders: Vec<_> = in_folders.map(|info| format!("{directory}/{}", info.path)).collect();
         let walks = self.leader.read_folders(&in_folders).await;
-        // A long listing may outlast what it has loaded at its start.
+        // The attributes are loaded again, because they may have been evicted during a long listing.
         self.resolver.stored.load_directory(directory).await?;
         let directory = relative_to_mount(mounted, directory);
-        // A folder that is gone must not hide the directory that has its mount point.
+        // Errors count only in this mount's own folder. A missing folder that is mounted below must not fail the
+        // listing.
         if mounted.folder_permissions.is_some()
             && let Some(walk) = walks?.get(&mounted.id)
         {
-            // The names may have come from the cache, or through a link that has taken the place of the directory.
+            // Only names that really are in the folder are kept. The listing may have come from the cache, or through a
+            // link that has replaced the directory.
             let is_there = |name: &str| {
                 walk.get(format!("{directory}/{name}").trim_start_matches('/')).is_some_and(|it| it.inode.is_some())
             };
@@ -70,7 +72,7 @@ impl Reader {
                     let store_path = if info.is_mount { String::new() } else { join(directory, &info.path) };
                     self.add_attributes(state, &store_path, info);
                 } else {
-                    // Its mount has no entries, so its path does not matter.
+                    // The log has no entries for this mount, so any path gives the same result.
                     state.show_own_mode("", info);
                 }
                 links.trim(info);
@@ -98,7 +100,8 @@ impl Reader {
         let is_set = info.attributes.as_ref().is_some_and(|attributes| attributes.modified.is_some());
         let dated_ms = state.directory_dated_ms(info.mount, store_path).filter(|_| is_set || info.modified_ms > 0);
         let changed_ms = match dated_ms {
-            // A folder records no time of day with a time that a user has set.
+            // In a folder, `dated_ms` is 0 for a time that a user has set. It cannot be compared with later changes, so
+            // the user's time stays.
             Some(dated_ms) => times.changed_ms(info.mount, store_path).filter(|ms| *ms > dated_ms && dated_ms > 0),
             None => {
                 Some(times.changed_or_first_seen_ms(info.mount, store_path, state.time_of_day_ms(self.leader.now_ms())))
@@ -123,8 +126,8 @@ impl Resolver {
         self.stored.load(paths, purpose).await
     }
 
-    /// Keeps a directory from being older than the entries that other programs have put into it. The cache has had
-    /// other answers for the `unexpected` names.
+    /// Advances the time of a directory when a listing shows entries that other programs have added. `unexpected` holds
+    /// the names for which the listing contradicts the cache.
     pub(super) fn note_listed_entries(
         &self,
         mounted: &Mounted,
@@ -145,14 +148,15 @@ impl Resolver {
         newest_ms.into_iter().for_each(|time_ms| self.directory_times.note_change(mount, directory, time_ms));
     }
 
-    /// Records that a path has come into its directory or has left it, where no stamp will show that.
+    /// Advances the time of the parent directory after a path was created or removed, in cases where no stamp records
+    /// that.
     pub(crate) fn note_changed_entry(&self, mount: MountId, store_path: &str) {
         self.directory_times.note_change(mount, split(store_path).0, self.leader.time_of_day_ms());
     }
 }
 
-/// Whether the time of its directory accounts for an entry already. A store lists an upload before the log hears of
-/// its end, and so before it has a stamp.
+/// Whether Citius itself made an entry, so that the directory's time already reflects it. A file in the log counts too,
+/// because a store lists an upload before the log has stamped it.
 fn is_own_entry(state: &State, mounted: &Mounted, store_path: &str) -> bool {
     let is_in_log = |path| state.resolve(&path).is_ok_and(|found| found.overlay != Overlay::None || found.is_changing);
     state.stamp(mounted.id, store_path).is_some() || mounted.namespace_path(store_path).is_ok_and(is_in_log)

@@ -1,8 +1,8 @@
 //! The files that programs may have closed on a mount, and whose content is still on its way.
 //!
-//! The kernel does not let a program wait for the end of its last mapping, so the program may have ended before its
-//! file is published. The mount announces such a file, and other clients cannot open it meanwhile. Announcements are
-//! not logged: they last for seconds, and the mount repeats them.
+//! The kernel releases a memory-mapped file asynchronously, so a program may have exited before its file is published.
+//! The mount announces such a file, and other clients cannot open it meanwhile. Announcements are not logged: they last
+//! for seconds, and the mount repeats them.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use parking_lot::RwLock;
 
 use super::Reader;
 
-/// Paths with an announcement. A further one is refused.
+/// Limit for the paths with an announced close. Further announcements are refused.
 const CLOSING_FILES_MAX: usize = 16 << 10;
 
-/// By path: the clients that have announced its close, and until when.
+/// For each path, the clients that have announced a close, and when each announcement expires.
 #[derive(Default)]
 pub(crate) struct ClosingFiles(RwLock<BTreeMap<String, BTreeMap<ClientId, u64>>>);
 

@@ -2,7 +2,7 @@
 //! directories that only unpersisted files imply.
 //!
 //! Such a directory has the time at which this leader first saw it, or last saw it change. That is never older than its
-//! entries, which is the safe side: clean-up jobs delete what is old.
+//! entries, which is the safe choice because clean-up jobs delete old directories.
 
 use std::num::NonZeroUsize;
 
@@ -10,10 +10,10 @@ use citius_wire::{MountId, stable_hash};
 use lru::LruCache;
 use parking_lot::Mutex;
 
-/// Directories whose times are kept, in about 50 MB.
+/// Limit for the directories whose times are kept. They take about 50 MB at the limit.
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 20).expect("it is not zero");
 
-/// Milliseconds since 1970, by a hash of mount and path.
+/// The time of each directory in milliseconds since 1970, keyed by a hash of mount and path.
 pub(crate) struct DirectoryTimes(Mutex<LruCache<u64, u64>>);
 
 impl Default for DirectoryTimes {
@@ -30,12 +30,12 @@ impl DirectoryTimes {
         *known_ms = time_ms.max(*known_ms);
     }
 
-    /// The last change that was noted.
+    /// Returns the time of the last recorded change of a directory.
     pub(super) fn changed_ms(&self, mount: MountId, directory: &str) -> Option<u64> {
         self.0.lock().get(&key(mount, directory)).copied()
     }
 
-    /// The same, or `now_ms` from now on.
+    /// Returns the recorded time of a directory. If it has none, `now_ms` is recorded and returned.
     pub(super) fn changed_or_first_seen_ms(&self, mount: MountId, directory: &str, now_ms: u64) -> u64 {
         *self.0.lock().get_or_insert(key(mount, directory), || now_ms)
     }

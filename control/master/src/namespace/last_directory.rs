@@ -1,27 +1,29 @@
-//! The rights of a connection in the directory that it has used last.
+//! Caches the permission checks of a connection for the directory that it used last.
 //!
-//! Programs go through a directory file by file. Until the state changes, the way to it stays open, and all of its
-//! files that the log does not know have the same permissions.
+//! Programs go through a directory file by file. Until the state changes, the user can still reach the directory, and
+//! all its files without an entry in the log have the same permissions.
 
 use citius_wire::{MountId, NamespacePath, StatAttributes, User};
 
 use crate::leader::Leader;
 use crate::state::State;
 
-/// It belongs to one user, and is of no use for folders with permissions of their own.
+/// The cached checks of one user. It must not be used in mounts with `permissions=folder`.
 #[derive(Default)]
 pub(crate) struct LastDirectory(Option<Directory>);
 
 /// A directory that the user can pass through.
 pub(super) struct Directory {
-    /// Its normalized path and a slash.
+    /// The directory's normalized path, with a trailing slash.
     prefix: String,
     applied_commands: u64,
-    /// Its mount, and the start of the part of a path that is relative to that; `None` if the log knows no path in it.
+    /// The directory's mount, and the offset at which the mount-relative part of a path begins. `None` if the log has
+    /// no entries below the directory.
     entries: Option<(MountId, usize)>,
-    /// The rights that the user was found to have on a file that inherits all.
+    /// The rights that the user was found to have on a file that inherits all its permissions.
     rights: u8,
-    /// The attributes of such a file, if it has this mode in its folder.
+    /// A mode in the under-store, and the attributes that are shown for a file which has that mode and no entry in the
+    /// log.
     pub(super) attributes: Option<(Option<u16>, StatAttributes)>,
 }
 
@@ -46,7 +48,8 @@ impl LastDirectory {
         self.0.as_mut()
     }
 
-    /// Whether the user has the `wanted` rights on a file. Ask the state for the reason if not.
+    /// Whether the user has the `wanted` rights on a file. If not, the caller must run the full check to get the
+    /// reason.
     pub(super) fn allows(&mut self, leader: &Leader, state: &State, user: &User, path: &str, wanted: u8) -> bool {
         let Some(directory) = self.enter(leader, state, user, path) else { return false };
         if wanted == 0 || wanted == directory.rights && directory.inherits_all(state, path) {
@@ -54,7 +57,7 @@ impl LastDirectory {
         }
         let Ok(parsed) = NamespacePath::parse(path) else { return false };
         let is_allowed = leader.rights_in(state, |rights| rights.check_rights(user, &parsed, wanted)).is_ok();
-        // A mount point has the permissions of its mount.
+        // The result for a mount point is not cached, because it has the permissions of its own mount.
         if is_allowed
             && directory.inherits_all(state, path)
             && state.mount_of(&parsed).is_some_and(|mount| mount.path != parsed)
@@ -66,7 +69,7 @@ impl LastDirectory {
 }
 
 impl Directory {
-    /// Whether the log knows nothing of this file in it.
+    /// Whether a file of this directory has no entry in the log, and so inherits all its permissions.
     #[inline]
     pub(super) fn inherits_all(&self, state: &State, path: &str) -> bool {
         self.entries.is_none_or(|(mount, start)| !state.has_entry(mount, &path[start..]))

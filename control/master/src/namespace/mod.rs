@@ -9,7 +9,7 @@
 //! | `store_listing` | the pages of an under-store, through the metadata cache |
 //! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
 //! | `revalidation` | lists busy directories in the background, in place of many stats |
-//! | `assumptions` | lets changes in a bucket go by the cache |
+//! | `assumptions` | lets changes in a bucket rely on the cache |
 //! | `staging` | saves requests in the staging directories of jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
 //! | `batch_cache` | parent directories and file keys that the operations of a group share |
@@ -17,7 +17,7 @@
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
 //! | `recent_mkdirs` | the directories that a request may still be making |
-//! | `last_directory` | spares the next file of a directory the check of the way to it |
+//! | `last_directory` | caches a connection's permission checks for its last directory |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | adds owner, mode and times to these replies |
 //! | `directory_times` | times for the directories that have none |
@@ -64,7 +64,7 @@ use walks::SharedWalks;
 /// Finds what a path names. It has the metadata cache, the attributes in buckets, and the locks on paths.
 pub(crate) struct Resolver {
     leader: Arc<Leader>,
-    /// Itself, for the tasks that requests start.
+    /// A reference to this resolver, for the background tasks that requests start.
     weak: Weak<Self>,
     pub(crate) cache: MetadataCache,
     pub(crate) stored: Arc<StoredAttributes>,

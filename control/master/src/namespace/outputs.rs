@@ -1,4 +1,4 @@
-//! Notices the readers of files that lineage can recompute.
+//! Tracks reads of files that lineage can recompute, so that reading a lost file starts its recomputation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::Reader;
 use super::resolve::MemoryFile;
 use crate::state::Presence;
 
-/// Opens of outputs. They are not logged: a waiting reader asks the next master again.
+/// Tracks the opens of lineage outputs. They are not logged: a waiting reader asks the next master again.
 #[derive(Default)]
 pub(crate) struct OutputReaders {
     pub(crate) opens: Mutex<BTreeMap<FileKey, u32>>,
@@ -22,7 +22,8 @@ impl Reader {
     /// Notes that an unpersisted file is being opened.
     ///
     /// # Errors
-    /// For a lost output: `Busy`, which clients of all releases retry, while it is recomputed; `DataLost` if it cannot be.
+    /// If the file is a lost output, this returns `Busy` while it is recomputed, which clients of all releases retry,
+    /// or `DataLost` if it cannot be recomputed.
     pub(super) fn open_output(&self, file: &MemoryFile, path: &NamespacePath) -> Result<(), Failure> {
         let readers = &self.output_readers;
         let is_lost = file.presence == Presence::Lost;

@@ -19,7 +19,7 @@ use crate::folders::{LINK_SEARCH_TIMEOUT, folder_of_store, is_copy_into_source};
 use crate::state::{Change, PriorVersions};
 use crate::stores::table::{CHECK_TIMEOUT, Mounted};
 
-/// Directories that are listed in the search for a file to compare.
+/// Limit for the directories that are listed in the search for a file to compare.
 const LISTINGS_MAX: usize = 16;
 /// Bounds the threads that compare folders, whose file system may stop answering.
 static FOLDER_THREADS: Semaphore = Semaphore::const_new(8);
@@ -35,7 +35,7 @@ struct Side<'a> {
 }
 
 impl Resolver {
-    /// Checks that no target of a job is its source or lies inside it, with the mounts below both.
+    /// Checks that no target of a job is its source or lies inside it. The mounts below both paths are checked too.
     pub(crate) async fn check_no_overlap(&self, spec: &JobSpec) -> Result<(), Failure> {
         let mounts: Vec<_> = self.leader.state(|state| state.mounts().map(|mount| mount.path.clone()).collect());
         let below = |top: &NamespacePath| -> Vec<_> {
@@ -55,7 +55,8 @@ impl Resolver {
             let mut targets = vec![to.clone()];
             sources.push(from.clone());
             for mount in below(&to) {
-                // Nothing is written to a mount unless the source has a directory of its name.
+                // A mount below the target counts only if the source has a directory of its name, because nothing is
+                // written there otherwise.
                 let origin = NamespacePath::parse(&format!("{from}/{}", mount.relative_to(&to).unwrap_or_default()))?;
                 if self.is_directory(&origin).await? {
                     targets.push(mount);
@@ -128,7 +129,8 @@ impl Resolver {
         target.map(Outcome::LinkTarget).map_err(|error| crate::failure::of_store("looking at", &error, path))
     }
 
-    /// Whether `path` is `top` or lies inside it in their under-stores; `None` if it seems so, but nothing shows it.
+    /// Whether `path` is `top` or lies inside it in their under-stores; `None` if the URIs suggest so, but no file
+    /// confirms it.
     async fn is_inside(
         &self,
         path: &NamespacePath,
@@ -139,7 +141,8 @@ impl Resolver {
         let outer = self.side(top)?;
         match (folder_of_store(&*inner.store), folder_of_store(&*outer.store)) {
             (Some(inner_folder), Some(outer_folder)) => {
-                // The stores wait for a file system that does not answer, and name it in their error.
+                // The stores are asked first, because they time out on a file system that hangs, and name it in their
+                // error.
                 self.is_directory(path).await?;
                 self.is_directory(top).await?;
                 let from = outer.below(&outer_folder);
@@ -167,7 +170,8 @@ impl Resolver {
         schemes[0] == schemes[1] || backends.any(|it| schemes.iter().all(|scheme| it.schemes().contains(scheme)))
     }
 
-    /// Fails only in an outage. The job reports other errors, each for its own path.
+    /// Whether a path is a directory. Only an outage is an error here, because the job reports other errors for each
+    /// path later.
     async fn is_directory(&self, path: &NamespacePath) -> Result<bool, Failure> {
         match self.resolve_uncached(path).await {
             Err(failure) if failure.status.exit_code() == ExitCode::Unavailable => Err(failure),
@@ -183,12 +187,13 @@ impl Resolver {
 }
 
 impl Side<'_> {
-    /// The path, if its mount shows `root`.
+    /// Returns this path on the local file system, given that its mount shows the folder `root`.
     fn below(&self, root: &Path) -> PathBuf {
         root.components().chain(Path::new(relative_to_mount(&self.mounted, self.path)).components()).collect()
     }
 
-    /// The path in the whole bucket or server. Both names of a hidden directory lead to the same one.
+    /// Returns the path within the whole bucket or server. The escaped and the plain name of a hidden directory give
+    /// the same result.
     fn key(&self) -> PathBuf {
         let names = relative_to_mount(&self.mounted, self.path).split('/');
         self.root().join(names.map(|name| hiding_name(name).unwrap_or(name)).collect::<PathBuf>())
@@ -208,7 +213,7 @@ impl Side<'_> {
         Path::new(self.mounted.uri_shown.splitn(4, '/').nth(3).unwrap_or_default())
     }
 
-    /// The path in this mount of a path in the whole bucket or server.
+    /// Converts a path within the whole bucket or server to a path relative to this mount.
     fn store_path(&self, path: &Path) -> Option<StorePath> {
         StorePath::parse(path.strip_prefix(self.root()).ok()?.to_str()?).ok()
     }
@@ -227,7 +232,8 @@ impl Side<'_> {
         None
     }
 
-    /// `Some(None)` if nothing is at a path of the bucket or server; `None` if the store does not tell.
+    /// Stats a path of the bucket or server. Returns `Some(None)` if it is missing, and `None` if the store gives no
+    /// answer.
     async fn stat(&self, path: &Path) -> Option<Option<Stat>> {
         match self.store.stat(&self.store_path(path)?).await {
             Ok(stat) => Some(Some(stat)),
@@ -243,7 +249,8 @@ async fn is_same_store(one: &Side<'_>, other: &Side<'_>) -> Option<bool> {
     if has_same_name && one.mounted.spec().options == other.mounted.spec().options {
         return Some(true);
     }
-    // A server has many names. A bucket has one, which its account or endpoint may follow; its replicas have the same versions.
+    // A server can have many host names, but a bucket has only one name, so different names mean different buckets.
+    // Comparing versions would confuse a bucket with its replica.
     let [bucket, other_bucket] = [one, other].map(|side| side.authority().split(['.', '@']).next());
     if !one.store.capabilities().real_directories && bucket != other_bucket {
         return Some(false);

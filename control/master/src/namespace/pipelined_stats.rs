@@ -13,21 +13,21 @@ use crate::callers::may_be_guarded;
 use crate::metadata_cache::SyncInterval;
 use crate::state::{Overlay, Resolution};
 
-/// Stats that are answered under one read lock, for which the log waits.
+/// Limit for the stats that are answered under one read lock, because the lock blocks the log.
 const STATS_PER_LOCK_MAX: u64 = 512;
 
 /// A directory of which the state knows nothing, so only the under-store decides what is below it.
 struct StoreDirectory {
-    /// Its path and a slash.
+    /// The directory's path, with a trailing slash.
     prefix: String,
     mount: MountId,
     interval: SyncInterval,
-    /// Where the part of a path begins that is relative to the mount.
+    /// The offset at which the mount-relative part of a path begins.
     store_path_start: usize,
 }
 
 impl StoreDirectory {
-    /// The highest such directory above a path.
+    /// Finds the topmost directory above `path` of which the state knows nothing.
     fn above(path: &str, resolution: &Resolution<'_>) -> Option<Self> {
         let Resolution { mount, store_path, overlay: Overlay::None, is_changing: false, known_bytes, .. } = *resolution
         else {

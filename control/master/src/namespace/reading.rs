@@ -32,7 +32,7 @@ type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 
 /// The answer for a path that needs no request to its under-store.
 pub(super) enum Cached {
-    /// Its metadata, without the path itself.
+    /// The path's metadata, with the `path` field left empty.
     Info(FileInfo),
     Unknown(MountId, StateAnswer),
 }
@@ -84,7 +84,8 @@ impl Reader {
                 && (user.is_superuser()
                     || self.leader.state(|state| last.borrow_mut().allows(&self.leader, state, user, path, wanted)))
         };
-        // Before and after, because a rename may put another file there meanwhile.
+        // Permissions are checked before and after the open, because a rename may put another file at the path
+        // meanwhile.
         let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {
             (may_open && is_allowed(path, READ))
                 .then(|| open(self, path, now_ms))?
@@ -237,7 +238,7 @@ impl Reader {
         })
     }
 
-    /// As [`stored_source`].
+    /// Returns the [`stored_source`] of an entry that is a moved file.
     pub(crate) fn source_of(&self, entry: &PathEntry) -> Option<(String, Vec<u8>)> {
         let PathEntry::MemoryFile(file) = entry else { return None };
         self.leader.state(|state| stored_source(state, file.key))
@@ -323,7 +324,8 @@ impl Reader {
     }
 }
 
-/// The state answers for a directory while it has files below it. Its mode must not change with that.
+/// Reads the mode of a directory from its local folder. The state answers for a directory while it has unpersisted
+/// files, and the mode that users see must not change during that time.
 fn mode_of_implied_directory(mounted: &Mounted, path: &NamespacePath) -> Option<u16> {
     match mounted.open()?.local()?.stat_local(&parse_store_path(mounted, path).ok()?) {
         Ok(LocalStat::Found(stat)) if !stat.is_file() => stat.own.mode,
@@ -406,7 +408,7 @@ pub(crate) fn unpersisted_origin(write_type: WriteType, epoch: Epoch) -> Origin 
     if write_type == WriteType::AsyncThrough { Origin::Backlog { epoch } } else { Origin::Memory { epoch } }
 }
 
-/// The path in its bucket and the token of the object that has the content of a moved file.
+/// Returns the path in the bucket and the version token of the object that holds a moved file's content.
 pub(crate) fn stored_source(state: &State, file: FileKey) -> Option<(String, Vec<u8>)> {
     let source = state.source_of(file)?;
     let path = NamespacePath::parse(&source.path).ok()?;

@@ -7,7 +7,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
-/// A put may have raced with a mkdir that began less than this long ago.
+/// How long after its start a mkdir is assumed to be racing with puts into the same directory.
 const MKDIR_RACE_MS_MAX: u64 = 60_000;
 
 /// When each directory was last asked for by a mkdir. A put does not lock the directories that it makes, and an object

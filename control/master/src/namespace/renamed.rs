@@ -1,11 +1,13 @@
 //! Keeps the cached blocks and the open readers of files that are renamed. In a folder, it also keeps the readers and
 //! writers of files that have a new version only because their names or attributes have changed.
 //!
-//! The key and the place of blocks follow from a path. Instead of moving them, the master gives readers of the new path capabilities
-//! with the old key and place. That is only in its memory: without it the file is fetched again, and nothing worse.
+//! The key and the place of blocks follow from a path. Instead of moving them, the master gives readers of the new path
+//! capabilities with the old key and place. This mapping is kept only in memory. If it is lost, the file is simply
+//! fetched again.
 //!
-//! Blocks are shared only if the store has proved a copy. Where a version is just a time and a length, the next file at the old path
-//! could have the same key and other content. Pinned files do not share either, because workers find their blocks by their paths.
+//! Blocks are shared only if the store has confirmed that the new file is a copy. Where a version is just a time and a
+//! length, the next file at the old path could have the same key but other content. Pinned files do not share blocks
+//! either, because workers find pinned blocks by path.
 
 use std::num::NonZeroUsize;
 
@@ -23,32 +25,33 @@ use crate::metadata_cache::{Found, FoundFile};
 use crate::state::{Intent, State, WriteOutcome, WrittenFile};
 use crate::stores::table::Mounted;
 
-/// Renamed files that keep their blocks, in about 25 MB.
+/// Limit for the renamed files that keep their cached blocks. The table takes about 25 MB at the limit.
 const BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(256 << 10).expect("it is not 0");
-/// Renames that open readers can follow.
+/// Limit for the renames that are remembered so that open readers can follow them.
 const SUCCESSORS_MAX: NonZeroUsize = NonZeroUsize::new(128 << 10).expect("it is not 0");
-/// Renames of one file that a reader follows at once.
+/// Limit for the consecutive renames of one file that a single lookup follows.
 const STEPS_MAX: usize = 256;
-/// Files with the same content that are followed after they have left one path.
+/// Limit for the destinations that are remembered when several files with the same content were renamed from one path.
 const BRANCHES_MAX: usize = 8;
 
 /// A version and its path.
 type Location = (FileKey, NamespacePath);
 
 pub(super) struct RenamedFiles {
-    /// The versions whose blocks are not where their path says.
+    /// The versions whose cached blocks have another key or placement than their path implies.
     blocks: RwLock<LruCache<FileKey, Blocks>>,
     /// Where each renamed version went, the latest last. Empty if its readers must not follow.
     successors: Mutex<LruCache<FileKey, Vec<Location>>>,
-    /// For versions of a folder: the latest one that was opened at the same path, and has the same content.
+    /// Maps a version of a file in a folder to the latest version that was opened at the same path and has the same
+    /// content.
     same_content: Mutex<LruCache<FileKey, FileKey>>,
 }
 
-/// The moment as of which the metadata of a rename's copies is certain.
+/// The start of a rename. The metadata of its copies is cached as of this moment.
 #[derive(Clone, Copy)]
 pub(crate) struct RenameStart {
     pub(crate) at_ms: u64,
-    /// The change events of the mount until then.
+    /// The number of change events that the mount had received by then.
     pub(crate) events: u64,
 }
 
@@ -78,7 +81,7 @@ impl Default for RenamedFiles {
 impl RenamedFiles {
     fn add_successor(&self, mounted: &Mounted, old: FileKey, (new, store_path): (FileKey, &str)) {
         let (mut successors, Ok(path)) = (self.successors.lock(), mounted.namespace_path(store_path)) else { return };
-        // A file that returns to a path may get its old version back.
+        // A file that returns to a path may get its old version back, which must then no longer point elsewhere.
         successors.pop(&new);
         let Some(branches) = successors.get_mut(&old) else { return drop(successors.put(old, vec![(new, path)])) };
         // Another file with this key has left the path before. Only in an object store does that prove the same content.
@@ -116,7 +119,8 @@ impl Reader {
         if !self.is_pinned(mount, store_path) {
             return kept;
         }
-        // The pin loads the file anew, and no name would lead to the old blocks.
+        // The old blocks are dropped, because the pin loads the file again under its new path and nothing would refer
+        // to them.
         if blocks.write().pop(&version).is_some() && kept.key != version {
             self.leader.registry.assign(&self.leader.current_ring(), &Work::Drop { file: kept.key });
         }
@@ -151,7 +155,8 @@ impl Reader {
             renamed.blocks.write().demote(&old);
             renamed.blocks.write().put(new, blocks);
             renamed.add_successor(mounted, old, (new, &to));
-            // An empty object may only mark a directory, and an event may have been about the copy.
+            // The copy is not cached if it is empty, since it may be a directory marker, or if a change event has
+            // arrived that may concern it.
             let events = mounted.events.lock();
             if copy.len > 0 && events.count == began.events {
                 self.resolver.cache.changed(mount, &to, Some(Found::of_stat(mount, &to, copy, None)), began.at_ms);
@@ -161,7 +166,8 @@ impl Reader {
         }
     }
 
-    /// Records the known files at the source of a rename. Their readers go on if they have kept their tokens.
+    /// Records the new paths of the cached files that a rename has moved. Open readers can continue if the rename has
+    /// preserved the version tokens.
     pub(crate) fn note_renamed_files(&self, mounted: &Mounted, intent: &Intent, known: &[(String, FoundFile)]) {
         for (from, file) in known.iter().filter(|(path, _)| is_at_or_below(path, &intent.store_path)) {
             let to = format!("{}{}", intent.store_path_to, &from[intent.store_path.len()..]);
@@ -170,7 +176,8 @@ impl Reader {
         }
     }
 
-    /// Records the earlier versions of a file that is opened. A client that has one of them asks for it next.
+    /// Maps the earlier versions of an opened file that have the same content to its current version, because a client
+    /// that holds one of them will ask for it next.
     pub(super) fn note_earlier_versions(&self, mounted: &Mounted, store_path: &str, file: &FoundFile) {
         let versions = mounted.open().map(|store| store.versions_like(&file.token)).unwrap_or_default();
         if versions.is_empty() {
@@ -180,7 +187,8 @@ impl Reader {
         for earlier in versions.iter().take_while(|token| **token != file.token) {
             same_content.put(FileKey::of_version(mounted.id, store_path, earlier.as_bytes()), file.version);
         }
-        // Within one tick of the clock, a file can get an earlier version back.
+        // Within one tick of the clock a file can get an earlier version back, so the current version must not map to
+        // another.
         same_content.pop(&file.version);
     }
 
@@ -204,7 +212,7 @@ impl Reader {
         } else if let Some(mounted) = self.leader.stores.get(file.mount) {
             renamed.blocks.write().put(version, blocks);
             renamed.add_successor(&mounted, file.key, (version, store_path));
-            // A worker may or may not have changed their key by then.
+            // Both keys are announced, because a worker may or may not have re-keyed the blocks yet.
             [file.key, version].into_iter().for_each(|key| self.announce_rename(key, file.mount, store_path));
         }
     }
@@ -233,7 +241,7 @@ impl Reader {
             let now_ms = self.leader.now_ms();
             for (version, path) in &locations {
                 let resolved = self.resolver.resolve(path, now_ms).await?;
-                // A rename may have begun meanwhile.
+                // Waits for any rename that has begun since the path was resolved.
                 self.resolver.wait_for_locks(path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
                 let Ok(opened) = self.grant_read(&resolved, path, now_ms) else { continue };
                 let has_moved = *path != opened_at

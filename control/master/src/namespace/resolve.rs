@@ -84,7 +84,7 @@ impl PathEntry {
         Self::Directory { modified_ms: 0, is_mount, own: OwnAttributes::default() }
     }
 
-    /// The attributes that it has in its under-store.
+    /// The attributes that the entry has in its under-store.
     pub(crate) fn own(&self) -> Option<&OwnAttributes> {
         match self {
             Self::Directory { own, .. } | Self::StoredFile(FoundFile { own, .. }) => Some(own),
@@ -92,12 +92,12 @@ impl PathEntry {
         }
     }
 
-    /// Whether a new file can get its path.
+    /// Whether a new file may be created at this entry's path.
     pub(crate) fn may_be_taken(&self, may_replace: bool) -> bool {
         matches!(self, Self::Missing) || may_replace && matches!(self, Self::StoredFile(_))
     }
 
-    /// Whether it is a symbolic link in a folder.
+    /// Whether the entry is a symbolic link in a folder.
     pub(crate) fn is_link(&self) -> bool {
         self.own().is_some_and(|own| own.link.is_some())
     }
@@ -114,7 +114,8 @@ impl From<Found> for PathEntry {
 }
 
 impl ResolvedPath {
-    /// For a change of names by a caller who sees links: a link is a file with an empty token, wherever it leads.
+    /// If the caller sees symbolic links, turns a link into a file with an empty token, so that a rename or delete acts
+    /// on the link and not on its target.
     pub(crate) fn seen_with(mut self, links: Links) -> Self {
         if let Some(own) = self.entry.own().filter(|own| links == Links::Seen && own.link.is_some()).cloned() {
             let file =
@@ -187,7 +188,8 @@ pub(crate) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
         && !store_path.contains(ATTRIBUTES_TREE)
 }
 
-/// The kind of entry that is probably at a path, unless the cache knows better. An object store answers with one request if that is right.
+/// The kind of entry that is probably at a path, unless the cache knows better. An object store answers with one
+/// request if the guess is right.
 #[derive(Clone, Copy)]
 pub(crate) enum Likely {
     File,
@@ -296,8 +298,9 @@ impl Resolver {
         self.resolve_for(None, path, now_ms).await
     }
 
-    /// The same for a reader. If that caches metadata itself, it also learns of missing names from listings. Commands and jobs do
-    /// not: they are often given a path that another program has just made.
+    /// Like `resolve`, on behalf of a reader. For a reader that caches metadata itself, cached listings may also prove
+    /// a name missing. Commands and jobs get no such answers, because they are often given a path that another program
+    /// has just made.
     pub(crate) async fn resolve_for(
         &self,
         reader: Option<&Principal>,
@@ -333,7 +336,7 @@ impl Resolver {
     }
 
     /// The state's answer for a path that is about to change. A name that the store would refuse must be refused now,
-    /// although only the log has its directory.
+    /// even if its directory exists only in the log.
     async fn answer_for_change(&self, path: &NamespacePath) -> Result<(Arc<Mounted>, StateAnswer), Failure> {
         let (id, answer) = self.leader.state(|state| query_state(state, path))?;
         let mounted = self.leader.stores.find(id)?;
@@ -350,7 +353,7 @@ impl Resolver {
         self.resolve_likely(path, Likely::File).await
     }
 
-    /// The same, with a guess.
+    /// Like `resolve_uncached`, with a guess at the kind of entry, which can save a request.
     pub(crate) async fn resolve_likely(&self, path: &NamespacePath, likely: Likely) -> Result<ResolvedPath, Failure> {
         let (mounted, answer) = self.answer_for_change(path).await?;
         let entry = match answer {
@@ -394,13 +397,14 @@ impl Resolver {
         };
         let found = match directory.as_deref().and_then(|directory| directory.opened.as_ref()) {
             Some((mount, opened)) if *mount == mounted.id => self.stat_in_directory(&mounted, path, opened)?,
-            // Mounts may have changed since the directory was opened.
+            // The open directory is not used if it belongs to another mount, since mounts may have changed after it was
+            // opened.
             _ => None,
         };
         let found = match found {
             Some(Found::Nothing) => Found::Nothing,
             Some(found) => {
-                // As in `stat_uncached`.
+                // Leases are recalled because a client that is refused over this file will look for it next.
                 drop(Box::pin(self.leader.recall_for_path(path)).await);
                 found
             }
@@ -482,7 +486,8 @@ impl Resolver {
         self.stat_likely(mounted, path, Likely::File).await
     }
 
-    /// Asks the store, except in the staging directory of a job.
+    /// Stats a path that is about to change. The store is always asked, except in a job's staging directory, where the
+    /// cache may answer.
     async fn stat_for_change(
         &self,
         mounted: &Arc<Mounted>,
@@ -498,7 +503,7 @@ impl Resolver {
         self.stat_likely(mounted, path, likely).await
     }
 
-    /// The same, with a guess.
+    /// Like `stat_uncached`, with a guess at the kind of entry, which can save a request.
     pub(crate) async fn stat_likely(
         &self,
         mounted: &Arc<Mounted>,
@@ -512,14 +517,16 @@ impl Resolver {
         let parsed = parse_store_path(mounted, path)?;
         let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone(), likely).await?;
         self.cache.keep(asked, mounted.id, store_path, found.clone());
-        // A client that is refused because of another program's file will look for that file next, perhaps in a listing.
+        // Leases are recalled if the answer is unexpected. A client that is refused because of another program's file
+        // will look for that file next, perhaps in a cached listing.
         if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
             drop(Box::pin(self.leader.recall_for_path(path)).await);
         }
         Ok(found)
     }
 
-    /// Caches a directory of an object store that the caller has just seen, and keeps from being removed.
+    /// Caches a directory of an object store. The caller has just seen it, and must keep it from being removed
+    /// meanwhile.
     pub(crate) fn record_directory(&self, mount: MountId, store_path: &str) {
         let stamp = self.cache.fetch_stamp(mount, store_path, self.leader.now_ms());
         self.cache.keep(stamp, mount, store_path, Found::directory(0));
@@ -531,14 +538,15 @@ impl Resolver {
         self.record_change_above(mount, store_path);
     }
 
-    /// The same for a new directory; see [`MetadataCache::begin_new_directory`].
+    /// Updates the metadata cache after a directory was created; see [`MetadataCache::begin_new_directory`].
     pub(crate) fn record_new_directory(&self, mount: MountId, store_path: &str, stamp: Option<&ListingStamp>) {
         let Some(stamp) = stamp else { return self.record_change(mount, store_path, Some(Found::directory(0))) };
         self.cache.keep_new_directory(stamp, self.leader.now_ms());
         self.record_change_above(mount, store_path);
     }
 
-    /// In an object store, a new entry also makes the directories above it.
+    /// Updates the cache for the ancestors of a changed path, because a new object implicitly creates the directories
+    /// above it.
     fn record_change_above(&self, mount: MountId, store_path: &str) {
         let mut rest = store_path;
         while let Some((parent, _)) = rest.rsplit_once('/') {

@@ -15,19 +15,20 @@ use super::store_listing::StoreListing;
 use crate::metadata_cache::{BYTES_PER_NAME, Readers, RevalidationId, SyncInterval, Trust};
 use crate::stores::table::Mounted;
 
-/// Pages in flight, which leaves the store to the requests that programs wait for.
+/// Limit for background listing requests in flight, so that they do not slow down the requests that programs wait for.
 const PAGES_IN_FLIGHT_MAX: usize = 8;
-/// With a shorter sync interval, a listing would be outdated before it has paid off.
+/// The shortest sync interval for which directories are listed in the background. With a shorter one, a listing would
+/// expire before it has paid off.
 const SYNC_INTERVAL_MS_MIN: u64 = 1_000;
-/// How often a task looks whether it has earned another page.
+/// How often a revalidation task checks whether enough files were read to justify another page.
 const EARNING_INTERVAL_MS: u64 = 100;
-/// How often it looks whether it is still needed.
+/// How often a revalidation task checks whether it is still needed.
 const IDLE_INTERVAL_MS: u64 = 10_000;
 
 pub(super) struct Revalidations {
     readers: Mutex<Readers>,
     pub(super) pages: Semaphore,
-    /// The entries that may be listed again and again. More would only push each other out of the cache.
+    /// Limits the entries that are revalidated repeatedly. More would only push each other out of the cache.
     entries: Arc<Semaphore>,
 }
 
@@ -43,7 +44,7 @@ impl Revalidations {
 
 /// One pass through a directory.
 struct Round {
-    /// `None` after the last page.
+    /// The running listing, or `None` after its last page.
     listing: Option<StoreListing>,
     entries: usize,
     period_ms: u64,
@@ -60,7 +61,7 @@ pub(crate) fn is_listed_object_store(mounted: &Mounted) -> bool {
     is_worth_listing(mounted) && mounted.open().is_some_and(|store| !store.capabilities().real_directories)
 }
 
-/// Lists the page of its directory in which a path would be, for the cache.
+/// Lists and caches the page of the parent directory that would contain `path`.
 pub(super) async fn page_around(
     resolver: &Resolver,
     mounted: &Arc<Mounted>,
@@ -70,7 +71,7 @@ pub(super) async fn page_around(
     let Some(directory) = path.parent() else { return Ok(()) };
     let after = resolver.cache.name_before(mounted.id, relative_to_mount(mounted, path));
     let mut listing = StoreListing::new(mounted, &directory, &after, SyncInterval::Zero, trust);
-    // The end of a listing follows a short page without a request.
+    // After a short page, the end of the listing is read too, which costs no request.
     if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(resolver).await?.entries.len()) {
         listing.next(resolver).await?;
     }
@@ -89,7 +90,8 @@ impl Resolver {
         }
     }
 
-    /// Takes back the lookup that has preceded a create. A directory that is only written has no readers to list for.
+    /// Stops counting the lookup that preceded a create as a read, so that a directory which is only written is not
+    /// listed in the background.
     pub(super) fn note_creator(&self, path: &NamespacePath) {
         if let (Some(directory), Some(name)) = (path.parent_str(), path.name()) {
             self.revalidations.readers.lock().on_create(directory, name);
@@ -128,7 +130,7 @@ impl Resolver {
         let _turn = pages.acquire().await;
         let page = listing.next(self).await.ok()?;
         if self.leader.now_ms() >= now_ms.saturating_add(round.period_ms) {
-            // The next round would be due at once, and so on for ever.
+            // The task ends if one page takes a whole period, because it would otherwise list without pause.
             return None;
         }
         round.entries += page.entries.len();

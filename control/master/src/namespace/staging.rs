@@ -1,7 +1,8 @@
 //! The staging directories of jobs in an object store, where Hadoop and Spark make, rename and delete a directory for each task.
 //!
-//! Their names belong to the job, so changes there take the word of the metadata cache that a name is free or a directory. The
-//! conditions of writes and copies still keep the objects of other programs. Budget: one listing for 1,000 tasks in each sync interval.
+//! Their names belong to the job, so changes there trust the metadata cache when it says that a name is free or a
+//! directory. The conditions of writes and copies still keep the objects of other programs. Budget: one listing for
+//! 1,000 tasks in each sync interval.
 
 use std::sync::Arc;
 

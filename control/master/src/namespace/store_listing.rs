@@ -20,16 +20,16 @@ pub(crate) struct StoreListing {
     /// How old a cached page may be.
     age_max: SyncInterval,
     trust: Trust,
-    /// `None` until the cache has missed.
+    /// The listing in the under-store, which starts at the first cache miss.
     request: Option<Request>,
-    /// Names so far that Citius cannot represent.
+    /// The number of names seen so far that Citius cannot represent.
     pub(crate) unnameable: u64,
 }
 
 struct Request {
     pages: Pages,
     at_ms: u64,
-    /// `None` in a mount that caches nothing.
+    /// The stamp for caching the pages, or `None` in a mount that caches nothing.
     stamp: Option<ListingStamp>,
 }
 
@@ -113,7 +113,8 @@ impl StoreListing {
         let unexpected = stamp.as_ref().map(keep).unwrap_or_default();
         resolver.note_listed_entries(&self.mounted, directory, &page.entries, &unexpected);
         if !unexpected.is_empty() {
-            // Its client may hand the names to others, which must not open older versions.
+            // Leases are recalled because the listing's client may pass the names to other clients, which must not open
+            // older versions.
             drop(resolver.leader.recall_for_path(&self.path).await);
         }
         Ok(page)

@@ -13,7 +13,7 @@ use crate::state::{Caller, Intent, IntentId};
 
 /// How long an operation waits for the locks on its paths.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Shorter waits are ordinary, and are not recorded.
+/// A lock wait is recorded only if it lasts longer than this.
 const LONG_WAIT_MIN: Duration = Duration::from_millis(500);
 /// How long a step of an intent counts as progress. Clients ask about once a second.
 const PROGRESS_AGE_MAX: Duration = Duration::from_secs(3);

@@ -17,7 +17,8 @@ use super::revalidation::is_worth_listing;
 use crate::metadata_cache::{ListedPage, ListingStamp, WalkStep, Walks, found_entries};
 use crate::stores::table::Mounted;
 
-/// All pages count as old as the first, so a long walk begins anew after this time, or after half of the sync interval.
+/// The lifetime of a walk, unless half of the sync interval is shorter. All pages count as being as old as the first,
+/// so a long walk must start again.
 const WALK_MS_MAX: u64 = 15_000;
 
 pub(super) type SharedWalks = Mutex<Walks<Arc<tokio::sync::Mutex<TreeListing>>>>;
@@ -31,7 +32,8 @@ pub(super) enum TreeListing {
 }
 
 impl Resolver {
-    /// The first page of a directory, which `cached_page` looks up: at once, or after the next pages of a walk.
+    /// Returns the first page of a directory from `cached_page`. On a miss during a tree walk, it fetches the walk's
+    /// next pages and tries again.
     pub(super) async fn first_cached_page(
         &self,
         mounted: &Arc<Mounted>,
@@ -64,7 +66,8 @@ impl Resolver {
         page.inspect(|_| walks.lock().on_hit(directory.as_str()))
     }
 
-    /// A failure or a cancellation ends the listing, and each directory is then listed on its own.
+    /// Fetches and caches the next page of a tree listing. A failure or a cancellation ends the listing, and each
+    /// directory is then listed on its own.
     async fn list_next_page(
         &self,
         listing: &mut TreeListing,

@@ -34,7 +34,7 @@ use crate::writes::writing::CreateOptions;
 
 /// Largest number of operations in a group.
 const GROUP_OPERATIONS_MAX: usize = 1024;
-/// Operations of a group that wait for under-stores at the same time.
+/// Limit for the operations of one group that wait for under-stores at the same time.
 const CONCURRENT_MAX: usize = 32;
 
 /// An operation of a batch.
@@ -45,7 +45,7 @@ struct Item<'a> {
     description: Description,
     /// The holder for which a create reserves its name. Apart from that, it is an ordinary create.
     holder: Option<ClientId>,
-    /// The form in which it came, if that was [`Operation::Deferrable`].
+    /// The original request, if it arrived as an [`Operation::Deferrable`].
     deferrable: Option<Box<DeferrableChange>>,
 }
 
@@ -184,8 +184,8 @@ impl Service {
         }
     }
 
-    /// As [`Self::execute_changes`]. A publisher hears of its intent only when the bucket has the rights that came with
-    /// it.
+    /// Like [`Self::execute_changes`], but a `PublishIntent` is answered only after the bucket has stored the
+    /// permissions that protect the file.
     async fn execute_file_changes(&self, group: &[Item<'_>]) -> Outcomes {
         let results = self.execute_changes(group).await;
         if !self.leader.stores.has_remote() {
@@ -199,7 +199,8 @@ impl Service {
         protected.into_iter().zip(results).map(|(protected, result)| protected.and(result)).collect()
     }
 
-    /// As [`Self::execute_changes`], and ends the TTLs of paths that have vanished before or through the changes.
+    /// Like [`Self::execute_changes`], and also removes the TTLs of paths that had already vanished or that vanish
+    /// through these changes.
     async fn execute_name_changes(&self, group: Vec<Item<'_>>) -> Outcomes {
         for path in self.settings.ttls_around(group.iter().filter_map(|item| item.description.created_path())) {
             if let Err(failure) = Box::pin(self.settings.end_ttl_if_missing(&path)).await {
@@ -212,7 +213,7 @@ impl Service {
             if self.leader.state(|state| state.has_settled_ttl(path))
                 && Box::pin(self.settings.end_ttl_if_missing(path)).await.is_err()
             {
-                // The next change there, or the background, looks again.
+                // The failure is ignored, because the next change there or the background task checks again.
                 break;
             }
         }
@@ -379,7 +380,7 @@ impl Service {
         if let Some(deferred) = Box::pin(self.intents.prepare_move(intent.clone(), batch_cache)).await? {
             return Ok(Some(deferred));
         }
-        // It cannot be deferred, so no catch-up will ask the bucket for it.
+        // The change cannot be deferred, so no catch-up will verify it. It is prepared again with recent metadata.
         Box::pin(self.prepare_relying(item, Reliance::Recent, batch_cache)).await
     }
 
@@ -420,7 +421,8 @@ impl Service {
             }
             Operation::SetAttributes { path: _, attributes } => {
                 if attributes.owner.is_some() || attributes.group.is_some() {
-                    // The log could not tell these from the owner and the group that a put has given it.
+                    // A chown makes an implied directory explicit. Otherwise the log could not tell the new owner from
+                    // one that a put has set, and might prune the directory.
                     self.intents.set_implied(std::slice::from_ref(&lock_requests[0].path), false).await?;
                 }
                 self.settings.prepare_set_attributes(&lock_requests[0].path, attributes, reliance).await
@@ -430,7 +432,8 @@ impl Service {
             }
             Operation::Access(operation) => Box::pin(self.access.prepare_access(principal, operation)).await,
             Operation::Identify(path) => {
-                // Not for a new file that is being written: its id would outlast a write that is given up.
+                // A new file that is still being written gets no id, because the id would remain if the write were
+                // aborted.
                 match self.resolver.resolve_uncached(&lock_requests[0].path).await?.entry {
                     PathEntry::Missing => Err(not_found(&lock_requests[0].path)),
                     _ => Ok(Change::Identify(path.clone())),
@@ -472,7 +475,8 @@ impl Service {
         let links = Links::of(principal);
         let rename = self.intents.prepare_rename(&from, &to, overwrite, links, reliance, batch_cache).await?;
         self.access.check_move_of_link(&principal.user, &rename)?;
-        // A caller who sees symbolic links can have two names of one file only by a hard link.
+        // The check is only for callers that follow symbolic links. For other callers, two names of one file are hard
+        // links.
         if links == Links::Followed {
             self.resolver.check_rename_of_link(&from, &to, &rename)?;
         }

@@ -32,31 +32,31 @@ pub(super) enum Class {
 /// The effect of an operation of the class [`Class::Name`] on the paths that it locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
-    /// It reads or changes a path that must exist.
+    /// The operation reads or changes a path that must exist.
     Update,
-    /// It creates a file, and with `parents` the directories above it.
+    /// The operation creates a file, and with `parents` the directories above it.
     CreateFile {
         parents: bool,
     },
     CreateDirectory {
         parents: bool,
     },
-    /// It removes its first path.
+    /// The operation removes its first path.
     Remove,
-    /// It removes its first path, and creates its last one.
+    /// The operation removes its first path, and creates its last one.
     Rename,
 }
 
 /// The way in which an operation runs.
 pub(super) struct Description {
     pub(super) class: Class,
-    /// The paths that it must lock, or the failure if a path is invalid.
+    /// The paths that the operation must lock, or the failure if a path is invalid.
     pub(super) locks: Result<Vec<LockRequest>, Failure>,
     purpose: Purpose,
 }
 
 impl Description {
-    /// `is_attempt` tells whether a key is that of an attempt to persist a file of the backlog.
+    /// Describes an operation. `is_attempt` tells whether a key identifies an attempt to persist a file of the backlog.
     pub(super) fn of(operation: &Operation, is_attempt: impl FnOnce(FileKey) -> bool) -> Self {
         let unlocked = |class| Self { class, locks: Ok(Vec::new()), purpose: Purpose::Update };
         let named = |purpose, locks| Self { class: Class::Name, locks, purpose };
@@ -64,7 +64,7 @@ impl Description {
         let update = |path: &str| on(Purpose::Update, path, LockScope::Name);
         let remove = |path: &str| on(Purpose::Remove, path, LockScope::Tree);
         match operation {
-            // A new file needs the subtree too: a change below its path could make a directory there.
+            // A new file locks the subtree too: a change below its path could make a directory there.
             &Operation::Create { ref path, parents, .. } => on(Purpose::CreateFile { parents }, path, LockScope::Tree),
             &Operation::Mkdir { ref path, parents, .. } => {
                 on(Purpose::CreateDirectory { parents }, path, LockScope::Name)
@@ -102,19 +102,19 @@ impl Description {
         }
     }
 
-    /// The path at which it makes a new file or directory.
+    /// The path at which the operation creates a file or directory.
     pub(super) fn created_path(&self) -> Option<&NamespacePath> {
         let last = self.locks.as_ref().ok()?.last()?;
         (!matches!(self.purpose, Purpose::Update | Purpose::Remove)).then_some(&last.path)
     }
 
-    /// The path from which it takes a file or a directory.
+    /// The path that the operation deletes or renames away.
     pub(super) fn removed_path(&self) -> Option<&NamespacePath> {
         let first = self.locks.as_ref().ok()?.first()?;
         matches!(self.purpose, Purpose::Remove | Purpose::Rename).then_some(&first.path)
     }
 
-    /// The path that must exist before it runs.
+    /// The path that must exist before the operation runs.
     pub(super) fn required_path(&self) -> Option<NamespacePath> {
         let last = &self.locks.as_ref().ok()?.last()?.path;
         match self.purpose {
@@ -128,7 +128,7 @@ impl Description {
         }
     }
 
-    /// The directories that it creates, or may create.
+    /// The directories that the operation creates, or may create.
     pub(super) fn created_directories(&self) -> impl Iterator<Item = NamespacePath> {
         let (deepest, has_parents) = match self.purpose {
             Purpose::CreateDirectory { parents } => (self.created_path().cloned(), parents),
@@ -162,7 +162,8 @@ fn locks_of_link(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
     Ok(if from.conflicts_with(&to) { vec![to] } else { vec![from, to] })
 }
 
-/// The lock on the copy keeps a move in the other direction from deleting it at the same time.
+/// Returns the locks for deleting the source of a move. The copy is locked too, so that a move in the other direction
+/// cannot delete it at the same time.
 fn locks_of_move(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
     let from = lock(from, LockScope::Tree)?;
     let to = lock(to, LockScope::Name)?;

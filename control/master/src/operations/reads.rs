@@ -19,7 +19,7 @@ impl Service {
         self.access.authorize(principal, operation).await?;
         self.refresh_before_open(operation).await?;
         let result = self.read(principal, caller, operation).await;
-        // Even `NotFound` tells something.
+        // Permissions are checked again before any result is returned, because even `NotFound` reveals something.
         self.access.authorize_again(principal, operation).await?;
         let outcome = Links::of(principal).show(result?)?;
         match &outcome {
@@ -31,7 +31,8 @@ impl Service {
         self.access.conceal(principal, outcome)
     }
 
-    /// Makes an open find the file that the folder has now. The number of a cached inode may belong to another file by now.
+    /// Refreshes the cached metadata before an open in a mount with `permissions=folder`, because a cached inode number
+    /// may belong to another file by now.
     async fn refresh_before_open(&self, operation: &Operation) -> Result<(), Failure> {
         let path = match operation {
             Operation::Open { path, .. } | Operation::OpenIfCached(path) => path,
@@ -64,7 +65,7 @@ impl Service {
         let viewer = Viewer::of(&principal.user);
         match operation {
             Operation::Stat { path } => self.reader.stat(principal, path, now_ms).await,
-            // It never waits, so it precedes the later reads of its group.
+            // Granting a lease never waits, so it takes effect before the later reads of its group.
             Operation::Lease { path, is_listing } => {
                 self.leader.grant_lease(&self.resolver.cache, caller.client, path, *is_listing)
             }

@@ -1,6 +1,7 @@
-//! Hands each operation to the service that has its files: that of the log, or that of the scratch directories.
+//! Routes each operation either to the main service, whose state is logged, or to the service of the scratch
+//! directories.
 //!
-//! The root of a scratch directory belongs to the log, so its mode outlasts the term. Its entries do not.
+//! The root of a scratch directory is in the log, so its mode survives a change of leader. Its files do not.
 
 use citius_wire::{
     Batch, BatchReply, Failure, JobKind, JobOperation, LineageOperation, MountId, NamespacePath, ObjectChange,
@@ -12,13 +13,13 @@ use crate::namespace::reading::INLINE_OPERATIONS_MAX;
 use crate::service::Service;
 use crate::state::Caller;
 
-/// The way of an operation.
+/// The service that an operation is routed to.
 #[derive(PartialEq)]
 enum Route {
     Logged,
-    /// It names a path in this scratch directory, whose root the caller must be able to reach.
+    /// The operation names a path in this scratch directory, whose root the caller must be able to reach.
     ScratchPath(ScratchMount),
-    /// It names something else that only the scratch state has, such as a write.
+    /// The operation names something else that only the scratch state has, such as a write.
     ScratchId,
     Refused(Failure),
 }
@@ -55,7 +56,7 @@ impl Service {
         self.enter(scratch, principal, &mount).await.map(|()| scratch)
     }
 
-    /// Whether a batch is short and ends in a scratch directory, so that it will hardly have to wait.
+    /// Whether a batch is short and its last operation is in a scratch directory, so that it is unlikely to wait.
     pub(crate) fn is_for_scratch(&self, principal: &Principal, batch: &Batch) -> bool {
         let caller = Caller { client: principal.client, serial: batch.first };
         let last = batch.operations.last().filter(|_| batch.operations.len() <= INLINE_OPERATIONS_MAX);
@@ -95,7 +96,8 @@ impl Service {
         Ok(BatchReply { results })
     }
 
-    /// Checks the rights on the way to a scratch directory, which only the log knows.
+    /// Checks that the caller can reach a scratch directory. Only the logged state has the permissions of the
+    /// directories above it.
     async fn enter(&self, scratch: &Self, principal: &Principal, mount: &ScratchMount) -> Result<(), Failure> {
         if !principal.user.is_superuser() {
             Box::pin(self.access.authorize(principal, &Operation::Stat { path: mount.root.to_string() })).await?;
@@ -104,7 +106,8 @@ impl Service {
         scratch.leader.stores.find(mount.id).map(drop)
     }
 
-    /// Here every file is `must-cache`, whatever its writer has asked for, and every open gets a hold.
+    /// Executes a batch in the scratch service. Every new file becomes `must-cache`, and every open gets a hold that
+    /// prevents eviction.
     async fn execute_in_scratch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
         self.leader.follow_log();
         for operation in &mut batch.operations {
@@ -116,7 +119,7 @@ impl Service {
         }
         let mut reply = self.execute_batch(principal, batch).await?;
         for result in &mut reply.results {
-            // The search for the files of a lost worker has not reached this one yet.
+            // A lost scratch file is reported as missing. The background search has simply not evicted it yet.
             if result.as_ref().is_err_and(|failure| failure.status == Status::DataLost) {
                 *result = Err(Failure::new(Status::NotFound, "the scratch file is gone with its worker"));
             }
@@ -138,7 +141,8 @@ impl Service {
         }
         let by_path = |path: &str, root| self.scratch_around(path, root).map_or(Route::Logged, Route::ScratchPath);
         match operation {
-            // The log's answers are right: there is nothing to cache, to lease, to persist or to mount.
+            // The main service answers these correctly, because a scratch directory has nothing to cache, lease,
+            // persist or mount.
             Operation::OpenIfCached(_)
             | Operation::WriteLease(_)
             | Operation::Persist { .. }

@@ -1,4 +1,4 @@
-//! Tells who uses what, from the parts of the service that count the shared limits.
+//! Reports how much of each shared limit the users hold, by asking the parts of the service that count them.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::callers::{Principal, denied};
 use crate::service::Service;
 use crate::writes::backlog::BACKLOG_FILES_MAX;
 
-/// The largest users of one limit that a report has.
+/// How many of the largest users a report lists for each limit.
 const REPORTED_USERS_MAX: usize = 20;
 
 impl Service {
@@ -83,7 +83,7 @@ impl Service {
     }
 }
 
-/// The use at the place where the user holds most.
+/// Returns a user's usage of a limit at the mount, worker or endpoint where it is highest.
 fn use_of(user: &User, limit: SharedLimit, usages: &[(u64, Usage)]) -> Option<LimitUse> {
     let account = user.account();
     let share = usages.iter().map(|(size, usage)| usage.share(limit, *size, account)).max_by_key(|share| share.used)?;

@@ -36,7 +36,7 @@ use crate::service::Service;
 
 /// The longest frame that a master accepts: its requests have no payload.
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
-/// The pacer counts requests before they are parsed, by this length.
+/// The typical size of a request. The pacer uses it to estimate the number of requests before they are parsed.
 const REQUEST_BYTES_USUAL: usize = 256;
 /// A receive buffer that has grown beyond this size is replaced once it is empty.
 const BUFFER_BYTES_MAX: usize = 4 * READ_BYTES;
@@ -140,11 +140,11 @@ async fn serve_as_leader(
 
 enum Admitted {
     Client(Arc<Peer>, Permit),
-    /// It takes no slot: clients must not be able to cut masters off from each other.
+    /// Another master. It takes no connection slot, so that clients cannot cut masters off from each other.
     Master,
-    /// This master has retired; the welcome confirms it.
+    /// A retirement notice, which this master has obeyed and confirms with its welcome.
     Notice,
-    /// It may have proven nothing.
+    /// A peer that wants to sign in, and may not be authenticated.
     SignIn(Arc<Peer>),
 }
 
@@ -164,7 +164,7 @@ async fn handshake(
         .await
         .unwrap_or_else(|_| {
             let message = format!("received no hello and proof of the token within {} s", HELLO_TIMEOUT.as_secs());
-            // Either side may have been paused, so the client must try again.
+            // The status is retryable, because either side may only have been paused.
             Ok(Err(Failure::new(Status::Unavailable, message)))
         })?;
     let mut out = Vec::new();
@@ -234,7 +234,7 @@ async fn check_user(
     let checked = authenticated.and_then(|client| {
         match service.filter(|_| client.hello.target == Target::Master).map(|it| (it, it.leader.principal_of(&peer))) {
             Some((service, Ok(principal))) => service.writes.client_addresses.record(principal.client, &peer),
-            // A handshake cannot fail with `PermissionDenied`.
+            // The status becomes `Unauthenticated`, because a handshake cannot fail with `PermissionDenied`.
             Some((_, Err(refusal))) => return Err(Failure { status: Status::Unauthenticated, ..refusal }),
             None => {}
         }
@@ -276,7 +276,7 @@ fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, F
 fn take_connection_slot(peer: &Arc<Peer>, shared: &Shared) -> Result<Permit, Failure> {
     let slots = &shared.member.config.connections;
     let unreserved = citius_wire::unreserved(slots.size());
-    // A follower may not know the newest users.
+    // Only the leader looks up the user, because a follower may not know the newest users.
     let principal = shared.member.service().and_then(|service| service.leader.principal_of(peer).ok());
     let is_administrator =
         principal.as_ref().map_or(peer.is_admin(), |principal| principal.user.role == UserRole::Administrator);
@@ -337,7 +337,7 @@ enum NextStep {
 /// Answers the frames of one connection.
 struct Dispatcher<'a> {
     peer: Arc<Peer>,
-    /// As of the frames that were read last.
+    /// The user of the connection, as checked when the last frames were read.
     principal: Result<Principal, Failure>,
     last_directory: LastDirectory,
     shared: &'a Arc<Shared>,
@@ -441,7 +441,7 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    /// Fails, without any effect, if the request cannot be decoded.
+    /// Decodes a request, and answers or defers it. A request that cannot be decoded fails without any effect.
     fn dispatch(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), FrameError> {
         let request_id = head.prelude.request_id;
         match head.prelude.kind {
@@ -480,7 +480,7 @@ impl<'a> Dispatcher<'a> {
             return Ok(());
         }
         self.results.clear();
-        // The archive lacks added fields, so only the general way sees them.
+        // A request with added fields skips the fast path, because the archived batch does not include them.
         let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
         if head.prelude.flags.has(Flags::ADDED)
             || !self.principal.as_ref().is_ok_and(|it| {
@@ -501,7 +501,8 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    /// Returns the sender of a request, or refuses the whole request: for its token or for a role. Paths are checked later.
+    /// Checks the token and the role of a request's sender. Returns the sender, or queues a refusal of the whole
+    /// request. Paths are checked later.
     fn admit(&mut self, head: &Head<'_>, rules: &mut dyn Iterator<Item = Rule<'_>>) -> Option<Principal> {
         let kind = head.prelude.kind;
         let check = |rule: &Rule<'_>| self.principal.as_ref().map_err(Failure::clone)?.check_role(rule);
@@ -517,7 +518,8 @@ impl<'a> Dispatcher<'a> {
     fn defer(&mut self, request_id: u64, request: DeferredRequest) {
         self.deferred += 1;
         self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
-        // Waking another thread and being woken by it would cost a tenth of such a batch.
+        // A quick batch runs on this thread, because handing it to another thread and back would add a tenth to its
+        // cost.
         let is_quick = match &request {
             DeferredRequest::Batch(principal, batch) => {
                 self.service.is_quick(&batch.operations) || self.service.is_for_scratch(principal, batch)

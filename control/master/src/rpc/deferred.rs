@@ -45,7 +45,8 @@ impl DeferredRequest {
         }
     }
 
-    /// The account, and the number of operations to pace. Others may be waiting for the poll of a client.
+    /// Returns the account to charge and the number of operations to pace. Polls for recalls are not paced, because
+    /// other clients may be waiting for them.
     fn load(&self) -> (Account, u32) {
         match self {
             Self::Batch(principal, batch) => {
@@ -79,7 +80,7 @@ impl DeferredRequest {
         drop(replies.send(ReplyFrame { frame, is_last: true }).await);
     }
 
-    /// Returns the last frame of the reply.
+    /// Executes the request, and returns the last frame of its reply.
     async fn execute(
         self,
         request_id: u64,
@@ -116,7 +117,8 @@ impl DeferredRequest {
                     service.access.authorize_listing(&principal, &path).await?;
                     let last =
                         service.reader.list(list, Parts::of(&principal), Links::of(&principal), &mut pages).await;
-                    // Again, because a rename may have put another directory there meanwhile.
+                    // Permissions are checked again, because a rename may have put another directory at the path
+                    // meanwhile.
                     service.access.authorize_listing(&principal, &path).await.and(last)
                 };
                 let last = listed.await;
@@ -129,7 +131,8 @@ impl DeferredRequest {
     }
 }
 
-/// The lines of the operations that are logged, or that may be refused. `None` if there are none.
+/// Prepares the audit lines for the operations of a batch that are audited or may be refused. Returns `None` if there
+/// are none.
 fn draft_of<'a>(log: &'a AuditLog, principal: &Principal, batch: &Batch) -> Option<crate::audit::AuditDraft<'a>> {
     let mut draft = None;
     for (number, operation) in batch.operations.iter().enumerate() {
@@ -151,7 +154,7 @@ fn encode<R: Request>(request_id: u64, reply: &Result<R::Reply, Failure>) -> Vec
     frame
 }
 
-/// Sends the pages of a listing. It waits while the client reads slowly, so it checks the rights for each.
+/// Sends the pages of a listing. A slow client can make that take long, so permissions are checked for each page.
 struct Pages<'a> {
     request_id: u64,
     replies: &'a mpsc::Sender<ReplyFrame>,

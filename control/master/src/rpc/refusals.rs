@@ -8,7 +8,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Refusals that come at once. Each further one takes [`DELAY`], until the address has had none for [`QUIET_INTERVAL`].
+/// How many refusals an address gets without a delay. Each further one takes [`DELAY`], until the address has had none
+/// for [`QUIET_INTERVAL`].
 const PROMPT_REFUSALS_MAX: u32 = 16;
 const DELAY: Duration = Duration::from_secs(1);
 const QUIET_INTERVAL: Duration = Duration::from_secs(60);

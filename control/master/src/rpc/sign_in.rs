@@ -17,7 +17,7 @@ use crate::service::Service;
 
 /// The lifetime of the token of a local account.
 const ACCOUNT_LIFETIME: Duration = Duration::from_secs(3600);
-/// Some providers make ID tokens that last a year.
+/// Limit for the lifetime of a token from a sign-in, because some providers issue ID tokens that last a year.
 const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The details of a sign-in that the audit log gets, and the caller does not.
@@ -51,7 +51,8 @@ pub(super) async fn serve(
             .of_sign_in(details.subject.as_deref().filter(|_| reply.is_ok()), details.changed.as_ref())
             .finish_one(&Rule::of_sign_in(), reply.as_ref().err());
     }
-    // A verified identity without a user is no guess. Its delay would hold up the others on the socket of its worker.
+    // Only invalid tokens are delayed. A verified identity without a user is not an attempt to guess, and delaying it
+    // would hold up other sign-ins on its worker's socket.
     if reply.as_ref().is_err_and(|failure| *failure == Failure::invalid_token()) {
         let address = peer.login.forwarded_for.filter(|_| peer.role == Role::Administrator).unwrap_or(peer.address);
         tokio::time::sleep(shared.refusals.count(address, Instant::now())).await;

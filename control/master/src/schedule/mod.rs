@@ -42,9 +42,11 @@ const COPIES_INTERVAL: Duration = Duration::from_secs(1);
 const SCRATCH_STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// How often recovery runs without a notification.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
-/// Interrupted intents that are looked into at the same time. Most of that time they wait for late requests.
+/// Limit for the interrupted intents that are resolved at the same time. It is high because they mostly wait for the
+/// old leader's requests to expire.
 const CONCURRENT_INTENTS_MAX: usize = 256;
-/// How often the time is logged while a TTL runs, and otherwise. A restart of all masters loses the time since the last entry.
+/// How often the time is logged while any TTL is set, and how often otherwise. A restart of all masters loses the time
+/// since the last log entry.
 const TTL_TIME_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_TIME_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -128,7 +130,7 @@ async fn keep_time(service: Arc<Service>) {
         let has_ttls = service.leader.state(|state| state.ttl_count() > 0);
         if logged_at.elapsed() >= if has_ttls { TTL_TIME_INTERVAL } else { IDLE_TIME_INTERVAL } {
             logged_at = Instant::now();
-            // Any command carries the time. If this one fails, so has the term.
+            // Any command records the time. A failure is ignored, because it means that the term is over.
             drop(service.leader.propose(None, JobChange::Expire.into()).await);
         }
     }

@@ -12,7 +12,7 @@ use crate::state::{Stamp, Stamped, StoredEntry};
 
 const FORMAT: u32 = 1;
 
-/// The entries of a directory, by name. The root of a mount is the entry of itself that has the empty name.
+/// The entries of a directory, by name. The root of a mount has its own attributes under the empty name.
 pub(super) type Entries = BTreeMap<String, StoredEntry>;
 
 #[derive(Serialize, Deserialize)]
@@ -21,7 +21,7 @@ struct Document {
     entries: BTreeMap<String, Record>,
 }
 
-/// An unknown field is an error, because it might restrict rights.
+/// The JSON form of one entry. An unknown field is an error, because it might restrict access.
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
 struct Record {
@@ -29,7 +29,7 @@ struct Record {
     owner: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<String>,
-    /// In octal.
+    /// The mode in octal.
     #[serde(skip_serializing_if = "Option::is_none")]
     mode: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,7 +42,7 @@ struct Record {
     atime_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     atime_extra_ns: Option<u32>,
-    /// The values are in Base64.
+    /// The extended attributes, with their values in Base64.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     xattrs: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ struct StampRecord {
     of: Subject,
 }
 
-/// The versions of all object stores are text.
+/// The subject of a stamp. Version tokens are stored as strings, because they are text in all object stores.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Subject {
@@ -72,10 +72,11 @@ pub(super) fn encode(entries: &Entries) -> Vec<u8> {
 }
 
 /// # Errors
-/// The reason, for anything that [`encode`] would not have written.
+/// Returns a description of the problem if the content is anything that [`encode`] would not have written.
 pub(super) fn decode(content: &[u8]) -> Result<Entries, String> {
     let Document { format, entries } = serde_json::from_slice(content).map_err(|error| {
-        // The text of the error may quote the document, which not every user may read.
+        // Only the position is reported, because the parser's message may quote the document, which not every user may
+        // read.
         format!("it is no document of format {FORMAT} (line {}, column {})", error.line(), error.column())
     })?;
     if format != FORMAT {

@@ -12,19 +12,19 @@ use crate::state::StoredEntry;
 /// The attribute objects of a bucket. Times are those of the log.
 #[derive(Default)]
 pub(super) struct Known {
-    /// `None` before the first listing.
+    /// The last listing of the attribute objects, or `None` before the first.
     listing: Option<Listing>,
     directories: BTreeMap<String, Directory>,
-    /// Until then, requests in the mounts below this one do not wait for it.
+    /// The bucket counts as unreachable until this time, so requests in the mounts below it do not wait for it.
     pub(super) away_until_ms: u64,
 }
 
 struct Listing {
     objects: BTreeMap<String, Stat>,
     is_complete: bool,
-    /// The nearest private directory above a mount that is a part of a bucket.
+    /// If the mount shows only a prefix of its bucket, the nearest private directory above that prefix.
     private_above: Option<StoredEntry>,
-    /// When it was requested.
+    /// When the listing was requested.
     at_ms: u64,
     expires_ms: u64,
 }
@@ -32,31 +32,33 @@ struct Listing {
 /// A directory that is loaded, or about to be.
 #[derive(Default)]
 struct Directory {
-    /// Held while its attribute object is read or written, until the log has the result.
+    /// The directory's lock. It is held while the attribute object is read or written, until the log has the result.
     turn: Arc<tokio::sync::Mutex<()>>,
     loaded: Option<Loaded>,
     used_ms: u64,
     /// When this leader has last written its attribute object, or has tried to.
     written_ms: u64,
-    /// The number of the last change that such a write has stored. The log may learn that later.
+    /// The sequence number of the last change that this leader has written to the attribute object. The log may record
+    /// that later.
     stored_change: u64,
 }
 
-/// The attribute object that the log has.
+/// Describes the attribute object that was loaded into the log.
 #[derive(Clone, Default)]
 pub(super) struct Loaded {
-    /// `None` if there is none.
+    /// The object's version, or `None` if the directory has no attribute object.
     pub(super) version: Option<VersionToken>,
-    /// Its entry with the empty name: the root of the mount that begins at this directory, which may be another one.
+    /// The object's entry with the empty name. It describes the root of a mount that begins at this directory, which
+    /// need not be this mount.
     pub(super) root: Option<StoredEntry>,
-    /// For the root of this mount: [`Known::private_above`] when it was read.
+    /// For the root of this mount, the value that [`Known::private_above`] had when the object was read.
     pub(super) private_above: Option<StoredEntry>,
     pub(super) at_ms: u64,
 }
 
 impl Loaded {
-    /// The directory whose rights the root of this mount has, for lack of a mode of its own. So a part of a bucket is
-    /// no more open than it is in the whole.
+    /// Returns the directory whose permissions the mount's root inherits if it has no mode of its own. So mounting a
+    /// prefix of a bucket does not open up its files.
     pub(super) fn inherited(&self) -> Option<&StoredEntry> {
         self.private_above.as_ref().filter(|_| self.root.as_ref().is_none_or(|root| root.attributes.mode.is_none()))
     }
@@ -87,12 +89,13 @@ impl Known {
         self.listing = Some(Listing { objects, is_complete: listed.is_complete, private_above, at_ms, expires_ms });
     }
 
-    /// Lets requests go on with the last listing, while the store gives no other.
+    /// Extends the lifetime of the last listing, so that requests can continue while the store does not answer.
     pub(super) fn extend_listing(&mut self, expires_ms: u64) {
         self.listing.iter_mut().for_each(|listing| listing.expires_ms = listing.expires_ms.max(expires_ms));
     }
 
-    /// Whether the log has all that the last listing has shown of a directory. It counts as used then.
+    /// Whether the log's copy of a directory's attributes is current according to the last listing. This also marks the
+    /// directory as used.
     pub(super) fn is_loaded(&mut self, directory: &str, now_ms: u64) -> bool {
         let Some(listing) = &self.listing else { return false };
         let listed = listing.objects.get(directory).map(|stat| &stat.token);
@@ -103,7 +106,8 @@ impl Known {
                 let is_current = loaded.at_ms > listing.at_ms || (is_listing_sure && listed == loaded.version.as_ref());
                 is_current && (!directory.is_empty() || loaded.private_above == listing.private_above)
             }
-            // The root may have rights from the directories above the mount.
+            // A directory without an attribute object needs no loading, except for the root, which may inherit
+            // permissions from above the mount.
             None => !directory.is_empty() && is_listing_sure && listed.is_none(),
             Some(Directory { loaded: None, .. }) => false,
         }
@@ -123,7 +127,8 @@ impl Known {
         Some(listing.objects.keys().filter(|directory| is_at_or_below(directory, top)).cloned().collect())
     }
 
-    /// A directory without an attribute object stays loaded, so that no request waits for the first write of one.
+    /// Returns the lock of a directory. A directory without an attribute object stays marked as loaded, so that no
+    /// request waits while its first one is written.
     pub(super) fn turn(&mut self, directory: &str) -> Arc<tokio::sync::Mutex<()>> {
         let loaded = self.base_of_write(directory);
         let new = || Directory { loaded, ..Directory::default() };
@@ -140,14 +145,15 @@ impl Known {
         self.loaded(directory).or_else(|| is_absent.then(Loaded::default))
     }
 
-    /// The caller has the directory's turn.
+    /// Records that a directory's attributes are in the log. The caller holds the directory's `turn` lock.
     pub(super) fn set_loaded(&mut self, directory: &str, loaded: Loaded, now_ms: u64) {
         let directory = self.directories.entry(directory.to_owned()).or_default();
         directory.loaded = Some(loaded);
         directory.used_ms = directory.used_ms.max(now_ms);
     }
 
-    /// Records a request that may have changed the attribute object. Earlier listings say nothing about that then.
+    /// Records a request that may have changed the attribute object. Earlier listings are then ignored for this
+    /// directory.
     pub(super) fn set_written(&mut self, directory: &str, now_ms: u64) {
         self.directories.entry(directory.to_owned()).or_default().written_ms = now_ms;
     }
@@ -171,15 +177,15 @@ impl Known {
         self.directories.get(directory).is_some_and(|directory| directory.used_ms >= since_ms)
     }
 
-    /// Makes the next request load a directory again, unless one has used it since `since_ms`. Returns whether it did.
-    /// The caller has the directory's turn.
+    /// Marks a directory as not loaded, unless it was used since `since_ms`. Returns whether it did so. The caller
+    /// holds the directory's `turn` lock.
     pub(super) fn unload_if_idle(&mut self, directory: &str, since_ms: u64) -> bool {
         let idle = self.directories.get_mut(directory).filter(|directory| directory.used_ms < since_ms);
         idle.map(|directory| directory.loaded = None).is_some()
     }
 
-    /// Forgets the directories that have been idle since before `since_ms` and before the last listing, which therefore
-    /// shows all that was written for them.
+    /// Forgets the directories that have been idle since before both `since_ms` and the last listing. That listing
+    /// already reflects all writes of their attribute objects.
     pub(super) fn forget_idle(&mut self, since_ms: u64) {
         let since_ms = since_ms.min(self.listed_ms().unwrap_or(0));
         self.directories.retain(|name, directory| {
@@ -243,7 +249,7 @@ mod tests {
         assert!(!known.is_loaded("b", 4));
     }
 
-    /// The listing is older than the attribute object, so it would say that there is nothing to load.
+    /// The last listing predates the attribute object, so relying on it would wrongly skip loading the directory.
     #[test]
     fn an_evicted_directory_is_not_taken_for_one_without_attributes() {
         let mut known = Known::default();

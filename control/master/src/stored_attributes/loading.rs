@@ -13,11 +13,13 @@ use crate::state::{BucketChange, StoredEntry, join, split};
 
 /// The least time for which a listing of attribute objects is used, whatever the sync interval.
 const LISTING_AGE_MS_MIN: u64 = 5000;
-/// Entries in one command. With the longest extended attributes they still fit into a log entry.
+/// Limit for the entries in one command, chosen so that they fit into a log entry even with the longest extended
+/// attributes.
 const COMMAND_ENTRIES_MAX: usize = 100;
 
 impl MountedBucket {
-    /// An outage of the store does not stop the requests that the caches can answer, so the last listing goes on then.
+    /// Lists the attribute objects if the last listing has expired. If the store does not answer, the old listing stays
+    /// in use, so that an outage does not stop requests that the caches can answer.
     pub(super) async fn list_if_stale(&self) -> Result<(), Failure> {
         let now_ms = self.leader.now_ms();
         if self.state.known.lock().is_fresh(now_ms) {
@@ -58,8 +60,8 @@ impl MountedBucket {
         Ok(())
     }
 
-    /// The nearest private directory above the mount. Only a mount that uses the tree of an outer prefix sends
-    /// requests.
+    /// Reads the permissions of the nearest private directory above the mount. This sends requests only if the mount's
+    /// attribute objects are stored under an outer prefix.
     async fn read_private_above(&self) -> Result<Option<StoredEntry>, Failure> {
         let outer =
             self.store()?.read_outer_attributes().await.map_err(|error| self.failure("looking at", "", &error))?;
@@ -77,8 +79,9 @@ impl MountedBucket {
         join_bounded(directories.len(), CONCURRENT_MAX, |i| self.load(&directories[i])).await.into_iter().collect()
     }
 
-    /// Loads the directories that lead to another mount, which an outage of this bucket must not close. The log has
-    /// their last known entries, because they were loaded when that mount was added, and are never evicted.
+    /// Loads the directories above another mount, and tolerates an outage of this bucket so that the other mount stays
+    /// usable. The log has their last known entries, because they were loaded when that mount was added and are never
+    /// evicted.
     pub(super) async fn load_unless_away(&self, directories: Vec<String>) -> Result<(), Failure> {
         if self.leader.now_ms() < self.state.known.lock().away_until_ms {
             return Ok(());
@@ -107,10 +110,10 @@ impl MountedBucket {
         self.read(directory, listed).await.map(drop)
     }
 
-    /// Reads the attribute object of a directory into the log. `listed` is as of [`Known::listed`]. The caller has the
-    /// directory's turn.
+    /// Reads the attribute object of a directory into the log. `listed` is the result of [`Known::listed`]. The caller
+    /// holds the directory's `turn` lock.
     pub(super) async fn read(&self, directory: &str, listed: Option<Option<Stat>>) -> Result<Loaded, Failure> {
-        // Without a request it is no newer than the listing that lacks it.
+        // If the listing shows no object, no request is sent, so the result must not count as newer than that listing.
         let at_ms = if listed == Some(None) { 0 } else { self.leader.now_ms() + 1 };
         let store = self.store()?;
         let failed = |error| self.failure("looking at", directory, &error);
@@ -145,7 +148,8 @@ impl MountedBucket {
         Ok(loaded)
     }
 
-    /// Gives a directory without a mode the rights that it has as the root of another cluster's mount.
+    /// If a directory has no mode, gives it the permissions that another cluster has stored for it as the root of a
+    /// mount.
     async fn adopt_rights(&self, directory: &str, inner_root: &StoredEntry) -> Result<(), Failure> {
         let (parent, name) = split(directory);
         self.load(parent).await?;
@@ -170,8 +174,8 @@ impl MountedBucket {
     }
 }
 
-/// The commands that make the log's entries of a directory those of the bucket. If the attribute object has vanished,
-/// as after `aws s3 sync --delete`, private entries stay and are stored again.
+/// Returns the commands that make a directory's entries in the log match the bucket. If the attribute object has
+/// vanished, as after `aws s3 sync --delete`, private entries stay and are stored again.
 fn changes_to_load(directory: &str, mut in_log: Entries, stored: Entries, has_vanished: bool) -> Vec<BucketChange> {
     let mut differences: Vec<(String, Option<StoredEntry>)> = Vec::new();
     for (name, entry) in stored {

@@ -42,20 +42,21 @@ use known::Known;
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How far the clock of a store may be behind.
 const CLOCK_SKEW_MS_MAX: u64 = 2000;
-/// S3 dates an object that comes in parts by the start of its upload. That concerns only objects of this length, and
-/// uploads are taken to last no longer than this.
+/// S3 dates a multipart object by the start of its upload. Only objects of at least `MULTIPART_BYTES_MIN` are affected,
+/// and an upload is assumed to last at most `UPLOAD_MS_MAX`.
 const MULTIPART_BYTES_MIN: u64 = 5 << 20;
 const UPLOAD_MS_MAX: u64 = 24 * 3_600_000;
-/// New objects of other programs for which it is remembered that a listing has followed them.
+/// Limit for the versions in `StoredAttributes::checked`.
 const CHECKED_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
-/// Directories that are read or written at the same time.
+/// Limit for the attribute objects that are read or written at the same time.
 const CONCURRENT_MAX: usize = 32;
 
 /// The attribute objects of all buckets.
 pub(crate) struct StoredAttributes {
     leader: Arc<Leader>,
     buckets: RwLock<HashMap<MountId, Arc<BucketState>>>,
-    /// The versions that were there before a listing began.
+    /// The file versions that are known to predate a listing of the attribute objects, so their permissions need no
+    /// further listing.
     checked: Mutex<LruCache<FileKey, ()>>,
 }
 
@@ -97,14 +98,14 @@ struct MountedBucket {
 /// The purpose for which a request names its paths.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Use {
-    /// It shows only their metadata. A mount point is shown also while its bucket is away.
+    /// The request shows only metadata. A mount point is shown even while its bucket is unreachable.
     Name,
-    /// It reads or changes them.
+    /// The request reads or changes the paths.
     Contents,
 }
 
-/// The directories whose attribute objects decide on a path, with their mounts: those above it, and the root of its
-/// mount.
+/// Returns the directories whose attribute objects determine the permissions of a path, each with its mount. They are
+/// the path's ancestors and the root of its mount.
 fn directories_above<'a>(state: &State, path: &'a NamespacePath) -> Vec<(MountId, &'a str)> {
     let mut directories = Vec::new();
     let mut end = path.as_str().len();
@@ -146,20 +147,21 @@ impl StoredAttributes {
         })
     }
 
-    /// Gives the log the attributes of these paths and of the directories above them. They stay there for some seconds.
+    /// Loads the attributes of these paths and their ancestors into the log, where they stay for at least some seconds.
     ///
     /// # Errors
-    /// If some cannot be read. The request must fail then: without them a private file would be open.
+    /// Fails if attributes cannot be read. The request must then fail too, because a private file would be open without
+    /// them.
     pub(crate) async fn load(&self, paths: &[impl AsRef<str> + Sync], purpose: Use) -> Result<(), Failure> {
         for path in paths.iter().map(AsRef::as_ref) {
             if path.contains(ESCAPE) {
                 Box::pin(self.load_hidden_directories(path)).await?;
             }
-            // While one directory is loaded, another may be evicted.
+            // This is a loop because one directory may be evicted while another is being loaded.
             while !self.leader.state(|state| self.is_loaded(state, path, self.leader.now_ms())) {
                 let path = NamespacePath::parse(path)?;
                 let is_optional = self.leader.state(|state| match state.resolve(&path).map(|found| found.overlay) {
-                    // Its directories were loaded when it was created.
+                    // The directories above an unpersisted file were already loaded when it was created.
                     Ok(Overlay::File(_)) => true,
                     Ok(Overlay::Mount(_)) => purpose == Use::Name,
                     _ => false,
@@ -182,7 +184,7 @@ impl StoredAttributes {
         bucket.load(&directory).await
     }
 
-    /// Loads all at and below a directory that is about to be renamed or deleted.
+    /// Loads all attributes at and below a directory that is about to be renamed or deleted.
     pub(crate) async fn load_tree(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, top)) = self.locate(path).await? else { return Ok(()) };
         bucket.list_if_stale().await?;
@@ -243,7 +245,8 @@ impl StoredAttributes {
         Ok(())
     }
 
-    /// The files of a directory that an object hides have their attributes under its plain name.
+    /// Loads the attributes of the hidden directories in a path. They are stored under the plain name of such a
+    /// directory, and not under the escaped one.
     async fn load_hidden_directories(&self, path: &str) -> Result<(), Failure> {
         for directory in std::iter::successors(NamespacePath::parse(path).ok(), NamespacePath::parent) {
             if directory.name().and_then(hiding_name).is_some()
@@ -264,7 +267,8 @@ impl StoredAttributes {
         Ok(self.bucket(mount).await?.map(|bucket| (bucket, store_path)))
     }
 
-    /// `None` if the mount is of no bucket, or some master cannot keep attributes there yet.
+    /// Returns the bucket of a mount, or `None` if the mount is not a bucket or some master does not support attribute
+    /// objects yet.
     async fn bucket(&self, mount: MountId) -> Result<Option<MountedBucket>, Failure> {
         let mounted = self.leader.stores.find(mount)?;
         if !self.leader.state(|state| state.is_bucket(mount)) {

@@ -13,23 +13,23 @@ use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
 use crate::join::join_bounded;
 use crate::state::{Action, BucketChange, Intent, State, StoredEntry, Unstored, split};
 
-/// Writes of one directory that other clusters may spoil in a row.
+/// How often the write of an attribute object is attempted while other clusters keep changing it.
 const ATTEMPTS_MAX: usize = 8;
 
 /// A write of an attribute object that the log does not know of yet.
 struct Written {
-    /// The number of the last change that it has.
+    /// The sequence number of the last change that the written object includes.
     last_change: Option<u64>,
     _turn: OwnedMutexGuard<()>,
 }
 
 impl StoredAttributes {
-    /// Stores the rights that protect a path, before content appears there. Otherwise a private file would be open in
-    /// the next cluster, if this one were lost in between.
+    /// Stores the rights that protect a path, before content appears there. Otherwise, if this cluster were lost in
+    /// between, the next cluster would show a private file to everybody.
     ///
-    /// Budget: one write if the file, or a directory above it, has become private since the last one. Files that
-    /// wait together share it. Only that for a directory costs a log entry: the background stores the file again
-    /// anyway.
+    /// Budget: one write if the file, or a directory above it, has become private since the last write. Files that wait
+    /// together share it. Only the write for a directory is logged, because the background task stores the file's entry
+    /// again anyway.
     pub(crate) async fn protect(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);
@@ -41,7 +41,8 @@ impl StoredAttributes {
         bucket.write_if(directory, |unstored| unstored.last_of_private(name).is_some_and(is_due)).await.map(drop)
     }
 
-    /// The same for all that the intent of a rename is about to move. The log moves the entries only afterwards.
+    /// Like `protect`, for all paths that a rename is about to create. The log moves their entries only after the
+    /// rename.
     pub(crate) async fn protect_rename(&self, intent: &Intent) -> Result<(), Failure> {
         // An unpersisted file is protected when it is persisted.
         let (Action::Rename { to, .. }, false) = (&intent.action, intent.moves_overlay_file) else { return Ok(()) };
@@ -71,7 +72,7 @@ impl StoredAttributes {
         stored.await.into_iter().collect()
     }
 
-    /// Stores all changes that are more than stamps, as far as the buckets take them.
+    /// Stores all changes other than mere stamps, and ignores failures.
     pub(crate) async fn store_urgent(&self) {
         let mounts = self.leader.stores.all();
         let stored: Vec<_> =
@@ -91,7 +92,7 @@ impl MountedBucket {
         self.log_stored(directory, written).await
     }
 
-    /// As [`Self::write`], if `is_due` says so, also after the wait for its turn.
+    /// Calls [`Self::write`] if `is_due` holds both before and after waiting for the directory's lock.
     async fn write_if(&self, directory: &str, is_due: impl Fn(&Unstored) -> bool) -> Result<Option<Written>, Failure> {
         let is_due = || self.leader.state(|state| state.unstored(self.mounted.id, directory).is_some_and(&is_due));
         if !is_due() {
@@ -157,8 +158,8 @@ impl MountedBucket {
     }
 }
 
-/// The entry with the empty name. That of another mount is passed on. Inherited rights are left out, so that they go on
-/// following the directory above.
+/// Returns the entry to store under the empty name. One that belongs to another mount is preserved. Inherited
+/// permissions are left out, so that they keep following the directory above.
 fn root_to_store(directory: &str, in_log: Option<StoredEntry>, base: &Loaded) -> Option<StoredEntry> {
     match (in_log, base.inherited()) {
         _ if !directory.is_empty() => base.root.clone(),
@@ -170,7 +171,7 @@ fn root_to_store(directory: &str, in_log: Option<StoredEntry>, base: &Loaded) ->
     }
 }
 
-/// Returns the new version. An attribute object without entries is deleted.
+/// Writes an attribute object and returns its new version, or deletes the object if it has no entries.
 async fn replace(
     store: &dyn Bucket,
     directory: &StorePath,

@@ -1,4 +1,5 @@
-//! Stores changed directories once they have come to rest, and evicts idle ones when the log has too many entries.
+//! Stores the attributes of directories once they stop changing, and evicts idle directories when the log has too many
+//! entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,18 +17,19 @@ const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// A directory is stored after this time without a change, or this long after its first one.
 const REST_MS: u64 = 1000;
 const DELAY_MS_MAX: u64 = 5000;
-/// Stamps alone wait this long. Most of those of a job's temporary files are gone by then.
+/// The delay for a directory in which only stamps have changed. Most temporary files of a job are gone by then, so
+/// their stamps are never written.
 const STAMP_DELAY_MS: u64 = 60_000;
 /// A write sends the whole directory, so the pause after it is this many times as long as it has taken.
 const PAUSE_FACTOR: u64 = 4;
 /// The pause after a failed write.
 const RETRY_INTERVAL_MS: u64 = 5000;
-/// Paths with attributes or stamps that the log keeps of a bucket, besides those that are in use or unstored. With a
-/// smaller metadata cache it keeps no more than that does.
+/// How many paths with attributes or stamps the log keeps for one bucket, apart from those that are in use or unstored.
+/// A smaller metadata cache lowers this limit.
 const RESIDENT_PATHS_MAX: usize = 1 << 16;
 /// A directory stays in the log for this long after its last use, so that no request loses what it has loaded.
 const IDLE_MS_MIN: u64 = 10_000;
-/// Entries that one round looks at for directories to evict.
+/// How many entries one round scans to find directories to evict.
 const EVICTION_SCAN_PATHS_MAX: usize = 1 << 14;
 
 /// When the changes of a directory were noticed. Times are those of the log.
@@ -40,7 +42,8 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Returns whether the changes are due. Those of an overfull log all are, because only then can it evict them.
+    /// Notes a directory's changes, and returns whether it is time to store them. In an overfull log even stamps are
+    /// urgent, because only stored entries can be evicted.
     fn observe(&mut self, unstored: &Unstored, is_overfull: bool, now_ms: u64) -> bool {
         if self.last_change == 0 {
             self.first_ms = now_ms;
@@ -67,12 +70,14 @@ struct Upkeep {
 }
 
 impl StoredAttributes {
-    /// The background task. Each bucket has rounds of its own, so that a slow one does not delay the others.
+    /// The background task that stores and evicts attributes. Each bucket has rounds of its own, so that a slow one
+    /// does not delay the others.
     pub(crate) async fn keep_up(&self, locks: &PathLocks) {
         let mut tended = BTreeSet::new();
         let mut tasks = FuturesUnordered::new();
         loop {
-            // The attributes of an older release go to their bucket even if nobody uses it.
+            // Mounts with attributes are included so that those from an older release reach their bucket, even if
+            // nobody uses it.
             let is_due = |state: &State, id| !tended.contains(&id) && (state.is_bucket(id) || state.has_attributes(id));
             let mounts: Vec<MountId> = self
                 .leader
@@ -91,7 +96,7 @@ impl StoredAttributes {
         }
     }
 
-    /// Runs until the mount is removed.
+    /// Stores and evicts the attributes of one bucket, until its mount is removed.
     async fn tend(&self, mount: MountId, locks: &PathLocks) {
         let mut upkeep = Upkeep::default();
         while self.leader.state(|state| state.is_bucket(mount)) {
@@ -155,7 +160,8 @@ impl MountedBucket {
         }
     }
 
-    /// In a mount that stores no attributes, a removal matters only if it hides an entry of the bucket.
+    /// Forgets unstored removals in directories that have no attribute object. In a mount that stores no attributes, a
+    /// removal matters only if it hides an entry in the bucket.
     async fn forget_removals(&self) -> Result<(), Failure> {
         let mount = self.mounted.id;
         let with_removals: Vec<(String, u64)> = self.leader.state(|state| {
@@ -190,7 +196,7 @@ impl MountedBucket {
             upkeep.eviction_cursor = cursor;
             idle
         });
-        // A directory that cannot be evicted now has another turn later.
+        // Failures are ignored, because a later round tries these directories again.
         drop(join_bounded(idle.len(), CONCURRENT_MAX, |i| self.evict(&idle[i], idle_since_ms, locks)).await);
     }
 
@@ -200,13 +206,14 @@ impl MountedBucket {
         if !self.is_overfull() || self.state.known.lock().is_used_since(directory, idle_since_ms) {
             return Ok(());
         }
-        // The log's copy is the only one if the attribute object has vanished.
+        // Before evicting, this checks that the attribute object still exists. If it has vanished, the log has the only
+        // copy.
         self.list_if_stale().await?;
         let listed = self.state.known.lock().listed(directory);
         if self.state.known.lock().loaded(directory).is_none() || listed == Some(None) {
             return self.read(directory, listed).await.map(drop);
         }
-        // A change may take longer from its load to its log entry than a directory stays.
+        // A locked directory is not evicted, because a slow change may still need the attributes that it has loaded.
         let request = LockRequest { path: self.mounted.namespace_path(directory)?, scope: LockScope::Tree };
         let Some(_guard) = locks.lock_if_free(&[&request]) else { return Ok(()) };
         if !self.state.known.lock().unload_if_idle(directory, idle_since_ms) {

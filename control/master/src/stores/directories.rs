@@ -19,11 +19,11 @@ use crate::state::{join, split};
 /// The backend `scratch:`.
 pub const SCRATCH: &[Backend] = &[Backend::new(&["scratch"], open)];
 
-/// The directories of one mount. Above half of this number, empty ones are evicted.
+/// Limit for the directories of one mount. Above half of this number, empty ones are evicted.
 const SCRATCH_DIRECTORIES_MAX: usize = if cfg!(test) { 16 } else { 1 << 22 };
-/// The directories that one round of eviction looks at.
+/// How many directories one round of eviction examines.
 const EVICTION_ROUND: usize = 20_000;
-/// The directories of one mount that are saved in the log.
+/// How many directories of one mount are saved in the log at most.
 const SAVED_DIRECTORIES_MAX: usize = 1024;
 /// More subdirectories than this are taken to be named by hashes. Programs make those on demand, so they are not saved.
 const SAVED_SIBLINGS_MAX: usize = if cfg!(test) { 2 } else { 200 };
@@ -72,7 +72,7 @@ impl Tree {
         self.children.entry(path.to_owned()).or_default();
     }
 
-    /// Removes a directory with all below it, and returns the paths of these.
+    /// Removes a directory and its descendants, and returns the paths of the descendants.
     fn remove(&mut self, top: &str) -> Vec<String> {
         let (parent, name) = split(top);
         self.children.get_mut(parent).map(|names| names.remove(name));
@@ -103,8 +103,8 @@ impl Directories {
         upper
     }
 
-    /// If there are many directories, removes some that are not [upper](Self::upper) ones, have no subdirectory, and
-    /// that `release` gives up.
+    /// If there are too many directories, removes some that have no subdirectory and are not [saved](Self::upper).
+    /// `release` can refuse each removal by returning false.
     pub(crate) fn evict(&self, mut release: impl FnMut(&str) -> bool) {
         if self.tree.lock().children.len() <= SCRATCH_DIRECTORIES_MAX / 2 {
             return;

@@ -27,17 +27,17 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
-/// Far more than the requests in progress have.
+/// Limit for the paths whose permissions are cached. It is far more than the requests in progress need.
 const PATHS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
-/// Threads that a folder can hold if its server hangs.
+/// Limit for the threads that read one folder, so that a hanging server cannot block more.
 const READERS_MAX: usize = 16;
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
-/// Room for 1,023 entries.
+/// The size of the buffer for an ACL, which holds 1,023 entries.
 const ACL_BYTES_MAX: usize = 8 << 10;
 
 pub(crate) struct FolderPermissions {
     folder: PathBuf,
-    /// With the time at which their reading began.
+    /// The permissions of each path, with the time at which the read began.
     by_path: Mutex<LruCache<String, (Instant, Arc<Permissions>)>>,
     readers: Arc<Semaphore>,
 }
@@ -65,12 +65,13 @@ impl FolderPermissions {
         Arc::new(Self { folder: folder.into(), by_path, readers })
     }
 
-    /// As of the last [`FolderPermissions::read`] of this path.
+    /// Returns the permissions that the last [`FolderPermissions::read`] found for this path.
     pub(crate) fn get(&self, store_path: &str) -> Option<Arc<Permissions>> {
         self.by_path.lock().get(store_path).map(|(_, permissions)| Arc::clone(permissions))
     }
 
-    /// `store_paths` must have the directories above each of them.
+    /// Reads the permissions of these paths on a blocking thread. `store_paths` must include the ancestors of each
+    /// path.
     pub(crate) async fn read(self: Arc<Self>, store_paths: BTreeSet<String>) -> io::Result<Walk> {
         let reading = async {
             let reader = Arc::clone(&self.readers).acquire_owned().await;
@@ -88,7 +89,7 @@ impl FolderPermissions {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let mut names = Names::default();
         let mut walk = Walk::new();
-        // Each directory is followed by all that is below it, so only the descriptors of one path are open.
+        // The paths are sorted depth-first, so only the descriptors along one path are open at a time.
         let mut ordered: Vec<_> = store_paths.iter().collect();
         ordered.sort_by(|one, other| one.split('/').cmp(other.split('/')));
         let mut above = Vec::<Result<File, Errno>>::new();
@@ -124,11 +125,12 @@ impl Names {
     fn permissions_of(&mut self, file: &File, metadata: &Metadata) -> io::Result<Permissions> {
         let owner = Some(user_name(&mut self.users, metadata.uid()));
         let group = Some(group_name(&mut self.groups, metadata.gid()));
-        // A read-only store follows a link with the worker's rights, past the directories that guard its target.
+        // Access to a link is denied, because a read-only store would follow it with the worker's rights and bypass the
+        // directories above its target.
         if metadata.is_symlink() {
             return Ok(Permissions { owner, group, ..Permissions::closed() });
         }
-        // fgetxattr refuses a descriptor of O_PATH.
+        // The ACLs are read through /proc, because fgetxattr refuses an O_PATH descriptor.
         let path = &format!("/proc/self/fd/{}", file.as_raw_fd());
         let access = self.acl(path, "system.posix_acl_access")?.unwrap_or_else(|| Acl::of_mode(metadata.mode()));
         let default = if metadata.is_dir() { self.acl(path, "system.posix_acl_default")? } else { None };

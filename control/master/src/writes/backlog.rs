@@ -33,16 +33,17 @@ use crate::stores::table::Mounted;
 
 /// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
 pub(crate) const BACKLOG_FILES_MAX: usize = 100_000;
-/// How long the question of a worker for urgent files is held.
+/// The timeout of a worker's long poll for urgent files.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The workers of further files hear of them with their next heartbeat.
+/// Limit for the urgent files whose workers are woken at once. Other workers learn of their files with the next
+/// heartbeat.
 const WAKING_FILES_MAX: usize = 1024;
 
 /// Which files of the backlog count.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BacklogScope {
     All,
-    /// Not the staged output of jobs, nor the parts of multipart uploads.
+    /// All files except the staged output of jobs and the parts of multipart uploads.
     Committed,
 }
 
@@ -58,7 +59,7 @@ pub(crate) struct Persisting {
     pub(crate) plan: Mutex<PersistPlan>,
     /// The path locks of attempts with an intent, by their ids.
     locks: Mutex<HashMap<FileKey, LockGuard>>,
-    /// By worker: notified when a program waits for one of its files.
+    /// A signal for each worker, which is notified when a program waits for a file that the worker should persist.
     urgencies: Mutex<HashMap<WorkerId, Arc<Notify>>>,
 }
 
@@ -72,17 +73,18 @@ impl Persisting {
 #[derive(Clone, Copy)]
 pub(crate) enum Turn {
     InLine,
-    /// For the end of a publication, without which the state would refuse them.
+    /// Skips the queue. The end of a publication needs this, because the state refuses the queued changes until the
+    /// publication has ended.
     Ahead,
 }
 
 impl Writes {
-    /// Whether an id belongs to an attempt in progress.
+    /// Whether `id` identifies a running attempt to persist a file.
     pub(crate) fn is_attempt(&self, id: FileKey) -> bool {
         self.leader.state(|state| state.backlog().attempt(id).is_some())
     }
 
-    /// Ends the attempts that a worker reports, and gives it new ones.
+    /// Handles a worker's report: ends its finished attempts to persist files, and assigns it new ones.
     pub(crate) async fn answer_persist_report(self: &Arc<Self>, report: &PersistReport) -> Result<Outcome, Failure> {
         self.end_attempts(report).await;
         let start = self.begin_attempts(reporter(report)).await?;
@@ -102,7 +104,7 @@ impl Writes {
         Ok(Outcome::Done)
     }
 
-    /// Lets the files at and below a path begin at once that were closed until then.
+    /// Skips the initial delay before persisting the files at and below a path that were closed by `until_ms`.
     pub(crate) fn hasten(&self, path: &NamespacePath, until_ms: u64, scope: BacklogScope) {
         let mut plan = self.persisting.plan.lock();
         self.leader.state(|state| {
@@ -113,7 +115,7 @@ impl Writes {
         });
     }
 
-    /// The same for these files. Wakes the workers that are likely to get them.
+    /// Skips the initial delay before persisting these files, and wakes the workers that are likely to get them.
     pub(super) fn hasten_files(&self, plan: &mut PersistPlan, state: &State, files: &[WrittenFile]) {
         plan.hasten_files(state, files.iter().copied());
         let is_new = |file: &&WrittenFile| {
@@ -132,12 +134,12 @@ impl Writes {
         Outcome::Done
     }
 
-    /// Lets the next attempt at a file begin without a pause.
+    /// Lets a file be persisted again at once, without the backoff after its last failure.
     pub(super) fn retry_now(&self, file: FileKey) {
         self.persisting.plan.lock().failures.remove(&file);
     }
 
-    /// Takes the lock on the path of a publication, for its next step.
+    /// Locks the path of a file that is being published, for the next step of the publication.
     pub(crate) async fn lock_publication(&self, id: FileKey, step: &Change) -> Result<Option<LockGuard>, Failure> {
         if let Some(guard) = self.persisting.locks.lock().remove(&id) {
             return Ok(Some(guard));
@@ -147,7 +149,7 @@ impl Writes {
         Ok(self.lock_file(file, turn).await?.map(|(_, guard)| guard))
     }
 
-    /// Logs the intent of an attempt, or the success of any publication, under that lock.
+    /// Logs the intent of an attempt, or the success of any publication, under the lock from `lock_publication`.
     pub(crate) async fn log_publication_step(
         &self,
         id: FileKey,
@@ -155,12 +157,14 @@ impl Writes {
         guard: Option<LockGuard>,
     ) -> Result<Reply, Failure> {
         let mut set_on_files = Vec::new();
-        // Before the state forgets the file: the metadata cache must not show what was at the path earlier.
+        // The metadata cache is updated before the state forgets the file, so that readers never see the previous
+        // version again.
         if let Change::PublishDone { token, .. } = &step
             && let Some(Published { file, store_path, found }) = self.published_file(id, token)?
         {
             self.reader.note_published_file(file, &store_path, found.version);
-            // Only a stat tells the mode and the time that it has in a file system.
+            // In a store that keeps attributes, the new file is not cached, because only a stat can tell its mode and
+            // time.
             let is_known = self.leader.stores.find(file.mount)?.kept_attributes() == KeptAttributes::Nothing;
             self.resolver.record_change(file.mount, &store_path, is_known.then_some(Found::File(found)));
             set_on_files.extend(Box::pin(self.restore_directory_time(file, &store_path)).await);
@@ -176,7 +180,7 @@ impl Writes {
         reply
     }
 
-    /// Releases the locks of attempts that have no intent any more.
+    /// Releases the path locks of persist attempts whose intents have ended.
     pub(crate) fn unlock_settled_attempts(&self) {
         let mut locks = self.persisting.locks.lock();
         self.leader
@@ -199,7 +203,8 @@ impl Writes {
         Ok((current_path().as_ref() == Some(&path)).then_some((path, guard)))
     }
 
-    /// Ends the attempts that a worker does not run: they have failed, or their order never arrived.
+    /// Ends the persist attempts that a worker no longer reports as running. They have failed, or the worker never
+    /// received them.
     async fn end_attempts(self: &Arc<Self>, report: &PersistReport) {
         let ended: Vec<(FileKey, FileKey)> = self.leader.state(|state| {
             let its = state.backlog().attempts().filter(|(_, attempt)| attempt.publisher == Some(reporter(report)));
@@ -288,7 +293,8 @@ impl Writes {
         Err(Failure::new(Status::Busy, message))
     }
 
-    /// The same while its payer has no room there. The oldest files of that user are then no longer held back.
+    /// Refuses a new `async-through` file while its payer's share of the backlog is full. That user's oldest files are
+    /// then persisted without delay.
     pub(super) fn check_backlog_share(&self, path: &NamespacePath, payer: Account) -> Result<(), Failure> {
         if payer == Account::CLUSTER {
             return Ok(());
@@ -311,8 +317,8 @@ impl Writes {
 
     /// The shares of an account in the files and the bytes of a mount's backlog.
     ///
-    /// The length of a file is known only at its close, so one file can exceed any share. Other users must not wait
-    /// for that one, so no user counts against them with more than three quarters of the limit.
+    /// The length of a file is known only at its close, so one file can exceed any share. To keep such a file from
+    /// blocking everybody else, each other user counts with at most three quarters of the limit.
     fn backlog_shares(&self, state: &State, mount: MountId, account: Account) -> [FairShare; 2] {
         let empty = Default::default();
         let [files, bytes] = state.backlog().usage_of(mount).unwrap_or(&empty);
@@ -330,7 +336,8 @@ impl Writes {
         ]
     }
 
-    /// Notes a new `async-through` writer of a path, and returns whether it should give way.
+    /// Notes a new `async-through` writer of a path, and returns whether it should wait until the pending version is
+    /// uploaded.
     pub(super) fn is_upload_overdue(&self, path: &NamespacePath) -> bool {
         let pending = self.leader.state(|state| match state.resolve(path).ok()?.overlay {
             Overlay::File(file) => state.backlog().get(file.key).map(|_| file.key),
@@ -340,7 +347,8 @@ impl Writes {
         self.persisting.plan.lock().must_hold_writer(path, pending, now_ms)
     }
 
-    /// See [`citius_wire::MountInfo::holds_back`]. With a fuller backlog no file would wait.
+    /// Computes [`citius_wire::MountInfo::holds_back`]. Temporary files are held back only in a bucket whose backlog is
+    /// less than half full.
     pub(crate) fn can_hold_back(&self, mounted: &Mounted) -> bool {
         let (files, bytes) = self.leader.state(|state| state.backlog().size_of(mounted.id));
         mounted.open().is_some_and(|store| store.bucket().is_some())
@@ -367,7 +375,7 @@ impl Writes {
         viewer: Viewer<'_>,
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        // Its `Persist`, if it has sent one, may have gone to an earlier leader.
+        // The files are made urgent again, because the client's `Persist` may have gone to an earlier leader.
         self.hasten(&path, until_ms, scope);
         let info = self.backlog_info(&path, until_ms, scope, viewer);
         if info.files == 0 {
@@ -423,7 +431,8 @@ impl Writes {
         info
     }
 
-    /// Each deferred change counts as a file without bytes. A marker waits for those of its directory.
+    /// Adds the deferred changes around `top` to `info`, each as an empty file. For a success marker, the changes of
+    /// its whole directory count.
     fn add_deferred(&self, info: &mut BacklogInfo, top: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
         let of_marker = top.parent().filter(|_| info.files > 0 && top.name() == Some(SUCCESS_MARKER));
         let awaited: Vec<_> = self.leader.state(|state| {
@@ -444,7 +453,7 @@ impl Writes {
     }
 
     pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
-        // First, because it may be persisted at any moment.
+        // The state is read before `latest_key`, because the file may be persisted between the two lookups.
         let (found, outcome) = self.leader.state(|state| (state.file(file), state.write_outcome(file)));
         match (self.reader.latest_key(file), found) {
             (Some(file), _) => Ok(Outcome::Persisted { file }),
@@ -483,10 +492,12 @@ fn reporter(report: &PersistReport) -> WorkerIncarnation {
     WorkerIncarnation { worker: report.worker, incarnation: report.incarnation }
 }
 
-/// The order for an attempt; `None` if the attempt was refused or is already cancelled.
+/// Builds the job that tells a worker to run an attempt. Returns `None` if the attempt was refused or is already
+/// cancelled.
 fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
     let file = state.file(state.backlog().attempt(attempt)?.0)?;
-    // It may have been renamed to a marker since it was chosen. The next report ends an attempt that got no order.
+    // The file may have been renamed to a success marker since it was chosen, and must then wait. The worker's next
+    // report ends the unused attempt.
     if state.files_awaited_by(file).next().is_some() {
         return None;
     }

@@ -13,7 +13,8 @@ use crate::namespace::resolve::{PathEntry, relative_to_mount};
 use crate::state::{ConditionChange, Conflict, PersistCondition};
 
 impl Writes {
-    /// The condition under which an attempt publishes its file. A change of the condition cancels the attempt.
+    /// Returns the precondition with which a worker must write a file to its under-store. If the condition changes
+    /// later, the attempt is cancelled.
     pub(crate) fn attempt_condition(&self, attempt: FileKey) -> Result<Outcome, Failure> {
         let condition =
             self.leader.state(|state| Some(state.persist_condition(state.backlog().attempt(attempt)?.0).clone()));
@@ -25,8 +26,8 @@ impl Writes {
         }
     }
 
-    /// The condition of a publication that replaces this version, or nothing. In a folder, the file may have got a new
-    /// version since, through another of its names.
+    /// Returns the condition for a publication that replaces the version `replaces`, or creates a new file. In a
+    /// folder, the latest equivalent version is used, because a change through another hard link alters the version.
     pub(crate) fn condition_on(&self, replaces: Option<Vec<u8>>) -> Outcome {
         let latest = |token: Vec<u8>| {
             let mounts = self.leader.stores.all();
@@ -37,8 +38,8 @@ impl Writes {
         Outcome::Intent { replaces: replaces.map(latest) }
     }
 
-    /// Looks at the path of a file whose publication was refused, and clears its way if that loses nothing. The lock is
-    /// free only once the attempt is settled, so a file at the path is not the attempt's own.
+    /// Examines the path of a file whose publication was refused, and updates its condition or renames it if that loses
+    /// no data. The lock is free only once the attempt is settled, so a file at the path cannot be the attempt's own.
     pub(super) async fn resolve_conflict(&self, file: FileKey) -> Result<(), Failure> {
         let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
@@ -48,17 +49,18 @@ impl Writes {
                 self.intents.log_condition(ConditionChange::Set { file, replaces: None }).await?;
             }
             Found::File(theirs) if !condition.allows(theirs.token.as_bytes()) => {
-                // All keys of a cluster begin alike.
+                // The tag comes from the end of the key, because all keys of a cluster have the same prefix.
                 let FileKey([.., a, b, c, d]) = file;
                 let tag = u32::from_be_bytes([a, b, c, d]);
                 let name = conflict_name(path.name().unwrap_or_default(), tag, path_room(&mounted, &path)?);
-                // Before the file leaves the path: the metadata cache must not show what was there earlier.
+                // The metadata cache is invalidated before the file is renamed, so that it cannot show an older version
+                // at the path.
                 self.resolver.record_change(mounted.id, relative_to_mount(&mounted, &path), None);
                 self.intents.log_condition(ConditionChange::RecordConflict { file, name: name.clone() }).await?;
                 tracing::warn!(%path, name, "another program wrote the path of a pending file, which gets another name");
             }
-            // A file keeps its name in front of a directory: a user who still took the name for the file would move or
-            // delete a whole tree. The backlog reports it.
+            // A file that conflicts with a directory is not renamed, because a user who still took the name for the
+            // file could move or delete the whole tree. The backlog reports it instead.
             Found::Directory { .. } | Found::Nothing | Found::File(_) => return Ok(()),
         }
         self.retry_now(file);
@@ -92,7 +94,7 @@ impl Writes {
     }
 
     fn describe_conflict(&self, Conflict { path, kept_at }: &Conflict, viewer: Viewer<'_>) -> String {
-        // The owner has moved with the file, and its new name contains the old one.
+        // Checking `kept_at` is enough: the file has kept its owner, and its new name contains the old one.
         if !self.leader.state(|state| viewer.sees(state, kept_at)) {
             return format!("another program wrote the path of a file before it was persisted {}", Viewer::HIDDEN);
         }

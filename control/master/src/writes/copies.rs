@@ -1,4 +1,4 @@
-//! Drains and removes workers, and has the dead and draining copies of unpersisted files replaced.
+//! Drains and removes workers, and replaces the copies of unpersisted files that are on dead or draining workers.
 //!
 //! ```text
 //!  survey of the backlog --> plan --> orders, in reply to a worker's report --> all have confirmed --> log: Copied
@@ -23,9 +23,9 @@ use crate::callers::Viewer;
 use crate::namespace::reading::unpersisted_origin;
 use crate::state::{Change, Command, State, WorkerChange, WorkerIncarnation};
 
-/// Files that a survey looks at under one lock of the state.
+/// How many files a survey of the backlog examines each time that it locks the state.
 const SURVEY_STEP_FILES: usize = 256;
-/// The most files in one order.
+/// Limit for the files that a worker is told to copy in one reply.
 const JOBS_MAX: usize = 256;
 
 /// The master's knowledge about copies that is not in the log. Its mutexes are taken before the state's lock.
@@ -127,14 +127,14 @@ impl Writes {
         if self.leader.state(|state| state.backlog().files() > 0 && state.has_degraded_ring()) {
             self.survey().await;
         } else {
-            // No request may take this for the result of a survey.
+            // The start time is cleared, so that no request mistakes this empty result for a real survey.
             let mut began = self.copying.survey_began.lock().await;
             *began = None;
             self.install_survey(Survey::default());
         }
     }
 
-    /// A survey that began after this call.
+    /// Returns a survey of the backlog that began after this call. Concurrent callers share one.
     async fn survey(&self) -> Arc<Survey> {
         let asked = Instant::now();
         let mut began = self.copying.survey_began.lock().await;
@@ -152,7 +152,7 @@ impl Writes {
         self.install_survey(survey)
     }
 
-    /// Adds the next files after a key. Returns the last of them.
+    /// Adds the next files of the backlog after the key `after` to a survey. Returns the last key that it added.
     fn survey_step(&self, survey: &mut Survey, after: Option<FileKey>) -> Option<FileKey> {
         let persists = self.persisting.plan.lock();
         let copies = self.copying.plan.lock();
@@ -177,7 +177,7 @@ impl Writes {
     /// The journals of running workers that lack acknowledged blocks.
     pub(crate) fn unsynced_journals(&self) -> HashMap<WorkerId, JournalUsage> {
         let mut journals = self.copying.journals.lock();
-        // Workers report only while there is a backlog.
+        // Reports are dropped once the backlog is empty, because workers stop updating them then.
         self.leader
             .state(|state| journals.retain(|_, (worker, _)| state.is_live(*worker) && state.backlog().files() > 0));
         journals.iter().map(|(worker, (_, usage))| (*worker, usage.clone())).collect()

@@ -1,4 +1,5 @@
-//! Tracks which worker still has to copy which file of the backlog, and sums up the files that depend on each. Pure.
+//! Tracks which worker still has to copy which file of the backlog, and sums up the files that depend on each worker.
+//! This module does no I/O.
 //!
 //! None of it is logged. A new master surveys the backlog again, and workers only verify the copies that they have.
 
@@ -60,7 +61,8 @@ pub(crate) struct CopyPlan {
     /// Each target keeps only the workers that have not confirmed their part yet.
     waiting: BTreeMap<FileKey, CopyTarget>,
     failures: HashMap<FileKey, Failure>,
-    /// The last file that each worker was given. It goes on after that, so files that fail cannot starve the others.
+    /// The last file that each worker was given. Its next batch starts after that file, so files that fail cannot
+    /// starve the others.
     cursors: HashMap<WorkerId, FileKey>,
 }
 
@@ -74,7 +76,7 @@ impl CopyPlan {
         }
         self.failures.retain(|file, _| targets.contains_key(file));
         self.cursors.retain(|_, _| !targets.is_empty());
-        // A worker that has not confirmed may have left. The next survey then starts that file again.
+        // A file is dropped from the plan if its unconfirmed workers have all left. The next survey starts it again.
         targets.retain(|_, target| !target.workers.is_empty());
         self.waiting = targets;
     }
@@ -114,7 +116,7 @@ impl CopyPlan {
         self.failures.get(&file)
     }
 
-    /// The failure of some file.
+    /// Returns the last copy failure of an arbitrary file, if there is any.
     pub(crate) fn any_failure(&self) -> Option<&Failure> {
         self.failures.values().next()
     }

@@ -10,10 +10,12 @@ use parking_lot::Mutex;
 use super::Writes;
 use crate::state::{Action, Caller, Change, Presence};
 
-/// Operations whose first attempt is remembered. One that is forgotten also waits for the files that were closed since.
+/// Limit for the waiting operations whose first attempt is remembered. A forgotten one also waits for the files that
+/// were closed since.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
 
-/// When the operations that wait were first asked for. Their retries do not wait for later files.
+/// The time of the first attempt of each waiting operation, so that its retries do not wait for files that were closed
+/// later.
 pub(crate) struct WaitingMarkers(Mutex<LruCache<Caller, u64>>);
 
 impl Default for WaitingMarkers {
@@ -61,7 +63,8 @@ impl Writes {
             is_marker.then(|| NamespacePath::parse(path).ok()).flatten()
         };
         match change {
-            // The close checks again, but cannot wait long: a staged write expires.
+            // The wait begins at the create. The close checks again, but cannot wait long because a staged write
+            // expires.
             Change::Create(create) if create.write_type.is_persisted_at_close() => marker(&create.path),
             Change::PublishIntent { file, .. } => self.leader.state(|state| {
                 let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file))?;

@@ -14,8 +14,9 @@ const CONTENT_TYPE: &str = "content-type";
 const PASSED_BYTES_MAX: usize = 4 << 10;
 const ENDPOINT_WRITES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
 
-/// The latest writes of S3 endpoints. Their clients say all that an object has, also if that is nothing. The log does
-/// not know the interface of a write, so one that outlasts its leader may get a content type that nobody has asked for.
+/// The recent writes of S3 endpoints. They get no guessed content type, because S3 clients specify all metadata
+/// themselves. This set is not logged, so after a change of leader such a write may get a content type that nobody
+/// asked for.
 pub(super) struct EndpointWrites(pub(super) Mutex<LruCache<FileKey, ()>>);
 
 impl Default for EndpointWrites {
@@ -31,14 +32,15 @@ impl Writes {
         Ok(metadata.map_or(Outcome::Done, |metadata| Outcome::Object(Box::new(ObjectOutcome::Properties(metadata)))))
     }
 
-    /// The same answer in advance, for the writer to pass on, unless it is long.
+    /// Returns an object's metadata in advance, so that the writer can pass it to the worker with the close. Returns
+    /// `None` if it is too long.
     pub(super) fn metadata_for_close(&self, file: FileKey) -> Option<Properties> {
         let bytes = |(name, value): &(String, String)| size_of::<(String, String)>() + name.len() + value.len();
         let metadata = self.metadata(file, false).ok()??;
         (metadata.iter().map(bytes).sum::<usize>() <= PASSED_BYTES_MAX).then_some(metadata)
     }
 
-    /// `None` for a copy that keeps the metadata of its source.
+    /// Returns the metadata for a new object, or `None` for a copy that keeps the metadata of its source.
     fn metadata(&self, id: FileKey, is_copy: bool) -> Result<Option<Properties>, Failure> {
         let found = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;

@@ -38,7 +38,7 @@ use metadata::EndpointWrites;
 use staged_attributes::StagedAttributes;
 use writers::{ClientAddresses, CompletedWrites, DeadClients};
 
-/// The writes in progress, as far as the log does not hold them.
+/// The leader's unlogged state about writes in progress.
 pub(crate) struct Writes {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,

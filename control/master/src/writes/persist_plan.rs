@@ -1,9 +1,11 @@
-//! Decides which files of the backlog a worker persists next. Pure: the time is an argument.
+//! Decides which files of the backlog a worker persists next. This module does no I/O, and takes the time as an
+//! argument.
 //!
 //! Each mount has its own slots on each worker, so an under-store that is down delays no other. Files go oldest first.
 //! One that failed waits for a growing time, and then goes to another worker if there is one. A `_SUCCESS` waits for
-//! the earlier files of its directory. A file that keeps changing is uploaded in proportion to time, and not at each close.
-//! Each new version cancels the upload of the last, so the writers of a file that never rests must give way now and then.
+//! the earlier files of its directory. A file that keeps changing is uploaded at a limited rate, and not at each close.
+//! Each new version cancels the upload of the last, so the writers of a file that never rests must give way now and
+//! then.
 
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId, is_temporary_path};
 use hashbrown::{HashMap, HashSet};
@@ -13,7 +15,7 @@ use crate::changes::catch_up::REST_MS;
 use crate::mounts::access::Excluded;
 use crate::state::{State, WrittenFile};
 
-/// Slots of one mount on one worker.
+/// The number of upload slots that each worker has for each mount.
 const SLOTS: u64 = 16;
 /// A file takes one slot, and one more for each this many bytes: a large file is uploaded in parallel parts.
 const SLOT_BYTES: u64 = 4 << 20;
@@ -21,18 +23,21 @@ const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
 /// Pause after the first failure of a file; each further one doubles it, up to [`BACKOFF_MS_MAX`].
 const BACKOFF_MS_MIN: u64 = 250;
 const BACKOFF_MS_MAX: u64 = 30_000;
-/// After an upload has begun, a version of its file that is not shorter waits as if the upload went at this rate, up to [`PAUSE_MS_MAX`].
+/// Limits how often a changing file is uploaded. After an upload begins, a newer version of at least the same length
+/// waits as long as the upload would take at this rate, up to [`PAUSE_MS_MAX`].
 const REUPLOAD_BYTES_PER_SECOND: u64 = 4 << 20;
 const PAUSE_MS_MAX: u64 = 60_000;
 /// Once pending versions of a path have replaced each other for this long, the next writer waits for an upload.
 const OVERDUE_MS: u64 = 120_000;
-/// Writers are asked to wait for this long; then the time begins again.
+/// How long writers are held back for an overdue upload at most. After that, `OVERDUE_MS` starts again.
 const HOLD_MS_MAX: u64 = 15_000;
-/// The parts of most multipart uploads are deleted within this time, so the under-store gets their bytes only once.
+/// The delay before a part of a multipart upload is persisted. Most parts are deleted by then, so the under-store gets
+/// their bytes only once.
 const PART_PAUSE_MS: u64 = 60_000;
-/// Most jobs rename their output within this time, which an object store would have to do by copying.
+/// The delay before a job's uncommitted output is persisted. Most jobs rename it by then, which an object store would
+/// have to do by copying.
 const UNCOMMITTED_PAUSE_MS: u64 = 3_600_000;
-/// The same for other files with temporary names.
+/// The delay before any other file with a temporary name is persisted, because it will probably be renamed.
 const TEMPORARY_PAUSE_MS: u64 = 60_000;
 
 /// The failed attempts for one file.
@@ -52,21 +57,21 @@ impl Failures {
 #[derive(Default)]
 pub(crate) struct PersistPlan {
     pub(crate) failures: HashMap<FileKey, Failures>,
-    /// By the paths of the large files that were begun lately.
+    /// The pauses after recent uploads of large files, by path.
     pauses: HashMap<NamespacePath, Pause>,
-    /// By the paths whose pending versions have been replaced lately.
+    /// The paths whose pending versions have recently been replaced before they were persisted.
     streaks: HashMap<NamespacePath, Streak>,
     /// The files that need not wait for their [`first_pause_ms`], because a user waits for them.
     hastened: HashSet<FileKey>,
 }
 
-/// Versions of a path of which none was persisted.
+/// A run of consecutive versions of a path, none of which was persisted.
 struct Streak {
     began_ms: u64,
     held_since_ms: Option<u64>,
 }
 
-/// Holds back the later versions of a file that have at least its length.
+/// After the upload of `file` has begun, delays the uploads of later versions that are at least as long.
 struct Pause {
     file: FileKey,
     length: u64,
@@ -79,7 +84,7 @@ impl PersistPlan {
         self.failures.insert(file, Failures { count, last_ms: now_ms, last });
     }
 
-    /// Lets the files at and below a path begin at once. The user may have removed the cause of their failures.
+    /// Lets the files at and below a path be persisted at once. The user may have removed the cause of their failures.
     pub(crate) fn end_pauses(&mut self, state: &State, top: &NamespacePath) {
         for file in state.files_below(top) {
             self.failures.remove(&file.key);
@@ -88,7 +93,7 @@ impl PersistPlan {
         self.pauses.retain(|path, _| !path.is_under(top));
     }
 
-    /// Lets these files begin without their first pause.
+    /// Lets these files be persisted without their initial delay.
     pub(crate) fn hasten_files(&mut self, state: &State, files: impl Iterator<Item = WrittenFile>) {
         let files = files.flat_map(|file| state.files_awaited_by(file).chain([file]));
         self.hastened.extend(files.filter(|file| first_pause_ms(state, *file) > 0).map(|file| file.key));
@@ -197,7 +202,7 @@ pub(super) fn first_pause_ms(state: &State, file: WrittenFile) -> u64 {
     let path = state.path_of(file);
     let store_path = state.mount(file.mount).and_then(|mount| path.relative_to(&mount.path)).unwrap_or_default();
     if state.source_of(file.key).is_some() {
-        // Other changes wait for it.
+        // A moved file waits only briefly, because other changes wait for its copy.
         REST_MS
     } else if state.is_upload_file(file) {
         PART_PAUSE_MS

@@ -17,10 +17,11 @@ use super::Writes;
 use crate::changes::on_files::{keep_settable, makes_real_links};
 use crate::state::{ATTRIBUTES_FORMAT, Change, SetOccasion, SetOnFile, WrittenFile, split};
 
-/// Far more than are published at the same time.
+/// Limit for the publications whose attributes are remembered. It is far more than ever run at the same time.
 const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
 
-/// The attributes of staged files, by the ids of their publications. If they are forgotten, they also stay in the log.
+/// The attributes of staged files, by the ids of their publications. If an entry is evicted, the log simply keeps its
+/// own copy of the attributes.
 pub(super) struct StagedAttributes(Mutex<LruCache<FileKey, AttributeChange>>);
 
 impl Default for StagedAttributes {
@@ -30,7 +31,8 @@ impl Default for StagedAttributes {
 }
 
 impl Writes {
-    /// The answer to an intent whose file lacks attributes that it can get; `None` if the operation can be logged.
+    /// Answers a `PublishIntent` with the attributes that the worker must first set on the staged file. Returns `None`
+    /// if the intent can be logged.
     pub(crate) fn ask_for_attributes(&self, operation: &Operation) -> Option<Outcome> {
         let Operation::PublishIntent { file: id, attributes, staged_attributes: Some(staged), .. } = operation else {
             return None;
@@ -56,8 +58,8 @@ impl Writes {
         None
     }
 
-    /// A file that is persisted late moves the time of its directory in a folder. This puts back a time that was set
-    /// after the file's close, as by rsync and tar, and returns the change to log.
+    /// Restores the time that a user, such as rsync or tar, set on a directory after a file in it was closed, because
+    /// persisting the file has changed that time. Returns the change to log.
     pub(super) async fn restore_directory_time(&self, file: WrittenFile, store_path: &str) -> Option<Change> {
         let (directory, _) = split(store_path);
         let mounted = self.leader.stores.get(file.mount)?;
@@ -76,7 +78,7 @@ impl Writes {
         Some(Change::SetOnFile(Box::new(SetOnFile { mount: file.mount, store_path, change, occasion })))
     }
 
-    /// The change that follows the end of a publication, if its file has got attributes.
+    /// Returns the `SetOnFile` change to log after a publication, if attributes were set on its staged file.
     pub(super) fn take_staged_attributes(&self, id: FileKey, mount: MountId, store_path: String) -> Option<Change> {
         let change = self.staged_attributes.0.lock().pop(&id)?;
         Some(Change::SetOnFile(Box::new(SetOnFile { mount, store_path, change, occasion: SetOccasion::Publication })))

@@ -1,5 +1,5 @@
-//! Grants write leases, recalls them for other clients, and ends those of silent holders. The log has the leases, and
-//! only the leader their times: a new one counts from its own start.
+//! Grants write leases, recalls them for other clients, and ends those of silent holders. Leases are in the log, but
+//! their renewal times are not, so a new leader counts from its own start.
 //!
 //! Budget: a log entry for each tree, and one for the end of a lease. Without leases, a request costs one look at an
 //! empty table.
@@ -30,7 +30,7 @@ pub(crate) struct WriteLeases {
 #[derive(Clone, Copy)]
 struct Renewal {
     at: Instant,
-    /// It is `Ended` before the log says so.
+    /// The state of the lease. It becomes `Ended` before the end is logged.
     standing: LeaseStanding,
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum Reach {
 }
 
 impl Reach {
-    /// `None` if it shows and changes nothing.
+    /// Returns which paths an operation depends on, or `None` if it neither shows nor changes any.
     fn of(operation: &Operation) -> Option<Self> {
         use Operation::*;
         match operation {
@@ -99,7 +99,7 @@ impl WriteLeases {
         Ok(())
     }
 
-    /// The same for one path.
+    /// Recalls the write leases of other clients that affect one path, and waits until they have ended.
     pub(crate) async fn recall(&self, client: ClientId, path: &str, reach: Reach) -> Result<(), Failure> {
         let Ok(path) = NamespacePath::parse(path) else { return Ok(()) };
         let mut leases = self.leader.state(|state| reach.leases(state, &path));
@@ -111,13 +111,13 @@ impl WriteLeases {
         Ok(())
     }
 
-    /// The background task that ends the leases of holders that have died, if nobody else needs them.
+    /// The background task that ends the leases of dead holders, even if no other client asks for their paths.
     pub(crate) async fn keep_ending_silent(self: Arc<Self>) {
         loop {
             sleep(WRITE_LEASE_TIMEOUT).await;
             let leases: Vec<_> = self.leader.state(|state| state.write_leases().collect());
             for lease in &leases {
-                // The next round tries again.
+                // A failure is ignored, because the next round tries again.
                 drop(self.end_if_silent(*lease).await);
             }
             let is_logged = |lease: &WriteLease| leases.binary_search_by_key(&lease.id, |logged| logged.id).is_ok();
@@ -133,7 +133,8 @@ impl WriteLeases {
         if self.leader.leases.has_other_reader_below(lease.client, top) {
             return Err(Failure::new(Status::FileBusy, format!("another client reads below {top}")));
         }
-        // The log checks again, but only after it has recalled the leases of readers.
+        // The log checks this again, but checking now avoids recalling the leases of readers for a request that will
+        // fail.
         self.leader.state(|state| state.check_write_lease(lease, top))
     }
 
@@ -156,7 +157,7 @@ impl WriteLeases {
         });
     }
 
-    /// Also waits for the next process of the holder, which may have inherited the lease.
+    /// Recalls a lease and waits until it ends, even if the holder's next process inherits it.
     async fn wait_for_end(&self, mut lease: WriteLease) -> Result<(), Failure> {
         loop {
             let changed = self.changed.notified();
@@ -171,7 +172,7 @@ impl WriteLeases {
         }
     }
 
-    /// Returns when its holder will count as silent, if it does not yet.
+    /// Ends a lease whose holder has stopped renewing it. Otherwise returns the time at which the lease expires.
     async fn end_if_silent(&self, lease: WriteLease) -> Result<Option<Instant>, Failure> {
         let deadline = self.update(lease, |renewal| {
             let deadline = Some(renewal.at + WRITE_LEASE_TIMEOUT).filter(|deadline| Instant::now() < *deadline);

@@ -22,8 +22,8 @@ const COMPLETED_WRITES_MAX: usize = 32_768;
 #[derive(Default)]
 pub(super) struct DeadClients(Mutex<VecDeque<ClientId>>);
 
-/// The last writes that were completed in memory. The log forgets one that is replaced or deleted before it is persisted, but the successor of
-/// its dead client must not repeat it.
+/// The most recent writes that were completed in memory. The log forgets a file that is replaced or deleted before it
+/// is persisted, but the successor of a dead client must still learn that the write succeeded.
 #[derive(Default)]
 pub(crate) struct CompletedWrites(Mutex<VecDeque<FileKey>>);
 
@@ -59,7 +59,7 @@ impl ClientAddresses {
 }
 
 impl Writes {
-    /// Aborts the writes of a client that has died, also those that it is yet to be granted.
+    /// Aborts the writes of a client that has died, including those whose creates are still in flight.
     pub(crate) async fn abort_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
         {
             let mut dead = self.dead_clients.0.lock();
@@ -69,7 +69,7 @@ impl Writes {
         self.abort_current_writes_of(&[client]).await
     }
 
-    /// Aborts the writes of the clients that use a revoked token. Workers would still publish them.
+    /// Aborts the writes of the clients that use a revoked token. Otherwise workers would still publish them.
     pub(crate) async fn abort_writes_of_token(&self, revoked: TokenId) -> Result<Outcome, Failure> {
         let clients = Vec::from_iter(
             self.client_addresses
@@ -91,14 +91,14 @@ impl Writes {
         }
     }
 
-    /// Files that are being published already are left to their workers.
+    /// Aborts the open writes of these clients. Files that are already being published are left to their workers.
     async fn abort_current_writes_of(&self, clients: &[ClientId]) -> Result<Outcome, Failure> {
         let commands: Vec<_> = self.leader.state(|state| {
             let own = state
                 .being_written()
                 .filter(|file| state.write_of(*file).is_some_and(|write| clients.contains(&write.client)));
             let abort = |file| {
-                // Its successor takes a reserved name again.
+                // `Restarted` keeps a reserved name, so that the client's successor can create the file again.
                 let reason = if state.has_reserved_name(file) { AbortReason::Restarted } else { AbortReason::Writer };
                 Command { caller: None, change: Change::Abort { file, reason } }
             };

@@ -37,7 +37,7 @@ pub(crate) struct CreateOptions<'a> {
     pub(crate) overwrite: bool,
     pub(crate) parents: bool,
     pub(crate) write_type: WriteType,
-    /// 0 for the default.
+    /// The block size, or 0 for the default.
     pub(crate) block_bytes: u32,
     pub(crate) terms: Option<&'a WriteTerms>,
 }
@@ -67,7 +67,8 @@ impl Writes {
             return Err(Failure::new(Status::InvalidArgument, message));
         }
         let payer = self.leader.state(|state| {
-            // The log checks these too, but the claim of the name would outlast its refusal.
+            // The log checks these shares too, but by then the name would be claimed, and the claim would remain after
+            // the refusal.
             let payer = state.payer_of_file(path.as_str(), principal.client);
             state.check_share_of(payer, SharedLimit::UnpersistedFiles, 1)?;
             state.check_share_of(payer, SharedLimit::Writes, 1).map(|()| payer)
@@ -76,7 +77,8 @@ impl Writes {
             self.check_backlog_share(path, payer)?;
             self.check_backlog_room(path)?;
         }
-        // First, because the rights and the writer of another file at this path do not matter.
+        // The id is checked first. If another file is at the path, errors about its permissions or its writer would
+        // mislead.
         options.terms.iter().try_for_each(|terms| self.leader.state(|state| state.check_id(path, terms.id)))?;
         self.check_write_type(&principal.user, path, options.write_type)?;
         let (resolved, replaces) = self.resolve_target(principal, path, options, reliance, batch_cache).await?;
@@ -111,7 +113,8 @@ impl Writes {
         Ok(Change::Create(create))
     }
 
-    /// Ends the tentative writes that a change of names would fail on. Nobody sees them, so they must be in nobody's way.
+    /// Aborts the tentative writes that would make a change of names fail. They are invisible to users, so they must
+    /// not block anything.
     pub(crate) async fn end_tentative_writes(
         &self,
         operation: &Operation,
@@ -138,7 +141,8 @@ impl Writes {
         Ok(())
     }
 
-    /// A file that is persisted later is written with the rights of its worker, which knows no user by then.
+    /// Refuses write types that persist later in a mount with `permissions=folder`, unless the user is a superuser. The
+    /// worker would write the file with its own rights instead of the user's.
     fn check_write_type(&self, user: &User, path: &NamespacePath, write_type: WriteType) -> Result<(), Failure> {
         if write_type.is_persisted_at_close()
             || user.is_superuser()
@@ -161,13 +165,15 @@ impl Writes {
     ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
         let user = &*principal.user;
         let attributes = terms.map(|terms| &terms.attributes);
-        // Terms that the cache does not meet may be those of another program's version.
+        // If the cached version does not meet the terms, the store is asked, because they may refer to a version that
+        // another program has written.
         let meets_terms = |assumed: &ResolvedPath| {
             let version = if let PathEntry::StoredFile(file) = &assumed.entry { Some(file.version) } else { None };
             let check = |terms| self.leader.state(|state| state.check_terms(assumed.mounted.id, path, terms, version));
             terms.is_none_or(|terms| check(terms).is_ok())
         };
-        // Tables commit so: they list their log, and create its next file. The loser must hear of the winner at once.
+        // Table formats commit by listing their log and creating its next file exclusively. Such a create bypasses the
+        // cache, so that the loser of a race fails at once.
         let is_commit = !overwrite && !principal.is_posix_mount() && self.resolver.is_in_read_directory(path);
         let reliance = if is_commit { Reliance::Never } else { reliance };
         let may_replace = overwrite && reliance == Reliance::Cached;
@@ -218,7 +224,8 @@ impl Writes {
         Ok((resolved, replaces))
     }
 
-    /// The log checks the terms too, but a claim would outlast its refusal.
+    /// Claims a new name after checking the terms. The log checks them too, but the claim would remain after its
+    /// refusal.
     async fn claim_name(
         &self,
         user: &User,
@@ -379,7 +386,8 @@ pub(crate) struct WriteGrantor<'a> {
 impl WriteGrantor<'_> {
     pub(crate) fn grant(&self, started: StartedWrite) -> Box<Created> {
         let StartedWrite { file, mount, place, epoch, block_bytes, write_type, path } = started;
-        // Where a worker acts for the user of a write, it takes its own rights for this one.
+        // With `permissions=folder`, a worker writes as the user. For a superuser it writes with its own rights
+        // instead.
         let has_all_rights = self.leader.stores.has_folder_permissions()
             && self.user.is_superuser()
             && self.leader.stores.get(mount).is_some_and(|mounted| mounted.folder_permissions.is_some());
@@ -422,6 +430,6 @@ pub(crate) struct StartedWrite {
     pub(crate) epoch: Epoch,
     pub(crate) block_bytes: u32,
     pub(crate) write_type: WriteType,
-    /// Relative to the mount.
+    /// The file's path, relative to the mount.
     pub(crate) path: String,
 }

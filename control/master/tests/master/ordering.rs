@@ -17,13 +17,13 @@ use std::time::Duration;
 /// How long a change is held before its log entry, unless its rival ends first. No outcome depends on it.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Tells that a change is held, and waits for its release.
+/// A sender that signals that a change is paused, and a receiver that waits for its release.
 type Hold = (mpsc::Sender<()>, mpsc::Receiver<()>);
 
 /// A master that can hold a change between its look at the under-store and its log entry.
 struct Race {
     rig: Rig,
-    /// For the next changes, in their order. `None` lets one pass.
+    /// The holds for the next changes, in order. `None` lets a change pass.
     holds: Arc<Mutex<VecDeque<Option<Hold>>>>,
 }
 
@@ -132,7 +132,7 @@ fn a_create_that_waits_for_that_of_a_dead_client_gets_the_path() {
 fn an_exchange_locks_the_name_that_it_sets_aside() {
     let race = Race::new();
     ["a", "b"].iter().for_each(|name| fs::write(race.rig.root().join(name), name).unwrap());
-    // The exchange itself, and two renames.
+    // Lets the exchange itself and its first two renames pass, so that the last rename is held.
     race.holds.lock().unwrap().extend([None, None, None]);
     let winners = race.run(Operation::Exchange("/a".into(), "/b".into()), || {
         let mut names =
@@ -160,7 +160,7 @@ fn an_exchange_gives_way_to_a_publication_at_its_second_path() {
     assert_eq!(["a", "b"].map(|name| fs::read_to_string(rig.root().join(name)).unwrap()), ["new", "a"]);
 }
 
-/// Calls that know nothing of each other share batches, so one of them must not hold up the rest.
+/// Unrelated calls share batches, so one of them must not hold up the rest.
 #[test]
 fn a_batch_that_waits_for_one_path_changes_the_others() {
     let (held, is_held) = mpsc::channel();
@@ -249,7 +249,7 @@ fn readers_never_go_back_while_write_types_overwrite_each_other() {
                 }
             }
         });
-        // The length is the version.
+        // Each version is one byte longer than the last, so the length identifies it.
         for length in (1..=200).take_while(|_| !reading.is_finished()) {
             let write_type = [WriteType::CacheThrough, WriteType::AsyncThrough][length % 2];
             let created = client.create_as("/cached/f", write_type, true, false).unwrap();
@@ -269,7 +269,7 @@ fn readers_never_go_back_while_write_types_overwrite_each_other() {
 }
 
 fn close_pending(client: &mut Client, path: &str) {
-    // Files are ordered by the millisecond in which they are closed.
+    // The pause gives each file its own millisecond, because files are ordered by the time of their close.
     std::thread::sleep(Duration::from_millis(3));
     let file = client.create_as(path, WriteType::AsyncThrough, false, true).unwrap().file;
     client.done(Operation::Complete { file, length: 0, attributes: None }).unwrap();

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-/// By URI, because the tests may share a process.
+/// The fake buckets, keyed by URI because several tests may share a process.
 static BUCKETS: Mutex<BTreeMap<String, Bucket>> = Mutex::new(BTreeMap::new());
 const BACKENDS: &[Backend] = &[Backend::new(&["bucket"], |spec| Ok(BUCKETS.lock().unwrap()[&spec.uri].mount("")))];
 
@@ -133,7 +133,8 @@ fn resident_bytes() -> usize {
     kib.map(|kib: usize| kib << 10).unwrap()
 }
 
-/// Fills the log until a snapshot has begun and ended. One may be under way now.
+/// Fills the log until a new snapshot has been taken from start to end, and returns its size. A snapshot that is
+/// already running does not count.
 fn next_snapshot_bytes(rig: &Rig, client: &mut Client) -> usize {
     let snapshots = || -> BTreeMap<_, _> {
         let files = std::fs::read_dir(rig.home.path().join("raft/snapshots")).unwrap().flatten();

@@ -11,7 +11,7 @@ use citius_wire::{
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Limit for paths with attributes. They take more than 1 GB then.
+/// Limit for paths with attributes. At the limit, the attributes take more than 1 GB.
 pub(crate) const ATTRIBUTED_PATHS_MAX: usize = if cfg!(test) { 8 } else { 1 << 22 };
 /// Limit for the extended attributes of all paths.
 pub(crate) const ALL_EXTENDED_BYTES_MAX: usize = if cfg!(test) { 2 * EXTENDED_BYTES_MAX } else { 256 << 20 };
@@ -20,12 +20,13 @@ pub(crate) const ALL_EXTENDED_BYTES_MAX: usize = if cfg!(test) { 2 * EXTENDED_BY
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AttributeEntry {
     pub(crate) attributes: Attributes,
-    /// The real modification time when a user set another. If it changes, another program has changed the content.
+    /// The file's real modification time at the moment when a user set a different one. If the real time changes,
+    /// another program has changed the content.
     content_modified_ms: u64,
-    /// Snapshots have it as a field of its own.
+    /// The rarely used parts. They are skipped here because a snapshot stores them as a separate field.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) details: Details,
-    /// Whether the mode and the ACLs have been set on the file itself. Snapshots have it as a field of its own.
+    /// Whether the mode and the ACLs have been set on the file itself. A snapshot stores this as a separate field.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) is_mode_on_file: bool,
     #[rkyv(with = Added<65>)]
@@ -35,7 +36,7 @@ pub(crate) struct AttributeEntry {
 /// The parts that most entries lack.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
-    /// Sorted by name.
+    /// The extended attributes, sorted by name.
     extended: Vec<(String, Vec<u8>)>,
     /// A time of day until which Citius itself may have stored or copied the content, which changes its real modification time.
     stored_ms: Option<u64>,
@@ -73,7 +74,8 @@ impl AttributeEntry {
         self.details.set(name, text.map(String::into_bytes));
     }
 
-    /// Attributes that have only the owner of the TTL, if these have one. A TTL that stays must not gain rights.
+    /// Returns a copy with nothing but the owner of the TTL, if there is one. A TTL that lost its owner would delete
+    /// with a superuser's rights.
     pub(super) fn only_ttl_owner(&self) -> Option<Box<Self>> {
         let mut kept = Box::<Self>::default();
         kept.inherit_ttl_owner(self);
@@ -85,14 +87,15 @@ impl AttributeEntry {
         self.set_text(TTL_OWNER, owner);
     }
 
-    /// Applies a change. A symbolic link stays one.
+    /// Applies a change, except that a symbolic link keeps the mode that marks it as a link.
     pub(super) fn set(&mut self, change: &Attributes) {
         self.is_mode_on_file &= change.mode.is_none();
         let mode = self.attributes.mode.filter(|mode| *mode == SYMLINK_MODE).or(change.mode);
         self.attributes = Attributes { mode, ..change.clone() }.or(core::mem::take(&mut self.attributes));
     }
 
-    /// Applies a change to a path that is being written, which may become a link or cease to be one.
+    /// Applies a change to a path that is being written. Unlike `set`, this can turn a file into a symbolic link or
+    /// back.
     pub(super) fn set_for_next_content(&mut self, change: &Attributes) {
         self.is_mode_on_file &= change.mode.is_none();
         self.attributes = change.clone().or(core::mem::take(&mut self.attributes));
@@ -105,7 +108,8 @@ impl AttributeEntry {
         self.details.stored_ms = stored_ms;
     }
 
-    /// Unsets what described the previous content.
+    /// Clears the attributes that described the previous content: the time that a user set, and the mode of a symbolic
+    /// link.
     pub(super) fn content_changed(&mut self) {
         self.end_set_time();
         if !core::mem::take(&mut self.details.awaits_target) {
@@ -123,7 +127,8 @@ impl AttributeEntry {
         self.attributes.modified.map(|_| self.content_modified_ms.max(self.details.stored_ms.unwrap_or(0)))
     }
 
-    /// The owner of a TTL is left out, because the TTL belongs to this cluster.
+    /// Converts the attributes to the form that is stored in a bucket. The owner of a TTL is left out, because the TTL
+    /// belongs to this cluster.
     pub(super) fn to_stored(&self) -> StoredEntry {
         StoredEntry {
             attributes: self.attributes.clone(),
@@ -154,7 +159,7 @@ impl AttributeEntry {
 }
 
 impl StoredEntry {
-    /// Whether it may keep some user from reading the path, or from passing through it.
+    /// Whether the mode or an ACL may keep some user from reading the path, or from passing through it.
     pub fn is_private(&self) -> bool {
         self.attributes.mode.is_some_and(lacks_rights)
             || self.extended.iter().any(|(name, _)| ACL_NAMES.contains(&&**name))
@@ -198,7 +203,7 @@ impl State {
         self.entries.indexes().attributed_paths.get(&mount).copied().unwrap_or(0)
     }
 
-    /// Checks that the log has room for entries from a bucket.
+    /// Checks that the log has room for entries that are loaded from a bucket.
     pub(super) fn check_room_for<'a>(&self, entries: impl Iterator<Item = &'a StoredEntry>) -> Result<(), Failure> {
         let (paths, bytes) = entries.fold((0, 0), |(paths, bytes), entry| (paths + 1, bytes + entry.extended_bytes()));
         if self.attributed_paths() + paths <= ATTRIBUTED_PATHS_MAX
@@ -225,7 +230,7 @@ impl State {
         self.attributed_paths() < ATTRIBUTED_PATHS_MAX
     }
 
-    /// Checks that the master's own extended attributes of a path can have this many bytes.
+    /// Checks that there is room for `bytes` of reserved extended attributes, such as the ACLs of a path.
     pub(crate) fn check_room_for_extended(&self, path: &NamespacePath, bytes: usize) -> Result<(), Failure> {
         self.check_share(SharedLimit::XattrBytes, bytes)?;
         if bytes == 0 || self.entries.indexes().extended_bytes() + bytes <= ALL_EXTENDED_BYTES_MAX {
@@ -253,7 +258,8 @@ impl State {
         if change.has_rights() {
             self.overrule_waiting_rights(&path);
         }
-        // For a file that it has just published, the master knows only its own time.
+        // The master does not know the exact time that a remote store gave a newly published file, so it records its
+        // own clock as an upper bound.
         let stored_ms = self.remote_time_ms(mount, now_ms);
         self.entries.change_attributes(mount, store_path, |entry| {
             if is_written {
@@ -280,7 +286,7 @@ impl State {
     }
 
     /// Gives attributes to a file or directory that has just appeared. `modified_ms` is its real time, if that is
-    /// known. They had room when they were checked, and are left out if others have taken it since.
+    /// known. The attributes are dropped if the table has filled up since they were checked.
     pub(super) fn set_initial_attributes(
         &mut self,
         mount: MountId,
@@ -324,7 +330,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// The time of day, unless the mount is of a folder, which has exact times and keeps them through renames.
+    /// Returns the time of day for a mount of a remote store. Returns `None` for a folder, whose times are exact and
+    /// survive renames.
     pub(crate) fn remote_time_ms(&self, mount: MountId, now_ms: u64) -> Option<u64> {
         let uri = &self.mount(mount)?.uri;
         (uri.contains("://") && !uri.starts_with("file:")).then(|| self.time_of_day_ms(now_ms))
@@ -332,7 +339,7 @@ impl State {
 
     /// Checks that the attributes of a path can be changed. Returns the path relative to its mount.
     pub(crate) fn check_attributes_of<'a>(&self, path: &'a NamespacePath, mount: MountId) -> Result<&'a str, Failure> {
-        // The root of a read-only mount has the permissions of all its files.
+        // The root of a read-only mount may be changed, because its permissions govern all files of the mount.
         let is_root = self.mount(mount).is_some_and(|it| it.read_only && it.path == *path);
         if !is_root && self.find_writable(path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some())
         {
@@ -374,7 +381,8 @@ pub(super) fn lacks_rights(mode: u32) -> bool {
     (mode >> 3) & mode & owners != owners
 }
 
-/// Some object stores report milliseconds in listings, but whole seconds for a single object.
+/// Whether two times are equal, allowing for truncation. Some object stores report milliseconds in listings, but whole
+/// seconds for a single object.
 fn is_same_time(one_ms: u64, other_ms: u64) -> bool {
     let earlier = one_ms.min(other_ms);
     let later = one_ms.max(other_ms);

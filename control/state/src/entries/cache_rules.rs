@@ -93,8 +93,9 @@ impl State {
         Ok((mount.id, rule.copied().unwrap_or_default()))
     }
 
-    /// Makes a new view even if the rule is the same. A client that waits for the view then also waits for the tasks that
-    /// were queued before, so an earlier [`Effect::Free`] does not drop the blocks that it loads next.
+    /// Stores the rule of a path, and publishes a new cluster view even if the rule has not changed. A client that
+    /// waits for the view then also waits for the tasks that were queued before, so an earlier [`Effect::Free`] does
+    /// not drop the blocks that it loads next.
     fn set_rule(&mut self, mount: MountId, path: &NamespacePath, rule: Rule, effects: &mut Vec<Effect>) -> Reply {
         let rule = (rule != Rule::default()).then(|| Box::new(rule));
         self.entries.change(mount, self.store_path(mount, path), |entry| entry.rule = rule);

@@ -1,7 +1,8 @@
-//! Entries: all that the log knows of a path, beyond the files that only workers have.
+//! Entries: the metadata that the log keeps for a path, such as attributes, pins and TTLs. Unpersisted files are kept
+//! elsewhere.
 //!
-//! Only a path for which something was set has an entry. A delete ends it, and a rename moves it. The owner of a TTL is
-//! an extended attribute, which outlasts a rename onto the path as the TTL does.
+//! A path has an entry only if something was set on it. A delete removes the entry, and a rename moves it. The owner of
+//! a TTL is stored as an extended attribute, but like the TTL it survives a rename onto the path.
 //!
 //! | field | new content through Citius | content of another program | a rename onto the path | a mount over the path |
 //! |---|---|---|---|---|
@@ -16,9 +17,9 @@
 //! | file | content |
 //! |---|---|
 //! | `table` | the entries by mount and path, and the indexes that are derived from them |
-//! | `records` | their form in a snapshot |
+//! | `records` | the form of entries in a snapshot |
 //! | `attributes` | owner, mode, times and extended attributes |
-//! | `on_files` | those that a folder keeps on its own files |
+//! | `on_files` | the attributes that a folder keeps on its own files |
 //! | `stamps` | the times of files and directories in a bucket |
 //! | `stored` | the attributes and stamps that a bucket keeps, and the changes that it still lacks |
 //! | `properties` | the properties of versions and directories |
@@ -70,10 +71,11 @@ pub(crate) struct Entry {
     pub(crate) conflict: Option<Box<str>>,
 }
 
-/// The entries that a delete or a rename takes from a path.
+/// Whether a delete or a rename affects the entry of one path or the entries of a whole tree.
 #[derive(Clone, Copy)]
 enum Extent {
-    /// In a bucket, the paths below a file belong to a directory that the file hides. They keep their permissions.
+    /// Only the path itself. In a bucket, a file can hide a directory of the same name, whose contents must keep their
+    /// permissions.
     File,
     Tree,
 }
@@ -90,7 +92,8 @@ impl Entry {
         self.attributes.is_some() || self.stamp.is_some()
     }
 
-    /// The fields that outlast a rename onto the path, or onto a directory above it. Programs update a file that way.
+    /// Returns the fields that survive a rename onto the path or onto a directory above it. Pins and TTLs survive
+    /// because programs update a file by renaming over it.
     fn replaced(self, is_target: bool) -> Self {
         let attributes = self.attributes.filter(|_| is_target).and_then(|attributes| attributes.only_ttl_owner());
         Self { attributes, rule: self.rule, ttl: self.ttl, ..Self::default() }
@@ -105,12 +108,13 @@ impl Entry {
         Self { rule: self.rule.or(replaced.rule), ttl: ttl.or(replaced.ttl), ..self }
     }
 
-    /// Whether it has a field that users list by its path: a pin, a quota, a TTL or a conflict.
+    /// Whether the entry has a field that users list by its path: a pin, a quota, a TTL or a conflict.
     fn has_listed_fields(&self) -> bool {
         self.rule.is_some() || self.ttl.is_some() || self.conflict.is_some()
     }
 
-    /// For a path that cannot be named any more, where nobody could remove these fields.
+    /// Drops the pin, quota, TTL and conflict. This is for a path that has become unreachable, where no user could
+    /// remove them.
     fn drop_listed_fields(&mut self) {
         self.rule = None;
         self.ttl = None;
@@ -170,7 +174,8 @@ impl State {
         taken
     }
 
-    /// Gives a new hard link the attributes of its file. That keeps its properties, although it has a new version.
+    /// Gives a new hard link the attributes of the original file. The original keeps its properties, although linking
+    /// changes its version.
     fn share_entry(&mut self, intent: &Intent, from: &str, now_ms: u64) {
         let Ok(from) = NamespacePath::parse(from) else { return };
         let source = self.store_path(intent.mount, &from);
@@ -215,7 +220,7 @@ impl State {
         self.entries.stored_at(mount, store_path).is_some_and(|entry| entry.is_private())
     }
 
-    /// The same for any path of a tree.
+    /// Whether any path at or below `top` has permissions that keep some user out.
     pub(crate) fn has_private_at_or_below(&self, top: &NamespacePath) -> bool {
         self.locate_in_mount(top)
             .is_ok_and(|(mount, top)| self.entries.tree(mount.id, top).any(|(path, _)| self.is_private(mount.id, path)))
@@ -226,7 +231,7 @@ impl State {
         self.entries.get(mount, store_path).is_some()
     }
 
-    /// Whether it knows anything of a path below a directory, which is given with its slash.
+    /// Whether any path below a directory has an entry. `prefix` is the directory's path with a trailing slash.
     pub fn has_entries_below(&self, mount: MountId, prefix: &str) -> bool {
         let next = self.entries.by_mount.get(&mount).and_then(|entries| entries.iter_after(prefix).next());
         next.is_some_and(|(path, _)| path.starts_with(prefix))

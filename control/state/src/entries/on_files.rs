@@ -5,11 +5,11 @@
 //! ```
 //! Invariants:
 //! - A change is in the log first, and stays there if the store refuses it.
-//! - Rights stay in the log, which enforces them. They leave it only with `permissions=folder`, or if they keep
-//!   nobody out and the log is crowded.
-//! - The root of a mount keeps its rights to itself: they are those of the mount, and the folder's own protect all of
-//!   it.
-//! - Nothing is set on a file unless a user changes that file. So an upgrade changes no mode.
+//! - Permissions stay in the log, where they are enforced. They are dropped from it only with `permissions=folder`, or
+//!   if they keep nobody out and the log has many entries.
+//! - The permissions of a mount's root are never set on the folder. They apply to the mount, while the folder's own
+//!   permissions protect its files on the host.
+//! - Attributes are set on a file only when a user changes that file, so upgrading Citius changes no modes.
 
 use super::AttributeEntry;
 use super::attributes::lacks_rights;
@@ -25,36 +25,38 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The modes that programs show for a file and a directory that have none.
 const USUAL_FILE_MODE: u32 = 0o644;
 const USUAL_DIRECTORY_MODE: u32 = 0o755;
-/// Beyond this many paths with attributes, the log keeps only what it cannot do without.
+/// Beyond this many paths with attributes, the log drops the times and public modes that it has already set on the
+/// files.
 const REPEATED_PATHS_MAX: usize = if cfg!(test) { 4 } else { 100_000 };
 
 /// Attributes that have been set on a file or directory of an under-store.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct SetOnFile {
-    /// Its mount.
+    /// The mount of the file.
     pub mount: MountId,
-    /// Its path in that.
+    /// The file's path, relative to the mount.
     pub store_path: String,
-    /// The attributes that it has got.
+    /// The attributes that were set.
     pub change: AttributeChange,
-    /// How it has got them.
+    /// The operation that set the attributes.
     pub occasion: SetOccasion,
 }
 
 /// The occasion on which a file gets attributes.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetOccasion {
-    /// With its content.
+    /// The attributes were set when the file's content was published.
     Publication,
-    /// By a call of its own.
+    /// The attributes were set by a separate request, such as a chmod.
     Request {
-        /// If it has properties, they go on with the version that it has now. It was modified until this time.
+        /// An upper bound for the file's modification time. If it is given, the file's properties carry over to the
+        /// version that the request has produced.
         modified_ms_max: Option<u64>,
     },
 }
 
 impl AttributeEntry {
-    /// Its rights and extended attributes, as far as its file lacks them.
+    /// Returns the permissions and extended attributes that still have to be set on the file in the under-store.
     fn to_change(&self) -> AttributeChange {
         let extended = self.extended().iter().filter(|(name, _)| name.starts_with(USER_ATTRIBUTE_PREFIX));
         let extended = extended.map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
@@ -70,8 +72,8 @@ impl AttributeEntry {
         ACL_NAMES.into_iter().for_each(|name| self.set_text(name, None));
     }
 
-    /// While there is room, nanoseconds and an access time stay: only POSIX mounts get the former from a file, and
-    /// nobody the latter.
+    /// Drops the times that have been set on the file. While the log has room, it keeps nanoseconds, which only POSIX
+    /// mounts read from the file, and a distinct access time, which no client reads from it.
     fn forget_times(&mut self, set: &Attributes, has_room: bool) {
         let Some(time) = self.attributes.modified.filter(|time| set.modified == Some(*time)) else { return };
         self.attributes.accessed.take_if(|accessed| *accessed == time || !has_room);
@@ -79,7 +81,7 @@ impl AttributeEntry {
         self.attributes.modified.take_if(|time| time.extra_ns == 0 || !has_room);
     }
 
-    /// Whether its only right is a mode that lets everybody read.
+    /// Whether the entry has no owner, group or ACL, and no mode that keeps anybody from reading.
     fn is_public(&self) -> bool {
         let Attributes { owner, group, mode, .. } = &self.attributes;
         owner.is_none()
@@ -95,8 +97,9 @@ fn is_set_as(own: u32, mode: u32, kind: EntryKind) -> bool {
     [mode, mode | needed].iter().any(|set| (own ^ set) & compared == 0)
 }
 
-/// A path without a mode shows that of a directory that keeps users out. But programs pass on what they see, so a
-/// private path stays private, and a program keeps its x. `None` if that makes no difference.
+/// Returns the mode to show for a path that has none in the log and lies below a restricted directory, or `None` if the
+/// inherited mode will do. Programs copy the modes that they see, so a path whose `own` mode is private or executable
+/// is still shown as such.
 fn mode_below(directory: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> {
     let inherited = match kind {
         EntryKind::Directory => directory.unwrap_or(USUAL_DIRECTORY_MODE),
@@ -108,15 +111,15 @@ fn mode_below(directory: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> 
 }
 
 impl State {
-    /// The rights and extended attributes of a path that its file lacks. With `has_new_acls`, a missing ACL is one to
-    /// remove.
+    /// Returns the permissions and extended attributes that still have to be set on the file in the under-store. With
+    /// `has_new_acls`, the change also removes ACLs that the log does not have.
     pub fn attributes_to_set(&self, mount: MountId, store_path: &str, has_new_acls: bool) -> AttributeChange {
         let mut change = self.entries.attributes(mount, store_path).map(AttributeEntry::to_change).unwrap_or_default();
         if let Some(mode) = change.attributes.mode.filter(|_| has_new_acls) {
             change.access_acl.get_or_insert_with(|| Acl::of_mode(mode));
             change.default_acl.get_or_insert_default();
         }
-        // Only new content becomes a link.
+        // An existing file cannot be turned into a symbolic link, so that mode is left out.
         change.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE);
         match store_path {
             "" => AttributeChange { extended: change.extended, ..AttributeChange::default() },
@@ -125,7 +128,7 @@ impl State {
     }
 
     /// The attributes that a file will have once it is published, beyond those of the file that it replaces. `closing`
-    /// are those that come with its close.
+    /// holds the attributes that were sent with the close.
     pub fn attributes_to_publish(&self, file: WrittenFile, closing: Option<&Attributes>) -> AttributeChange {
         let path = self.path_of(file);
         let own = self.entries.attributes(file.mount, self.store_path(file.mount, &path));
@@ -152,12 +155,12 @@ impl State {
     /// The time that a user has given a directory while files in it waited to be persisted, unless it has changed
     /// since.
     pub fn time_of_pending_directory(&self, mount: MountId, store_path: &str) -> Option<Time> {
-        // The log implies such a directory, and so it has no time of its own.
+        // The directory exists only as the parent of unpersisted files, so its real modification time counts as 0.
         self.entries.attributes(mount, store_path)?.modified(0)
     }
 
-    /// The mode to show for a path that has the mode `own` in its under-store; `None` if the log has it. That is so for
-    /// one that was not set on the file, or that has resulted in `own`.
+    /// Returns the mode to show for a path that has the mode `own` in its under-store, or `None` if the mode in the log
+    /// applies. The log's mode applies if it was never set on the file, or if setting it produced `own`.
     pub fn own_mode_to_show(&self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {
         if self.mount(mount)?.has_folder_permissions() {
             return None;
@@ -184,8 +187,8 @@ impl State {
         self.entries.attributes(mount, "").is_none_or(AttributeEntry::is_public)
     }
 
-    /// Puts that mode into the attributes of a path. A usual one is left out if there are no others, so a reply stays
-    /// short.
+    /// Adds the result of `own_mode_to_show` to `info`. To keep replies short, a default mode is left out if the path
+    /// has no other attributes.
     #[inline]
     pub fn show_own_mode(&self, store_path: &str, info: &mut FileInfo) {
         let usual = if info.kind == EntryKind::Directory { USUAL_DIRECTORY_MODE } else { USUAL_FILE_MODE };
@@ -196,15 +199,18 @@ impl State {
         }
     }
 
-    /// Drops from an entry what its file shows now. What has changed again meanwhile stays.
+    /// Drops from an entry the attributes that the file now carries itself. Attributes that have changed again in the
+    /// meantime stay.
     pub(crate) fn note_set_on_file(&mut self, set: &SetOnFile) -> Reply {
         let SetOnFile { mount, ref store_path, ref change, occasion } = *set;
         let Some(path) = self.path_in(mount, store_path) else { return Reply::Done };
         let has_folder_permissions = self.mount(mount).is_some_and(|mount| mount.has_folder_permissions());
-        // The time of a directory that the log implies does not come from its under-store.
+        // A directory that holds unpersisted files does not show its time from the under-store, so the log must keep
+        // the time.
         let shows_own_time = self.namespace.find(&path).is_none();
         let has_room = self.attributed_paths() <= REPEATED_PATHS_MAX;
-        // Such a file then has the rights of its mount, like one of another program.
+        // To save room, a public mode can be dropped. The file then has the permissions of its mount, like a file that
+        // another program wrote.
         let needs_no_public_mode =
             !has_room && occasion == SetOccasion::Publication && !self.has_added_users() && self.has_public_root(mount);
         self.entries.change(mount, store_path, |entry| {

@@ -1,7 +1,8 @@
 //! The properties of versions and directories.
 //!
-//! Invariant: a reader gets the properties of the version that it reads. They wait in the terms of their write, and replace the old
-//! ones in the step that replaces the content. An entry names its version, so it does not apply to a file of another program.
+//! Invariant: a reader gets the properties of the version that it reads. New properties are held in the terms of their
+//! write, and replace the old ones in the step that replaces the content. An entry names its version, so it does not
+//! apply to a file of another program.
 
 use super::Entry;
 use crate::State;
@@ -22,7 +23,8 @@ pub(crate) struct PropertyEntry {
 enum Subject {
     Directory,
     Version(FileKey),
-    /// The log does not learn the version that a file has after a rename. It was modified until this time of day.
+    /// A renamed file, whose new version the log does not learn. The properties apply to a version that was modified no
+    /// later than this time of day.
     RenamedFile(u64),
 }
 
@@ -41,7 +43,7 @@ impl PropertyEntry {
         Self::of(Subject::Version(version), properties, account)
     }
 
-    /// Its estimated memory at a path.
+    /// Estimates the memory that this entry takes when it is stored under `path`.
     pub(super) fn weight(&self, path: &str) -> usize {
         weight(path, &self.properties)
     }
@@ -54,11 +56,13 @@ impl PropertyEntry {
 }
 
 impl State {
-    /// The properties of a version of a file, or of a directory if that is `None`. `modified_ms` is its time in the under-store, or 0.
+    /// Returns the properties of a version of a file, or of a directory if `version` is `None`. `modified_ms` is the
+    /// modification time in the under-store, or 0.
     pub fn properties(&self, path: &NamespacePath, version: Option<FileKey>, modified_ms: u64) -> &[(String, String)] {
         let has_any = self.entries.indexes().property_bytes() > 0 || self.objects.has_terms();
         let Some(Ok(found)) = has_any.then(|| self.resolve(path)) else { return &[] };
-        // The under-store shows a new version before the log knows of it.
+        // The under-store shows a new version before the log records it. Until then, its properties are in the terms of
+        // the write.
         if let Some(file) = found.writer.filter(|file| file.is_unsettled() && self.replaced_by(*file) != version) {
             return self.objects.terms(file.key).map_or(&[], |terms| &terms.properties);
         }
@@ -70,7 +74,7 @@ impl State {
         entry.filter(applies).map_or(&[], |entry| &entry.properties)
     }
 
-    /// The properties that a file will have, which is being written or waits to be persisted.
+    /// Returns the properties of a file that is still being written or is waiting to be persisted.
     pub fn properties_of_write(&self, file: WrittenFile) -> &[(String, String)] {
         match self.objects.terms(file.key) {
             Some(terms) => &terms.properties,
@@ -84,7 +88,8 @@ impl State {
         self.properties(path, None, 0).iter().any(|(name, _)| name == IMPLIED_PROPERTY)
     }
 
-    /// Whether further directories may be marked as implied. The marks leave half of the room to metadata and uploads.
+    /// Whether more directories may be marked as implied. Marking stops when the table is half full, to leave room for
+    /// metadata and uploads.
     pub fn has_room_for_implied(&self) -> bool {
         self.object_bytes() < BYTES_MAX / 2
     }
@@ -116,10 +121,11 @@ impl State {
         if found.is_changing {
             return Err(crate::write::claimed_failure(&path));
         }
-        // The master has compared the version under the lock of the path, which the close of an unpersisted file does not take.
+        // The master has compared the version under the path's lock. It is compared again here, because an unpersisted
+        // file is closed without that lock.
         if let crate::Overlay::File(file) = found.overlay {
             self.check_expected(Expected::Version(file.key), version)?;
-            // Its copy gets the metadata of its source.
+            // The bucket copies a moved file with the metadata of its source, so the change must wait for that copy.
             if self.source_of(file.key).is_some() {
                 return Err(crate::deferred::lagging_failure(&path));
             }

@@ -22,13 +22,14 @@ pub(crate) enum Field {
     ModeOnFile,
 }
 
-/// Unstored names in one record, so that a large directory fits into sections.
+/// Limit for the unstored names in one record. A large directory is split so that each record fits into a section of
+/// the snapshot.
 const UNSTORED_NAMES_MAX: usize = 4096;
 
-/// A part of what the log has of a bucket, besides its entries.
+/// A snapshot record of the attribute changes that a bucket has not stored yet.
 #[derive(Archive, Serialize, Deserialize)]
 pub(crate) enum BucketRecord {
-    /// The number of its last change.
+    /// A bucket's mount, and the sequence number of its last change.
     Bucket(MountId, u64),
     Unstored(MountId, String, Unstored),
 }
@@ -68,7 +69,7 @@ impl EntryRecord {
         Self { mount, path, fields: fields.into_iter().flatten().collect() }
     }
 
-    /// The bytes of its path, names and values.
+    /// The total size of the record's path, names and values.
     pub(crate) fn bytes(&self) -> usize {
         let field_bytes = self.fields.iter().map(|field| match field {
             Field::Details(details) => details.bytes(),
@@ -140,9 +141,11 @@ impl Entries {
 #[derive(Default)]
 pub(crate) struct EntryLoader {
     entries: Entries,
-    /// They join the entries at the end, or loading those would count as changes.
+    /// The unstored changes of each bucket. They are attached last, or else each loaded entry would be noted as a
+    /// change.
     buckets: BTreeMap<MountId, Bucket>,
-    /// Fields of version 7 whose mounts must be looked up: by namespace path, and by mount id, slash and path.
+    /// Fields from a version 7 snapshot whose mounts must still be looked up. `by_path` is keyed by namespace path, and
+    /// `by_place` by `<mount id>/<path>`.
     by_path: Vec<(String, Field)>,
     by_place: Vec<(String, Field)>,
     /// Attributes of version 7 that are empty until a later section has their details.
@@ -169,7 +172,7 @@ impl EntryLoader {
         }
     }
 
-    /// Version 7 has a section for each field.
+    /// Adds one field to an entry. Snapshots of version 7 store each kind of field in a separate section.
     pub(crate) fn load_field(&mut self, mount: MountId, path: &str, field: Field) {
         if matches!(&field, Field::Attributes(attributes) if attributes.is_empty()) {
             return self.awaiting_details.push((mount, path.to_owned(), field));
@@ -185,20 +188,20 @@ impl EntryLoader {
         self.by_place.push((place, field));
     }
 
-    /// `None` if an entry belongs to no mount.
+    /// Returns the finished table, or `None` if an entry belongs to no mount.
     pub(crate) fn finish(mut self, mounts: &Mounts) -> Option<Entries> {
         for (mount, path, field) in core::mem::take(&mut self.awaiting_details) {
             self.entries.change(mount, &path, |entry| entry.set(field));
         }
         for (place, field) in core::mem::take(&mut self.by_place) {
             let (mount, path) = place.split_once('/')?;
-            // The ids of removed mounts were kept.
+            // Old snapshots still have stable ids of removed mounts, which are skipped.
             if let Some(mount) = mounts.by_id.get(&MountId(mount.parse().ok()?)) {
                 self.load_field(mount.id, path, field);
             }
         }
         for (path, field) in core::mem::take(&mut self.by_path) {
-            // A rename may have made the path too long.
+            // An entry is skipped if a rename has made its path too long.
             let Ok(path) = NamespacePath::parse(&path) else { continue };
             let places = mounts.by_id.values().filter_map(|mount| Some((mount.id, path.relative_to(&mount.path)?)));
             let (mount, store_path) = places.min_by_key(|(_, store_path)| store_path.len())?;

@@ -19,7 +19,7 @@ impl State {
         self.path_in(*mount, store_path).filter(|path| self.stable_id(path) == Some(id))
     }
 
-    /// Gives a path an id, unless it has one. If there are too many, the oldest ends.
+    /// Gives a path an id, unless it has one. If there are too many, the oldest id is dropped.
     pub(crate) fn identify(&mut self, path: &str) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (&Mount { id: mount, .. }, store_path) = self.locate_in_mount(&path)?;

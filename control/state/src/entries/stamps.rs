@@ -1,4 +1,4 @@
-//! Stamps: the times of files and directories in a bucket, which keeps neither.
+//! Stamps: the true modification times of files and directories in a bucket, which the bucket itself does not keep.
 //!
 //! A bucket dates an object by its last upload or copy, often in whole seconds, and has no time for a directory. So a
 //! file that Citius writes or renames gets a stamp with its true time, and a directory gets one when an entry comes or
@@ -20,7 +20,7 @@ const STAMPED_PATHS_MAX: usize = if cfg!(test) { 16 } else { 1 << 18 };
 /// The time of a file or directory. Times are in milliseconds since 1970.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// The last change of its content, or of its entries.
+    /// When the file's content or the directory's entries last changed.
     pub modified_ms: u64,
     /// When the stamp was made. An object that is younger was written again, perhaps with the same content.
     pub stamped_ms: u64,
@@ -35,7 +35,7 @@ pub enum Stamped {
     Directory,
     /// The object with this version token.
     Version(Vec<u8>),
-    /// A copy that a rename has made of the object with this token. Its own token is not known.
+    /// A copy that a rename has made of the object with this token. The token of the copy is not known.
     CopyOf(Vec<u8>),
 }
 
@@ -46,7 +46,7 @@ pub struct CopiedFile {
     pub path: String,
     /// The version token and the modification time of the source.
     pub source: (Vec<u8>, u64),
-    /// The same of the copy.
+    /// The version token and the modification time of the copy.
     pub copy: (Vec<u8>, u64),
 }
 
@@ -74,7 +74,8 @@ impl Stamp {
         }
     }
 
-    /// Whether an object with this time of the store is no younger than the stamp.
+    /// Whether an object that the store dates at `stored_ms` was written before the stamp was made, allowing for clock
+    /// skew.
     pub(crate) fn covers(&self, stored_ms: u64) -> bool {
         stored_ms <= self.stamped_ms.saturating_add(CLOCK_SKEW_MS_MAX)
     }
@@ -86,7 +87,7 @@ impl State {
         self.entries.get(mount, store_path)?.stamp.as_deref()
     }
 
-    /// Whether the stamp of a path is of the version that it has now.
+    /// Whether the stamp of a path describes `version`.
     pub fn is_stamped(&self, mount: MountId, store_path: &str, version: FileKey) -> bool {
         self.stamp(mount, store_path).is_some_and(|stamp| stamp.describes_file(mount, store_path, version))
     }
@@ -108,7 +109,7 @@ impl State {
         }
     }
 
-    /// Records that a path has come into its directory, or has left it.
+    /// Updates the time of the parent directory after a path was created or removed.
     pub(crate) fn stamp_directory_of(&mut self, mount: MountId, store_path: &str, now_ms: u64) {
         self.stamp_directory(mount, super::stored::split(store_path).0, now_ms);
     }
@@ -120,7 +121,7 @@ impl State {
         let time_ms = self.time_of_day_ms(now_ms);
         if self.may_stamp(mount, store_path) {
             self.entries.change(mount, store_path, |entry| {
-                // Programs notice a change by another time, also within one millisecond.
+                // Programs detect changes by comparing times, so the time must advance even within one millisecond.
                 let modified_ms = entry.stamp.as_ref().map_or(time_ms, |stamp| time_ms.max(stamp.modified_ms + 1));
                 entry.stamp = Some(Box::new(Stamp { modified_ms, stamped_ms: time_ms, subject: Stamped::Directory }));
             });
@@ -131,7 +132,7 @@ impl State {
     pub(super) fn stamp_directories(&mut self, intent: &Intent, now_ms: u64) {
         let Intent { mount, store_path, store_path_to, .. } = intent;
         match intent.action {
-            // The directory may have existed.
+            // The directory may have existed already, so no time is changed.
             Action::Mkdir { parents: true, .. } => return,
             Action::Mkdir { parents: false, .. } => self.stamp_directory(*mount, store_path, now_ms),
             Action::Rename { .. } => self.stamp_directory_of(*mount, store_path_to, now_ms),
@@ -140,11 +141,12 @@ impl State {
         self.stamp_directory_of(*mount, store_path, now_ms);
     }
 
-    /// Gives the copy that a rename has made the time of its source. The entry has moved already.
+    /// Stamps an object that a rename has copied with the modification time of its source. The entry is already at the
+    /// new path.
     pub(super) fn stamp_copy(&mut self, mount: MountId, file: &CopiedFile, now_ms: u64) {
         let CopiedFile { path, source: (source_token, source_ms), copy: (token, copy_ms) } = file;
         let modified_ms = match self.stamp(mount, path) {
-            // A write has overtaken this change.
+            // The file was written again after the rename, so its stamp is newer and stays.
             Some(Stamp { subject: Stamped::Version(_), .. }) => return,
             Some(Stamp { subject: Stamped::CopyOf(stamped), modified_ms, .. }) if stamped == source_token => {
                 *modified_ms
@@ -162,7 +164,8 @@ impl State {
         }
     }
 
-    /// Lets the entry of an object describe the moved file that it becomes. Returns the true time of its content.
+    /// Updates the entry of an object that a deferred rename turns into a moved file. Returns the true modification
+    /// time of the content.
     pub(crate) fn adopt_entry(
         &mut self,
         mount: MountId,
@@ -193,7 +196,7 @@ impl State {
         modified_ms
     }
 
-    /// Ends all that described an object which another program has replaced.
+    /// Clears the stamp and the content-related attributes of an object that another program has replaced.
     pub(crate) fn forget_content(&mut self, mount: MountId, store_path: &str) {
         self.entries.change(mount, store_path, |entry| {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());

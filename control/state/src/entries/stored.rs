@@ -7,9 +7,9 @@
 //! Invariants:
 //! - The leader loads a directory before it shows or changes an entry of it. A directory with unstored changes, writes
 //!   or unpersisted files is not evicted.
-//! - Of two changes of one path, here and by another cluster, the one that is stored later wins. But only a change of
-//!   rights replaces rights.
-//! - The root of a mount counts as the entry of itself that has the empty name.
+//! - If this cluster and another one change the same path, the change that is stored later wins. Permissions, however,
+//!   are overwritten only by a change of permissions.
+//! - The attributes of a mount's root are stored in the root's own attribute object, under the empty name.
 
 use super::{AttributeEntry, CopiedFile, Entry, Stamp};
 use crate::command::Reply;
@@ -24,26 +24,28 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct StoredEntry {
     /// Owner, group, mode and the times that a user has set.
     pub attributes: Attributes,
-    /// If a modification time is set: the time of the store after which the content is another program's.
+    /// A modification time that a user has set applies only to an object written up to this time. A later object was
+    /// written by another program.
     pub time_valid_until_ms: Option<u64>,
     /// Extended attributes and ACLs, sorted by name.
     pub extended: Vec<(String, Vec<u8>)>,
-    /// Its true time.
+    /// The true modification time of the path.
     pub stamp: Option<Stamp>,
 }
 
 /// A change of the log's copy of the attributes in a bucket. All return [`Reply::Done`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum BucketChange {
-    /// Records that the mount is of a bucket. The attributes that it has so far are unstored.
+    /// Records that the mount's store is a bucket, and marks all its existing attributes as not yet stored.
     Recognize,
     /// Takes over entries of an attribute object, by path, and merges them with unstored changes.
     Load(Vec<(String, Option<StoredEntry>)>),
-    /// Makes the entry of a path unstored again, because its attribute object has vanished.
+    /// Marks the entry of a path to be stored again, because its attribute object has vanished.
     Keep(String),
     /// Records that the attribute object of a directory has all changes up to this number.
     Stored(String, u64),
-    /// Forgets the removals up to this number, from a directory that has no attribute object.
+    /// Drops the unstored removals up to this change number. Their directory has no attribute object, so there is
+    /// nothing to remove them from.
     ForgetRemovals(String, u64),
     /// Drops the entries of a directory from the log, unless [`State::may_evict`] says no.
     Evict(String),
@@ -57,20 +59,21 @@ pub enum BucketChange {
 /// another cluster's change.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Changed {
-    /// Only its stamp. That is close to the time of the object, so it can wait.
+    /// Only the stamp has changed. It is close to the object's own time, so storing it can wait.
     Stamp,
     /// Times that a user has set, extended attributes, or the version of a link.
     Details,
-    /// Its owner, group, mode or ACLs.
+    /// The owner, group, mode or ACLs have changed.
     Rights,
-    /// Its rights, which keep some user from reading. They must be stored before the content that they protect.
+    /// The permissions have changed and now keep some user from reading. They must be stored before the content that
+    /// they protect.
     Privacy,
 }
 
 /// The changes of one directory that its attribute object lacks.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unstored {
-    /// By name: the number of the last change, and the most important one.
+    /// For each name, the sequence number of its last change and the most important kind of change.
     names: BTreeMap<String, (u64, Changed)>,
     /// The number of the last change.
     pub last: u64,
@@ -135,7 +138,7 @@ impl StoredEntry {
 }
 
 impl Unstored {
-    /// The number of the last change of a name, if that has become private.
+    /// Returns the sequence number of the last change of `name`, if an unstored change has made it private.
     pub fn last_of_private(&self, name: &str) -> Option<u64> {
         self.names.get(name).filter(|(_, changed)| *changed == Changed::Privacy).map(|(number, _)| *number)
     }
@@ -145,12 +148,12 @@ impl Unstored {
         Some(self.names.get(name)?.1)
     }
 
-    /// An estimate of its size in a snapshot.
+    /// Estimates the size of these changes in a snapshot.
     pub(crate) fn bytes(&self) -> usize {
         self.names.keys().map(|name| name.len() + size_of::<(String, u64, u64)>()).sum()
     }
 
-    /// Itself in pieces of at most `names_max` names.
+    /// Splits the changes into pieces of at most `names_max` names.
     pub(super) fn pieces(&self, names_max: usize) -> impl Iterator<Item = Self> {
         let mut names = self.names.iter().map(|(name, change)| (name.clone(), *change)).peekable();
         core::iter::from_fn(move || {
@@ -197,7 +200,7 @@ impl Bucket {
 }
 
 impl State {
-    /// Whether a mount is known to be of a bucket.
+    /// Whether a mount's store is known to be a bucket.
     pub fn is_bucket(&self, mount: MountId) -> bool {
         self.entries.buckets.contains_key(&mount)
     }
@@ -230,7 +233,8 @@ impl State {
         children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::of(entry)?))).collect()
     }
 
-    /// The same with the private entries that renames are bringing there, in the place of all that are not private.
+    /// Like `stored_entries`, but adds the private entries that running renames are moving into the directory. They
+    /// replace entries of the same name that are not private.
     pub fn entries_to_store(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let mut entries = self.stored_entries(mount, directory);
         for intent in self.intents().filter(|intent| intent.mount == mount && !intent.store_path_to.is_empty()) {
@@ -254,7 +258,7 @@ impl State {
         entries
     }
 
-    /// The directories to which a rename brings private entries.
+    /// Returns the directories into which a rename moves private entries.
     pub fn directories_of_private_arrivals(&self, rename: &Intent) -> Vec<String> {
         let moved = self.entries.tree(rename.mount, &rename.store_path);
         let private = moved.filter(|(_, entry)| StoredEntry::of(entry).is_some_and(|entry| entry.is_private()));
@@ -262,15 +266,15 @@ impl State {
         Vec::from_iter(targets.map(|path| split(&path).0.to_owned()).collect::<BTreeSet<_>>())
     }
 
-    /// The paths with attributes or a stamp that follow a path.
+    /// The paths with attributes or a stamp that sort after `store_path`.
     pub fn described_after(&self, mount: MountId, store_path: &str) -> impl Iterator<Item = &str> {
         let later =
             self.entries.by_mount.get(&mount).into_iter().flat_map(move |entries| entries.iter_after(store_path));
         later.filter(|(_, entry)| entry.is_described()).map(|(path, _)| path.as_str())
     }
 
-    /// Whether the log can do without the entries of a directory. Users list pins, quotas, TTLs and conflicts without
-    /// naming their paths, so the permissions above those stay too.
+    /// Whether the entries of a directory may be evicted from the log. A directory above a pin, quota, TTL or conflict
+    /// stays, because its permissions decide who sees these in a listing.
     pub fn may_evict(&self, mount: MountId, directory: &str) -> bool {
         let is_unused = self.path_in(mount, directory).is_some_and(|path| {
             self.namespace.find(&path).is_none()

@@ -25,7 +25,7 @@ pub(crate) struct Entries {
     indexes: Indexes,
 }
 
-/// Finds the entries that have a field, and counts what has a limit.
+/// Secondary indexes that find entries by field, and the counters that limits are checked against.
 #[derive(Default, PartialEq)]
 pub(crate) struct Indexes {
     pub(crate) ids: BTreeMap<StableId, MountPath>,
@@ -34,12 +34,12 @@ pub(crate) struct Indexes {
     pub(crate) conflicts: BTreeMap<MountPath, Box<str>>,
     /// The number of paths with attributes, for the mounts that have any.
     pub(crate) attributed_paths: BTreeMap<MountId, usize>,
-    /// The same for paths with attributes or a stamp.
+    /// The number of paths with attributes or a stamp, for the mounts that have any.
     pub(crate) described_paths: BTreeMap<MountId, usize>,
     pub(crate) usage: EntryUsage,
 }
 
-/// The fields of each account.
+/// How much each account uses of each limited kind of field.
 #[derive(Default, PartialEq)]
 pub(crate) struct EntryUsage {
     pub(crate) attributes: Usage,
@@ -149,7 +149,7 @@ impl Entries {
         self.get(mount, top).map(|entry| (top, entry)).into_iter().chain(below.map(|(path, entry)| (&**path, entry)))
     }
 
-    /// The entries of a directory, without those further down. The root of a mount is among its own.
+    /// Returns the entries of a directory's direct children. For the root of a mount, the root's own entry is included.
     pub(super) fn children(&self, mount: MountId, directory: &str) -> impl Iterator<Item = (&str, &Entry)> {
         let entries = self.by_mount.get(&mount);
         let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
@@ -160,7 +160,7 @@ impl Entries {
                 let (path, entry) = later.as_mut()?.next().filter(|(path, _)| path.starts_with(&prefix))?;
                 match path[prefix.len()..].find('/') {
                     None => return Some((path.as_str(), entry)),
-                    // No name is long enough to follow this one, so the whole subdirectory is skipped.
+                    // Skips the whole subdirectory by seeking past the greatest name that it could contain.
                     Some(end) => {
                         let last_name = char::MAX.to_string().repeat(NAME_BYTES_MAX.div_ceil(char::MAX.len_utf8()));
                         let last_below = [&path[..=prefix.len() + end], &last_name].concat();
@@ -171,7 +171,7 @@ impl Entries {
         }))
     }
 
-    /// Changes the entry of a path, or an empty one.
+    /// Applies `change` to the entry of a path, starting from an empty entry if there is none.
     pub(crate) fn change<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
         let before = self.stored_at(mount, path);
         let result = self.change_in_log(mount, path, change);
@@ -202,7 +202,8 @@ impl Entries {
         });
     }
 
-    /// `None` also if the mount is of no bucket.
+    /// Returns the entry in the form that a bucket stores, or `None` if there is nothing to store or the mount is not a
+    /// bucket.
     pub(super) fn stored_at(&self, mount: MountId, path: &str) -> Option<StoredEntry> {
         StoredEntry::of(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
     }
@@ -229,7 +230,8 @@ impl Entries {
         });
     }
 
-    /// Changes the attributes of a path, or empty ones. The payer takes them over if they are new or grow.
+    /// Applies `change` to the attributes of a path, creating them if needed. If they are new or grow, they are charged
+    /// to the current payer.
     pub(crate) fn change_attributes(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut AttributeEntry)) {
         let payer = self.payer;
         self.change(mount, path, |entry| {

@@ -1,12 +1,14 @@
-//! The terms of writes: a condition, and what takes effect with the content.
+//! The terms of a write: its precondition, and the metadata that takes effect together with its content.
 //!
-//! They come with the create, and further attributes may come with the close. The condition holds until the
+//! The terms come with the create, and further attributes may come with the close. The condition holds until the
 //! publication: the write keeps other clients away, and the under-store checks the same version.
 //!
 //! Invariants:
-//! - New content is never open to more users than its terms allow, although an under-store shows it before the log
-//!   knows. So a new file gets its rights at once, and a replaced one is closed as far as needed by the intent.
-//! - Rights that still wait for their content end with any other change of the path's rights. That is the later one.
+//! - New content is never open to more users than its terms allow, even though the under-store shows it before the log
+//!   records it. So a new file gets its permissions at once, and a file that is replaced is restricted when the intent
+//!   to publish is logged.
+//! - Any other change of a path's permissions cancels the permissions that are pending in a write's terms, because that
+//!   change is the later one.
 
 use super::PropertyEntry;
 use super::attributes::lacks_rights;
@@ -19,7 +21,7 @@ use citius_wire::{
 };
 
 const ALL_RIGHTS: u32 = 0o777;
-/// The [format](crate::LOG_FORMAT) of the log from which on a write can be tentative.
+/// The first log [format](crate::LOG_FORMAT) that supports tentative writes.
 const TENTATIVE_FORMAT: u32 = 3;
 
 impl State {
@@ -37,7 +39,7 @@ impl State {
     /// Compares the version at a path with the condition of a change.
     ///
     /// # Errors
-    /// As [`Expected`] says.
+    /// `NotFound` if the expected file is missing, or `VersionChanged` if it has another version.
     pub fn check_expected(&self, expected: Expected, found: Option<FileKey>) -> Result<(), Failure> {
         match (expected, found) {
             (Expected::File | Expected::Version(_), None) => {
@@ -52,7 +54,7 @@ impl State {
         }
     }
 
-    /// Checks that the file with an id, if there is one, is at a path.
+    /// If `id` is given, checks that the file at `path` has this stable id.
     ///
     /// # Errors
     /// `NotFound`.
@@ -77,16 +79,17 @@ impl State {
         self.objects.terms(key).is_some() && self.file(key).is_some_and(|file| self.replaced_by(file).is_none())
     }
 
-    /// The version at a path whose under-store has this token.
+    /// Returns the current version at a path: the unpersisted file if there is one, or else the stored version with
+    /// `token`.
     pub(crate) fn version_at(&self, mount: MountId, path: &NamespacePath, token: Option<&[u8]>) -> Option<FileKey> {
         let stored = || Some(FileKey::of_version(mount, self.store_path(mount, path), token?));
         self.file_at(path).map(|file| file.key).or_else(stored)
     }
 
-    /// Checks the terms of a write that replaces this version, or nothing.
+    /// Checks the terms of a write. `replaced` is the version at the path, or `None` for a new file.
     ///
     /// # Errors
-    /// As [`WriteTerms`] says.
+    /// Fails if a condition of the [`WriteTerms`] does not hold, or if the log has no room for their metadata.
     pub fn check_terms(
         &self,
         mount: MountId,
@@ -105,7 +108,7 @@ impl State {
         self.check_new_attributes(mount, path, &terms.attributes)
     }
 
-    /// Gives a write terms that were checked.
+    /// Attaches terms to a write. The caller has already checked them.
     pub(crate) fn accept_terms(&mut self, file: WrittenFile, terms: &WriteTerms, now_ms: u64) {
         if let Some((id, _)) = terms.completes {
             let path = self.path_of(file).into_string();
@@ -147,8 +150,8 @@ impl State {
         Ok(())
     }
 
-    /// Prepares a file to be replaced by private content: it gets the owner and the group of that, and keeps only the
-    /// rights that both modes give. They stay if the publication fails.
+    /// Restricts a file that is about to be replaced by private content. The file gets the new owner and group, and
+    /// keeps only the permission bits that both modes have. This is not undone if the publication fails.
     pub(crate) fn narrow_rights(&mut self, file: WrittenFile) {
         let terms = self.objects.terms(file.key).filter(|terms| terms.attributes.has_rights());
         let Some(mut rights) = terms.map(|terms| terms.attributes.clone().take_rights()) else { return };
@@ -162,7 +165,7 @@ impl State {
         self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
     }
 
-    /// Ends the rights in the terms of a path's write, because they have just been set otherwise.
+    /// Drops the pending permissions of the write at `path`, because a later command has set the path's permissions.
     pub(crate) fn overrule_waiting_rights(&mut self, path: &NamespacePath) {
         let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
         if let Some(key) = writer.map(|slot| self.files.get(slot).key)
@@ -173,7 +176,8 @@ impl State {
         }
     }
 
-    /// Returns the attributes that wait for the content. An abort takes the rights back.
+    /// Applies the permissions at once if the write creates a new file; an abort removes them again. Returns the
+    /// remaining attributes, which take effect with the content.
     fn give_rights_to_new_file(&mut self, file: WrittenFile, mut attributes: Attributes) -> Attributes {
         if !attributes.has_rights() {
             return attributes;

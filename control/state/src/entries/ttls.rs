@@ -1,4 +1,4 @@
-//! Times to live. If a path ends in a way that the log does not see, the leader removes its TTL.
+//! Times to live (TTLs). If a path disappears without the log seeing it, the leader removes its TTL.
 //!
 //! An expired TTL stays until its job has ended. The delete checks it again, so that a path that was renamed, made anew or
 //! given more time meanwhile is safe.
@@ -22,28 +22,29 @@ pub const TTLS_MAX: usize = 1 << 16;
 const EXPIRED_TOGETHER_MAX: usize = 256;
 /// The pause before a delete that has failed is tried again.
 const RETRY_PAUSE_MS: u64 = 600_000;
-/// A directory is deleted by one request, which can take long.
+/// The request timeout of an expiry job. It is long because one request deletes a whole directory.
 const REQUEST_TIMEOUT_MS: u64 = 600_000;
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TtlEntry {
     expires_ms: u64,
     action: TtlAction,
-    /// The job that is acting on it.
+    /// The job that is carrying out the expired TTL.
     job: Option<JobId>,
     #[rkyv(with = Added<67>)]
     pub(super) account: Account,
 }
 
 impl TtlEntry {
-    /// The job names the old path of a renamed file, so the TTL is due again.
+    /// Detaches the TTL from its job, so that it is due again. This is needed after a rename, because the job has the
+    /// old path.
     pub(super) fn without_job(self) -> Self {
         Self { job: None, ..self }
     }
 }
 
 impl State {
-    /// The TTLs after that of a path, or all; sorted by mount and path.
+    /// Lists the TTLs in order of mount and path, starting after the path `after` if it is given.
     pub fn ttls(&self, after: Option<&NamespacePath>) -> impl Iterator<Item = TtlInfo> {
         let start = after.and_then(|path| self.ttl_key(path)).map_or(Bound::Unbounded, Bound::Excluded);
         self.all_ttls().range((start, Bound::Unbounded)).filter_map(|(key, entry)| {
@@ -117,7 +118,7 @@ impl State {
         Ok(())
     }
 
-    /// Submits a job for each action that is due. What finds no room stays due.
+    /// Submits a job for each action that is due. TTLs that do not fit into a job stay due.
     pub(crate) fn expire_ttls(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         for action in [TtlAction::Free, TtlAction::Delete] {
             let due = self.due_ttls(now_ms).filter(|(_, entry)| entry.action == action).take(EXPIRED_TOGETHER_MAX);
@@ -134,7 +135,8 @@ impl State {
         }
     }
 
-    /// Ends the TTLs that a job has acted on, and sets those that it asks for.
+    /// Removes or reschedules the TTLs that a finished job has carried out, and sets the TTL that the job's spec asks
+    /// for.
     pub(crate) fn update_ttls_after(&mut self, job: &mut Job, now_ms: u64) {
         let state = job.state();
         if let JobKind::Expire(action) = job.spec.kind {
@@ -147,7 +149,7 @@ impl State {
         }
         let Some(ttl) = job.spec.ttl else { return };
         let payer = account_of(self.submitter(job.id));
-        // After a failure, what is at a target may not be the job's own.
+        // A job that failed sets no deleting TTL, because the files at its targets may not be its own.
         if state == JobState::Succeeded || (ttl.action == TtlAction::Free && job.tally.files > 0) {
             for path in if job.spec.targets.is_empty() { &job.spec.paths } else { &job.spec.targets } {
                 if let Err(failure) = self.paid_by(payer, |state| state.set_ttl(path, Some(ttl), now_ms)) {
@@ -173,7 +175,7 @@ impl State {
         self.all_ttls().iter().filter(move |(_, entry)| entry.job.is_none() && entry.expires_ms <= now_ms)
     }
 
-    /// Returns whether the path had a TTL.
+    /// Sets or removes the TTL of a path. Returns whether the path had one before.
     fn replace_ttl(&mut self, (mount, path): &MountPath, ttl: Option<TtlEntry>) -> bool {
         self.entries.change(*mount, path, |entry| core::mem::replace(&mut entry.ttl, ttl.map(Box::new)).is_some())
     }
@@ -183,7 +185,7 @@ impl State {
         Some((mount.id, store_path.to_owned()))
     }
 
-    /// `None` if the path would be too long.
+    /// Returns the namespace path of a TTL, or `None` if it would be too long.
     fn ttl_path(&self, (mount, path): &MountPath) -> Option<String> {
         self.path_in(*mount, path).map(NamespacePath::into_string)
     }

@@ -1,4 +1,5 @@
-//! Access keys. A signature can be checked only with the secret itself, so the log has it, as it has the keys of under-stores.
+//! Access keys. Checking a signature requires the secret itself, so the log stores the secrets, as it does the
+//! credentials of under-stores.
 
 use super::Objects;
 use crate::State;

@@ -28,17 +28,17 @@ const PROPERTY_BYTES: usize = 64;
 
 #[derive(Clone, Default)]
 pub(super) struct Objects {
-    /// By the key of the file being written.
+    /// The terms of writes in progress, by file key.
     terms: Table<WriteTerms>,
-    /// The files among those whose terms are tentative.
+    /// The files whose terms mark the write as tentative.
     pub(super) tentative: BTreeSet<FileKey>,
-    /// By path and id.
+    /// The multipart uploads, by path and id.
     uploads: Table<Upload>,
-    /// By the id of their upload, which is open, and their number.
+    /// The parts of open uploads, by upload id and part number.
     parts: Table<Part>,
-    /// By name.
+    /// The access keys, by name.
     keys: BTreeMap<String, AccessKey>,
-    /// By the ids of the uploads of users, until they are forgotten.
+    /// The cost of each user's upload, by upload id. It is charged until the upload is forgotten.
     pub(super) charges: BTreeMap<[u8; 16], Charge>,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Objects {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Charge {
     pub(super) account: Account,
-    /// Its memory, with that of its parts.
+    /// The memory that the upload and its parts take.
     pub(super) bytes: u64,
     pub(super) is_open: bool,
 }
@@ -54,7 +54,7 @@ pub(super) struct Charge {
 /// An entry of a table, in a snapshot.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) enum ObjectRecord {
-    /// Only in version 7.
+    /// This record occurs only in snapshots of version 7.
     Properties(String, PropertyEntry),
     Terms(String, WriteTerms),
     Upload(String, Upload),
@@ -70,7 +70,7 @@ struct Table<V> {
 }
 
 pub(super) trait Weighed: Clone {
-    /// The memory of its texts.
+    /// The memory that the value's strings take.
     fn bytes(&self) -> usize;
 }
 

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 /// How long an upload is remembered after its end.
 const ENDED_MS_MAX: u64 = 15 * 60_000;
 const CHECKSUM_BYTES_MAX: usize = 64;
-/// With more sources than this, or with one of more bytes, only its owner can read the file of an upload.
+/// Limits for the number and the size of the copy sources that an upload records. Beyond either limit, only the
+/// upload's owner can read the resulting file.
 const SOURCES_MAX: usize = 4;
 const SOURCE_BYTES_MAX: usize = 5 << 10;
 
@@ -30,7 +31,7 @@ impl Weighed for Part {
     }
 }
 
-/// No path has a NUL, so this sorts by path first.
+/// Builds the table key of an upload. Paths contain no NUL, so keys sort by path and then by id.
 fn key_of(name: &UploadName) -> String {
     format!("{}\0{}", name.path, name.id)
 }
@@ -87,7 +88,8 @@ impl State {
         parts.map(|(_, part)| part.clone()).collect()
     }
 
-    /// The first open uploads after a name whose paths begin with `prefix`: those of `owner`, or all.
+    /// Lists a page of the open uploads whose paths begin with `prefix`, starting after `after`. If `owner` is given,
+    /// only that user's uploads are listed.
     pub fn open_uploads(&self, prefix: &str, after: &UploadName, owner: Option<&str>) -> Vec<Upload> {
         let is_shown =
             |it: &&Upload| it.phase == UploadPhase::Open && (owner.is_none() || self.upload_owner(&it.name) == owner);
@@ -153,7 +155,7 @@ impl State {
         Ok(())
     }
 
-    /// The value of [`Objects::charges`], which a snapshot does not store.
+    /// Recomputes [`Objects::charges`], which a snapshot does not store.
     pub(crate) fn charges_of_uploads(&self) -> BTreeMap<[u8; 16], Charge> {
         self.objects.uploads.entries.iter().filter_map(|(_, upload)| self.charge_of(&upload.name)).collect()
     }

@@ -1,4 +1,5 @@
-//! Chooses the least recently used files: for the size of a mount, for a full worker, or for the master's own memory.
+//! Evicts the least recently used scratch files when a mount exceeds its size, a worker is full, or the master's tables
+//! fill up.
 
 use super::ScratchState;
 use super::recency::{UseNumber, counted_bytes};
@@ -8,14 +9,15 @@ use citius_wire::{Failure, FileKey, MountId, Ring, SharedLimit, Status, WorkerId
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The files of all scratch directories.
+/// Limit for the files of all scratch directories together.
 const SCRATCH_FILES_MAX: usize = if cfg!(test) { 16 } else { 10_000_000 };
-/// Files are evicted when one of these tables is this full, in percent. No user's share ends below that.
+/// Files are evicted when one of these tables is fuller than `CROWDED_PERCENT`, which happens before any user's share
+/// is exhausted.
 const TABLES: [SharedLimit; 3] = [SharedLimit::Attributes, SharedLimit::XattrBytes, SharedLimit::MetadataBytes];
 const CROWDED_PERCENT: u64 = 40;
 
 impl ScratchState {
-    /// Evicts the least recently used files with blocks on a worker, until these blocks have this many bytes.
+    /// Evicts the least recently used files with blocks on a worker, until `bytes` bytes are freed there.
     pub fn evict_from(&mut self, worker: WorkerId, bytes: u64, now_ms: u64) -> Vec<Effect> {
         let bytes_there = |file: WrittenFile| {
             let ring = self.state.ring_at(file.epoch);
@@ -26,7 +28,7 @@ impl ScratchState {
         self.evict(victims)
     }
 
-    /// The files that must go when this one is closed with this length.
+    /// Chooses the files to evict so that `file` fits into its mount when it is closed with `length` bytes.
     pub(super) fn victims_for(&self, file: WrittenFile, length: u64, now_ms: u64) -> Result<Vec<FileKey>, Failure> {
         let usage = self.usage(file.mount).unwrap_or_default();
         let refuse = |status, reason: &str| {
@@ -58,7 +60,7 @@ impl ScratchState {
         }))
     }
 
-    /// While a table of the master is crowded, two files go for each new one.
+    /// Chooses two files to evict for each new file while a table of the master is too full.
     pub(super) fn victims_for_tables(&self, now_ms: u64) -> Vec<FileKey> {
         let mut tables = TABLES.into_iter().filter_map(|limit| self.state.usage(limit));
         let is_crowded = self.state.files.len() > SCRATCH_FILES_MAX
@@ -102,7 +104,7 @@ impl ScratchState {
     }
 }
 
-/// The members of a file's ring that have blocks of it. Only these need to hear of its end.
+/// The members of a file's ring that have blocks of it. Only these workers must be told when the file is removed.
 pub(super) fn owners_of(file: WrittenFile, ring: Arc<Ring>) -> Arc<Ring> {
     if file.block_count(file.length).is_none_or(|blocks| blocks as usize >= ring.members.len()) {
         return ring;
@@ -118,7 +120,8 @@ fn blocks_of(file: WrittenFile, ring: &Ring) -> impl Iterator<Item = (usize, u32
     })
 }
 
-/// The first candidates whose measures add up to `amount`, or else all. Those that measure 0 are left out.
+/// Takes candidates in order until their measures add up to `amount` or none is left. Candidates that measure 0 are
+/// skipped.
 fn first_with(
     mut amount: u64,
     mut candidates: impl Iterator<Item = (UseNumber, WrittenFile)>,

@@ -1,8 +1,9 @@
-//! The scratch state follows the logged one: its keys, users and workers, and the scratch mounts with the attributes of
-//! their roots.
+//! Copies changes from the logged state into the scratch state: keys, users, workers, and the scratch mounts with the
+//! attributes of their roots.
 //!
-//! In the other direction, the upper directories of a mount are saved in its catalog. Programs make their directory
-//! once, when they start, so a new leader must still have it, and with the same rights.
+//! In the other direction, the top levels of a scratch mount's directories are saved in its catalog in the log.
+//! Programs create their directory only once, at their start, so a new leader must still have it with the same
+//! permissions.
 
 use super::ScratchState;
 use super::recency::UseNumber;
@@ -13,7 +14,8 @@ use citius_wire::{Attributes, MountId, SCRATCH_URI};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 
-/// The files that one call of [`ScratchState::follow`] removes or looks at. The log waits meanwhile.
+/// Limit for the files that one call of [`ScratchState::follow`] removes or examines, because the log is blocked during
+/// the call.
 const STEP_FILES: usize = if cfg!(test) { 2 } else { 10_000 };
 
 /// The versions of the logged state that were taken over last.
@@ -22,11 +24,12 @@ pub(super) struct Followed {
     commands: Option<u64>,
     view: Option<u64>,
     users: Option<u64>,
-    /// The place at which the search for lost files goes on, while there is one.
+    /// Where the search for lost files resumes, or `None` if no search is running.
     search_from: Option<(MountId, UseNumber)>,
 }
 
-/// The value of a directory in the catalog. Its key is its path in the mount, with a slash at the end.
+/// The permissions of a directory as they are saved in the catalog. The key is the directory's path in the mount, with
+/// a trailing slash.
 #[derive(Archive, Serialize, Deserialize, Default)]
 struct SavedRights {
     owner: Option<String>,
@@ -63,8 +66,8 @@ impl ScratchState {
         self.followed.commands != Some(logged.applied_commands) || self.followed.search_from.is_some()
     }
 
-    /// Takes over the changes of the logged state. The files of removed mounts and of lost workers go, in as many
-    /// calls as that takes.
+    /// Applies the changes of the logged state. The files of removed mounts and lost workers are evicted, which may
+    /// take several calls.
     pub fn follow(&mut self, logged: &State, now_ms: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.state.applied_commands += 1;
@@ -92,9 +95,11 @@ impl ScratchState {
         effects
     }
 
-    /// The change that makes these the saved directories of a mount, with their present rights; `None` if they are.
+    /// Returns the catalog change that saves exactly `directories` with their current permissions, or `None` if there
+    /// is nothing to save now.
     pub fn save_directories(&self, logged: &State, mount: MountId, directories: &[String]) -> Option<CatalogChange> {
-        // A directory that is being made or renamed does not have its rights yet.
+        // Saving waits while one of the directories is being created or renamed, because it does not have its
+        // permissions yet.
         let is_changing = |intent: &Intent| {
             intent.mount == mount
                 && [&intent.store_path, &intent.store_path_to].iter().any(|path| directories.contains(path))
@@ -113,7 +118,7 @@ impl ScratchState {
         let saved = |key: &str| catalog?.get(key);
         let mut removed = catalog.map(|catalog| catalog.keys("")).unwrap_or_default();
         removed.retain(|key| saved(key).as_deref() != wanted.get(key).map(Vec::as_slice));
-        // A key is removed with all below it.
+        // Keys are removed by prefix, so a key below a removed directory need not be listed.
         removed.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
         let is_missing = |key: &str| saved(key).is_none() || removed.iter().any(|top| key.starts_with(top));
         let added: Vec<_> = wanted.into_iter().filter(|(key, _)| is_missing(key)).collect();
@@ -141,7 +146,8 @@ impl ScratchState {
         self.evict(lost)
     }
 
-    /// Returns false if a mount has more files, or a change in progress.
+    /// Removes the mounts that the logged state no longer has. Returns false if one of them still has files or a change
+    /// in progress.
     fn remove_ended_mounts(&mut self, logged: &State, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         let ended: Vec<_> = self.state.mounts().filter(|mount| logged.mount(mount.id).is_none()).cloned().collect();
         for mount in ended {
@@ -161,7 +167,8 @@ impl ScratchState {
         true
     }
 
-    /// Every state needs a root. Here it is empty and open to all: the logged state checks the way to each mount.
+    /// Adds the new scratch mounts, and the root that every state needs. This root is empty and open to all, because
+    /// the logged state checks the directories above each mount.
     fn add_mounts(&mut self, logged: &State) {
         self.state.mounts.next = logged.mounts.next;
         for mount in logged.mounts().filter(|mount| mount.is_scratch() || mount.path.is_root()) {

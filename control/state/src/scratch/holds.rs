@@ -1,12 +1,13 @@
-//! The files that clients have open. Each open has a hold of its own, so a repeated release ends no other.
+//! Holds, which keep open files from being evicted. Each open has its own hold, so a repeated release cannot end the
+//! hold of another open.
 
 use citius_wire::{ClientId, FileKey, HOLD_TIMEOUT, HoldId, NEW_HOLD_TIMEOUT, Usage};
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
-/// The holds of all clients.
+/// Limit for the holds of all clients together.
 pub(super) const HOLDS_MAX: u64 = 1 << 20;
-/// Most files are closed within this time.
+/// A hold that is younger than this is expected to end soon, because most files are closed within this time.
 const SHORT_OPEN_MS: u64 = 2_000;
 
 struct Hold {

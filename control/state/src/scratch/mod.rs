@@ -29,7 +29,7 @@ use recency::Recency;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The logged state counts its stable ids from 1, and never gets this far.
+/// The lowest stable id of a scratch file. The logged state counts its ids from 1 and never gets this far.
 const FIRST_STABLE_ID: u64 = 1 << 62;
 
 /// The state of all scratch directories. Its methods return the effects that the leader must carry out.
@@ -56,17 +56,17 @@ impl ScratchState {
         }
     }
 
-    /// The names and files.
+    /// The inner state, which has the names and files of the scratch directories.
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// The use of a mount, if it is a scratch directory.
+    /// The space usage of a mount, if it is a scratch directory.
     pub fn usage(&self, mount: MountId) -> Option<ScratchUsage> {
         self.recency.usage(mount)
     }
 
-    /// The same with the size of a logged mount, which this state may not have followed yet.
+    /// Like `usage`, but takes the size from the logged `mount`, which may be newer than this state.
     pub fn report(&self, mount: &Mount) -> Option<ScratchUsage> {
         Some(ScratchUsage { size_bytes: mount.scratch_bytes()?, ..self.usage(mount.id).unwrap_or_default() })
     }
@@ -79,7 +79,7 @@ impl ScratchState {
     /// As [`State::apply`]. The close of a file evicts others if it needs their room.
     ///
     /// # Errors
-    /// Also `NoSpace` for a file that cannot fit, and `Busy` if it may fit in a moment.
+    /// The errors of `State::apply`, `NoSpace` for a file that cannot fit, and `Busy` for one that may fit in a moment.
     pub fn apply(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
         let closed = match command.change {
             Change::Complete { file, length, .. } => self.state.file(file).map(|file| (file, length)),
@@ -113,7 +113,8 @@ impl ScratchState {
         Ok(self.holds.insert(client, file, now_ms))
     }
 
-    /// Applies the news about a hold. It is ignored if the hold has ended, or belongs to another client.
+    /// Applies a client's report that a hold was renewed, released or lost. The report is ignored if the hold has ended
+    /// or belongs to another client.
     pub fn update_hold(&mut self, client: ClientId, update: HoldUpdate, now_ms: u64) -> Vec<Effect> {
         let (HoldUpdate::Renewed(id) | HoldUpdate::Released(id) | HoldUpdate::Lost(id)) = update;
         let Some(file) = self.holds.file_of(client, id) else { return Vec::new() };
@@ -160,7 +161,8 @@ impl ScratchState {
         self.unlinked.remove(&file).map(|ring| Effect::Forget { file, ring })
     }
 
-    /// Follows the files that the state has removed. Returns only the effects that drop blocks which nobody reads.
+    /// Updates the LRU order for the files that `effects` remove. Returns only the effects that drop blocks, and
+    /// postpones those for files that are still open.
     fn settle(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         let mut drops = Vec::new();
         for effect in effects {

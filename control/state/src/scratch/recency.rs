@@ -1,4 +1,4 @@
-//! The order in which the complete files of scratch directories were used, and the sums of each mount.
+//! The order in which the complete files of scratch directories were used, and the space usage of each mount.
 
 use crate::WrittenFile;
 use citius_wire::units::SECTOR_BYTES;
@@ -6,14 +6,15 @@ use citius_wire::{FileKey, MountId, ScratchUsage};
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
-/// Numbers the uses of all files, so that those of two mounts can be compared.
+/// A sequence number for file accesses. All mounts share one sequence, so their files can be compared by age.
 pub(super) type UseNumber = u64;
 
 #[derive(Default)]
 pub(super) struct Recency {
     usages: BTreeMap<MountId, ScratchUsage>,
     order: BTreeMap<(MountId, UseNumber), FileKey>,
-    /// Each file as it was completed, because the state has forgotten it by the time that it is removed here.
+    /// A copy of each file's record, with its last use. The copy is needed because the state removes a file before this
+    /// table does.
     files: HashMap<FileKey, (WrittenFile, UseNumber)>,
     last_use: UseNumber,
 }

@@ -17,7 +17,7 @@ fn gone(worker: u64) -> Change {
     Change::WorkerGone { worker: WorkerId(worker), incarnation: Incarnation(1) }
 }
 
-/// Workers from 1 on, and a file of one block.
+/// Creates a cluster with workers numbered from 1, and a file of one block.
 fn cluster(workers: u64, write_type: WriteType) -> Fixture {
     let mut fixture = Fixture::new();
     (2..=workers).for_each(|worker| drop(fixture.done(register(worker, 1))));

@@ -14,7 +14,7 @@ fn with_bucket() -> Fixture {
     fixture
 }
 
-/// The deferred form of an intent, whose first path has the object `source`.
+/// Converts an intent to a deferred change. `source` is the version token of the object at its first path.
 fn deferred(intent: Change, source: Option<&[u8]>) -> Change {
     let Change::IntentBegin { mount, action, .. } = intent else { panic!("{intent:?}") };
     let versions = PriorVersions { source: source.map(<[u8]>::to_vec), target: None };
@@ -98,7 +98,7 @@ fn a_removed_version_stays_hidden_until_it_is_deleted_or_replaced() {
     assert_eq!(fixture.lacks(), [("/data/file".to_owned(), Lack::RemovalOfFile(TOKEN.to_vec()))]);
     assert_eq!(fixture.state.persist_condition(key(1)), &PersistCondition::Absent);
 
-    // A writer outlasts the catch-up, and its close waits for the outcome.
+    // A write stays open during the catch-up, but its close is refused until the catch-up has ended.
     fixture.done(Change::Create(create(key(2), "/data/file", WriteType::AsyncThrough)));
     let id = fixture.begin_catch_up("/data/file").unwrap();
     let complete = Change::Complete { file: key(2), length: 5, attributes: None };

@@ -1,4 +1,5 @@
-//! A name that was created with `O_EXCL` was free for other hosts whenever a fault had ended its write.
+//! Tests of reserved names. A name that was created with `O_EXCL` once became free for other hosts when a fault ended
+//! its write.
 
 use super::*;
 
@@ -9,7 +10,7 @@ fn reserve(file: FileKey, holder: ClientId) -> Change {
     Change::CreateReserved { create: Box::new(create(file, "/lock", WriteType::CacheThrough)), holder }
 }
 
-/// Alice has reserved the name, and `fault` has ended her write.
+/// Returns a state in which Alice has reserved the name, and `fault` has ended her write.
 fn after(fault: Change) -> Fixture {
     let mut fixture = Fixture::new();
     fixture.done(reserve(key(1), HOLDER));

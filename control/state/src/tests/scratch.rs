@@ -29,7 +29,8 @@ impl Scratch {
         scratch
     }
 
-    /// This and the next methods return the files whose blocks are dropped.
+    /// Logs a change and lets the scratch state follow. Like the next methods, it returns the files whose blocks are
+    /// dropped.
     fn log(&mut self, change: Change) -> Vec<u8> {
         self.log.done(change);
         let mut effects = Vec::new();

@@ -89,7 +89,8 @@ fn a_rename_changes_the_objects_and_the_times_of_both_directories() {
     assert_eq!(["a", "b"].map(|name| fixture.state.stamp(DATA, name).unwrap().modified_ms), [fixture.now_ms; 2]);
 }
 
-/// Any write of the target's directory may be the last one before the copy appears there.
+/// Every write of the target's attribute object must include the private entries, because it may be the last one before
+/// the copy appears.
 #[test]
 fn the_target_of_a_rename_is_private_in_the_bucket_for_as_long_as_the_rename_lasts() {
     let mut fixture = with_bucket();

@@ -65,7 +65,8 @@ fn a_crowded_log_keeps_of_a_folders_files_only_the_modes_that_may_keep_somebody_
     assert!(is_kept(fixture, "with users", 0o755, SetOccasion::Publication));
 }
 
-/// Otherwise a writer could undo what an administrator has done meanwhile.
+/// A chmod wins over the mode of a write in progress. Otherwise a writer could undo what an administrator has done
+/// meanwhile.
 #[test]
 fn a_chmod_during_a_write_overrules_its_rights() {
     let fixture = &mut Fixture::new();

@@ -67,7 +67,8 @@ fn with_two_users(format: u32) -> (Fixture, [ClientId; 2]) {
     (fixture, clients)
 }
 
-/// Until all masters know shares, nobody is refused: an older one would go on, and get another state.
+/// Shares are enforced only once all masters support them. An older master would accept the command and end up with a
+/// different state.
 #[test]
 fn intents_are_shared() {
     for (format, refusal) in [(crate::SHARES_FORMAT, Some(Status::Busy)), (crate::SHARES_FORMAT - 1, None)] {

@@ -1,4 +1,4 @@
-//! The trees that mounts change by themselves.
+//! Tests of write leases, which let a mount change a tree without asking the master first.
 
 use super::*;
 use crate::WriteLease;

@@ -33,16 +33,16 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The leases of one leader, and the requests that wait for them.
 pub(crate) struct Leases {
-    /// Locked before the state and before `held_polls`.
+    /// Lock order: this table is locked before the state and before `held_polls`.
     table: Mutex<LeaseTable>,
     /// Dropping a sender wakes the poll of its client.
     held_polls: Mutex<BTreeMap<ClientId, oneshot::Sender<()>>>,
     polled: Notify,
-    /// When the sessions of earlier leaders have lapsed.
+    /// The time by which all lease sessions of earlier leaders have expired.
     inherited_until: Instant,
 }
 
-/// Keeps leases away from paths that are being changed.
+/// While this guard exists, no leases are granted on the paths that are being changed.
 #[must_use]
 pub(crate) struct ChangeGuard<'a> {
     leases: &'a Leases,
@@ -157,7 +157,7 @@ impl Leader {
             let age_ms = age_ms(cache, resolution.mount.id, resolution.store_path, interval, now_ms);
             let fresh_ms = interval.as_ms().saturating_sub(age_ms);
             let valid_ms = fresh_ms.min(LEASE_MS_MAX).min(self.config.capability_ms / 2);
-            // The clock of the client may be slower.
+            // The master keeps the lease a quarter longer than the client does, in case the client's clock is slower.
             let now = Instant::now();
             let term = Duration::from_millis(valid_ms) * 5 / 4;
             let session = table.grant(client, directory.as_str(), now..now + term, || {
@@ -173,7 +173,7 @@ impl Leader {
         self.leases.recall(paths).await
     }
 
-    /// Recalls the leases around a path that changes, or has changed, without the log.
+    /// Recalls the leases around a path whose change does not go through the log.
     pub(crate) async fn recall_for_path(&self, path: &NamespacePath) -> ChangeGuard<'_> {
         let path = self.state(|state| may_be_cached(state, path)).then(|| path.clone());
         self.leases.recall(path.into_iter().collect()).await
@@ -197,7 +197,8 @@ fn has_leases(mount: &Mount) -> bool {
     mount.sync_interval_ms != 0
 }
 
-/// A mount point is also an entry of the mount above it.
+/// Whether clients may have cached a path. A mount point always counts, because it is also an entry of the mount above
+/// it.
 fn may_be_cached(state: &State, path: &NamespacePath) -> bool {
     state.mount_of(path).is_some_and(|mount| has_leases(mount) || mount.path == *path)
 }
@@ -209,7 +210,8 @@ pub(crate) fn is_unsettled(state: &State, directory: &NamespacePath) -> bool {
     paths.any(|path| (path.is_under(directory) || directory.is_under(&path)) && may_be_cached(state, &path))
 }
 
-/// The path, if its rights decide on something that clients may have cached. That includes the mounts below it.
+/// Returns `path` if a change of its permissions affects anything that clients may have cached, including mounts below
+/// it.
 fn with_rights_at(state: &State, path: &str) -> Vec<NamespacePath> {
     let is_above_leases =
         |path: &NamespacePath| state.mounts().any(|mount| has_leases(mount) && mount.path.is_under(path));
@@ -228,7 +230,7 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::Access(change) => match &**change {
             AccessChange::SetPermissions(path, ..) => return with_rights_at(state, path),
             AccessChange::SetUser(_) | AccessChange::RemoveUser(_) => return with_rights_at(state, "/"),
-            // The session of a revoked token lapses, because its polls are refused.
+            // A revoked token needs no recall: its polls are refused, so its session expires.
             _ => Vec::new(),
         },
         Change::Object(change) if let ObjectChange::SetProperties { path, version: Some(_), .. } = &**change => {
@@ -248,11 +250,13 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
             of_file(*file)
         }
-        // The directories that a pending file has implied get their times from the under-store.
+        // Once a pending file is persisted, its parent directories show their times from the under-store, so they
+        // change.
         Change::PublishDone { file, .. } => state.backlog().attempt(*file).map_or_else(Vec::new, |it| of_file(it.0)),
         Change::Condition(change) if let ConditionChange::RecordConflict { file, .. } = **change => of_file(file),
-        // These end a change during which there were no leases, concern only unpersisted files, or change no entry.
-        // What another cluster has changed in a bucket is seen within the sync interval, like any foreign change.
+        // These commands need no recall: they end a change that has kept leases away, concern only unpersisted files,
+        // or change no entry. Another cluster's changes to a bucket are seen within the sync interval, like those of
+        // any other program.
         Change::IntentDone { .. }
         | Change::Exchange(_)
         | Change::PublishFailed { .. }

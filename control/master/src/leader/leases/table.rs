@@ -3,8 +3,8 @@
 //! A change of a path *touches* the directories at, above and below it: it may create or imply those above, and moves or removes
 //! those below. Invariants:
 //! - No directory has a holder while a change touches it.
-//! - A change waits for each earlier holder until that has acknowledged the recall, or its session has lapsed. A later renewal does
-//!   not prolong the wait, because its reply carries the recall.
+//! - A change waits for each earlier holder until the holder has acknowledged the recall, or its session has lapsed. A
+//!   later renewal does not prolong the wait, because its reply carries the recall.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -17,9 +17,9 @@ use crate::path_locks::ancestors;
 
 /// A directory gets no lease until it has been unchanged for this long, so that a busy writer waits for readers only once.
 const QUIET_INTERVAL: Duration = Duration::from_secs(2);
-/// Leases of all clients. Further ones are refused; so are further directories and sessions at the same number.
+/// Limit for the leases of all clients together. The numbers of directories and of sessions have the same limit.
 pub(super) const LEASES_MAX: usize = 1 << 20;
-/// Unacknowledged recalls that a session remembers. Beyond them its client drops its whole cache.
+/// Limit for the unacknowledged recalls that a session remembers. If there are more, the client drops its whole cache.
 const RECALLS_QUEUED_MAX: usize = 64;
 
 const _: () = assert!(QUIET_INTERVAL.as_millis() > SESSION_TIMEOUT.as_millis(), "quiet directories await no recall");
@@ -38,7 +38,7 @@ pub(crate) struct LeaseTable {
 struct Session {
     id: SessionId,
     live_until: Instant,
-    /// The end of its last lease.
+    /// When the session's last lease expires.
     leased_until: Instant,
     recall_count: u64,
     acknowledged: u64,
@@ -48,9 +48,9 @@ struct Session {
 
 #[derive(Default)]
 struct Directory {
-    /// With the ends of their leases.
+    /// The clients that hold a lease on the directory, with the time at which each lease expires.
     holders: BTreeMap<ClientId, Instant>,
-    /// The recalls of its last holders. A second change must wait for them as the first does.
+    /// The recalls that were sent to the previous holders. A second change must wait for them just as the first does.
     recalls: Vec<PendingRecall>,
     changed_at: Option<Instant>,
 }
@@ -59,7 +59,7 @@ struct Directory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingRecall {
     pub(super) client: ClientId,
-    /// From then on the client cannot use the lease, whether it has answered or not.
+    /// After this time the client cannot use the lease, whether it has answered or not.
     pub(super) deadline: Instant,
     number: u64,
 }
@@ -71,7 +71,7 @@ impl Directory {
 }
 
 impl LeaseTable {
-    /// An empty table, whose sessions are numbered from `seed` on. Those of two leaders must differ.
+    /// An empty table, whose sessions are numbered from `seed` on. Each leader needs a different seed.
     pub(super) fn new(seed: u64) -> Self {
         Self { last_session: seed, ..Self::default() }
     }
@@ -93,8 +93,8 @@ impl LeaseTable {
         below.any(|path| self.directories[path].holders.iter().any(is_other))
     }
 
-    /// Grants a lease for a period that begins now. `is_unsettled` tells whether a change that has ended here still goes on in the
-    /// under-store; it is asked only for the first holder.
+    /// Grants a lease for a period that begins now. `is_unsettled` tells whether a change that this table has released
+    /// is still running in the under-store; it is asked only for the first holder.
     pub(super) fn grant(
         &mut self,
         client: ClientId,
@@ -202,11 +202,11 @@ fn is_acknowledged(sessions: &BTreeMap<ClientId, Session>, recall: &PendingRecal
     sessions.get(&recall.client).is_none_or(|session| session.acknowledged >= recall.number)
 }
 
-/// The keys at, above and below a path. `/` may come twice.
+/// Returns the keys at, above and below a path. `/` may be returned twice.
 fn touched<'a, V>(by_path: &'a BTreeMap<String, V>, path: &'a str) -> impl Iterator<Item = &'a String> {
     let above = std::iter::once(path).chain(ancestors(path)).filter_map(|path| by_path.get_key_value(path));
     let stem = path.trim_end_matches('/');
-    // `0` is the character after the slash.
+    // `0` is the character after `/`, so the range covers exactly the paths below.
     above.chain(by_path.range(format!("{stem}/")..format!("{stem}0"))).map(|(path, _)| path)
 }
 
