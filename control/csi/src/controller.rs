@@ -18,7 +18,7 @@ const DELETE: &str = "delete";
 pub(crate) async fn create(cluster: &Cluster, request: CreateVolume) -> Result<Created, Status> {
     require("name", &request.name)?;
     require("capabilities", &request.capabilities)?;
-    request.capabilities.iter().try_for_each(|it| Options::words(it).map(drop))?;
+    request.capabilities.iter().try_for_each(|capability| Options::words(capability).map(drop))?;
     if request.source.is_some() {
         return Err(invalid("Citius has no snapshots or clones of volumes: remove dataSource, and use `citius cp -r`"));
     }
@@ -80,7 +80,7 @@ pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Resu
     let path = attributes.get("path").map(String::as_str).or(id.split_once(':').map(|(_, path)| path));
     let path = path.ok_or_else(|| Status::not_found(format!("there is no volume {id}")))?;
     cluster.client().await?.stat(path).await.map_err(to_status)?;
-    Ok(match capabilities.iter().find_map(|it| Options::words(it).err()) {
+    Ok(match capabilities.iter().find_map(|capability| Options::words(capability).err()) {
         Some(refusal) => Validated { confirmed: None, message: refusal.message().to_owned() },
         None => Validated { confirmed: Some(Confirmed { capabilities }), message: String::new() },
     })
@@ -93,7 +93,11 @@ async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
             Err(error) if error.status() == citius_client::Status::NotFound => continue,
             info => info.map_err(to_status)?,
         };
-        if info.attributes.and_then(|it| it.mode).is_none_or(|mode| mode & (OTHERS_WRITE | STICKY) == OTHERS_WRITE) {
+        if info
+            .attributes
+            .and_then(|attributes| attributes.mode)
+            .is_none_or(|mode| mode & (OTHERS_WRITE | STICKY) == OTHERS_WRITE)
+        {
             let advice = format!("run `citius chmod 1777 {parent}`, or give it a stricter mode");
             return Err(Status::failed_precondition(format!(
                 "every user could replace a volume below {parent}: {advice}"
@@ -112,5 +116,5 @@ async fn set_quota(client: &AsyncClient, path: &str, quota_bytes: Option<u64>) -
         .batch(vec![Operation::SetQuota { path: path.to_owned(), quota_bytes }])
         .await
         .into_iter()
-        .try_for_each(|it| it.map(drop))
+        .try_for_each(|result| result.map(drop))
 }

@@ -94,14 +94,18 @@ impl Driver {
                 reply(request, Capabilities { all: vec![Capability { kind: Some(CAN_CREATE_VOLUMES) }] }).await
             }
             ("/csi.v1.Identity/Probe" | "/csi.v1.Node/NodeGetCapabilities", _) => reply(request, ()).await,
-            ("/csi.v1.Controller/CreateVolume", _) => call(request, |it| controller::create(cluster, it)).await,
-            ("/csi.v1.Controller/DeleteVolume", _) => call(request, |it| controller::delete(cluster, it)).await,
+            ("/csi.v1.Controller/CreateVolume", _) => {
+                call(request, |message| controller::create(cluster, message)).await
+            }
+            ("/csi.v1.Controller/DeleteVolume", _) => {
+                call(request, |message| controller::delete(cluster, message)).await
+            }
             ("/csi.v1.Controller/ValidateVolumeCapabilities", _) => {
-                call(request, |it| controller::validate(cluster, it)).await
+                call(request, |message| controller::validate(cluster, message)).await
             }
             ("/csi.v1.Node/NodeGetInfo", Some(node)) => reply(request, node.info()).await,
-            ("/csi.v1.Node/NodePublishVolume", Some(node)) => call(request, |it| node.publish(it)).await,
-            ("/csi.v1.Node/NodeUnpublishVolume", Some(node)) => call(request, |it| node.unpublish(it)).await,
+            ("/csi.v1.Node/NodePublishVolume", Some(node)) => call(request, |message| node.publish(message)).await,
+            ("/csi.v1.Node/NodeUnpublishVolume", Some(node)) => call(request, |message| node.unpublish(message)).await,
             ("/pluginregistration.Registration/GetInfo", Some(_)) => {
                 reply(request, Registration { kind: "CSIPlugin".to_owned(), name, versions: vec!["1.0.0".to_owned()] })
                     .await
@@ -114,7 +118,7 @@ impl Driver {
 
 /// Binds the socket so that only the driver's own account can connect, because any caller can act for any user.
 fn listen(path: &Path) -> io::Result<UnixListener> {
-    if path.symlink_metadata().is_ok_and(|it| it.file_type().is_socket()) {
+    if path.symlink_metadata().is_ok_and(|metadata| metadata.file_type().is_socket()) {
         fs::remove_file(path)?;
     }
     let socket = tokio::net::UnixSocket::new_stream()?;

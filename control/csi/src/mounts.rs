@@ -127,7 +127,7 @@ impl Mounts {
 
     /// Returns the record of the mount at `target`, if it is mounted and its server is running.
     pub(crate) fn served_at(&self, target: &Path) -> Option<Record> {
-        let record = self.by_target.lock().get(target).filter(|it| !it.task.is_finished())?.record.clone();
+        let record = self.by_target.lock().get(target).filter(|mount| !mount.task.is_finished())?.record.clone();
         is_mounted(target).then_some(record)
     }
 
@@ -162,7 +162,8 @@ impl Mounts {
     /// until none has unpublished changes or `patience` runs out. Waiting is worthwhile because the node may be
     /// shutting down, and the next driver would have to send those changes again.
     pub(crate) async fn retire(&self, patience: Duration) {
-        let has_drafts = || self.servers.lock().iter().flatten().filter_map(Weak::upgrade).any(|it| it.has_drafts());
+        let has_drafts =
+            || self.servers.lock().iter().flatten().filter_map(Weak::upgrade).any(|server| server.has_drafts());
         let began = std::time::Instant::now();
         while has_drafts() && began.elapsed() < patience {
             sleep(IDLE_CHECK_INTERVAL).await;
@@ -324,7 +325,10 @@ fn lock_folder(dir: &Path) -> io::Result<fs::File> {
 }
 
 fn numbers_in(dir: &Path, suffix: &str) -> io::Result<Vec<u64>> {
-    Ok(dir.read_dir()?.filter_map(|it| it.ok()?.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect())
+    Ok(dir
+        .read_dir()?
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_suffix(suffix)?.parse().ok())
+        .collect())
 }
 
 /// Returns the ids under which the keeper holds a mount's two descriptors: the FUSE device and the node table.

@@ -120,7 +120,7 @@ impl Node {
         else {
             return Err(Status::permission_denied("only workers get an inline volume: use a PersistentVolumeClaim"));
         };
-        let identify = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino()));
+        let identify = |path: &Path| path.metadata().map(|metadata| (metadata.dev(), metadata.ino()));
         let missing =
             |error| Status::unavailable(format!("{}: {error}; the pod of the keeper creates it", dir.display()));
         if Some(identify(dir).map_err(missing)?) != identify(target).ok() {
@@ -184,7 +184,7 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
 }
 
 async fn has_mode(client: &AsyncClient, path: &str) -> Result<bool, Status> {
-    Ok(client.stat(path).await.map_err(to_status)?.attributes.is_some_and(|it| it.mode.is_some()))
+    Ok(client.stat(path).await.map_err(to_status)?.attributes.is_some_and(|attributes| attributes.mode.is_some()))
 }
 
 /// Checks that a path is a directory that the user may list. Reading its extended attributes needs the same right as a

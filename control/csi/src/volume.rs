@@ -20,7 +20,8 @@ impl Settings {
     /// prefix.
     pub(crate) fn allow(&self, known: &[&str]) -> Result<(), Status> {
         let is_known = |key: &str| {
-            key.contains(".io/") || known.iter().any(|it| key == *it || it.ends_with('.') && key.starts_with(it))
+            key.contains(".io/")
+                || known.iter().any(|name| key == *name || name.ends_with('.') && key.starts_with(name))
         };
         match self.0.keys().find(|key| !is_known(key)) {
             Some(key) => {
@@ -81,7 +82,7 @@ impl Options {
             .as_ref()
             .ok_or_else(|| invalid("Citius has no block volumes: set volumeMode to Filesystem"))?;
         let is_read_only = capability.access_mode.as_ref().is_some_and(|mode| READ_ONLY_MODES.contains(&mode.value));
-        let words = mount.options.iter().flat_map(|it| it.split(',')).chain(is_read_only.then_some("ro"));
+        let words = mount.options.iter().flat_map(|list| list.split(',')).chain(is_read_only.then_some("ro"));
         let words: Vec<_> = words.map(str::to_owned).collect();
         Self::parse(&words).map(|_| words)
     }

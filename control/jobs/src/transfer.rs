@@ -25,7 +25,8 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn run(attempt: &Attempt) -> Result<(), Error> {
     if attempt.job.kind == JobKind::Move && attempt.id.number == 0 {
         let settings = settings_below(&attempt.client, &attempt.job.paths[0])?;
-        let warnings = settings.iter().map(|it| format!("{it} does not move to another mount: set it there again"));
+        let warnings =
+            settings.iter().map(|setting| format!("{setting} does not move to another mount: set it there again"));
         attempt.add(&Tally { warnings: warnings.chain(properties_warning(attempt)?).collect(), ..Tally::default() });
     }
     let files = share::list(attempt, &|dir| create_directory(attempt, dir))?;

@@ -111,7 +111,7 @@ impl Run<'_> {
 
     /// Another user can guess the name of a run's directory, and make it first to get at the outputs.
     fn check_is_own(&self, directory: &str) -> Result<(), Error> {
-        match self.client.stat(directory)?.attributes.and_then(|it| it.owner) {
+        match self.client.stat(directory)?.attributes.and_then(|attributes| attributes.owner) {
             Some(owner) if !self.is_own_name(&owner, directory)? => {
                 Err(failed(format!("{directory} belongs to {owner}, and the run needs it for itself: try again")))
             }
@@ -137,7 +137,7 @@ impl Run<'_> {
             .into_iter()
             .find(|mount| mount.mount == id)
             .map(|mount| self.client.permissions(&mount.path));
-        Ok(root.transpose()?.and_then(|it| it.owner).as_deref() == Some(owner))
+        Ok(root.transpose()?.and_then(|attributes| attributes.owner).as_deref() == Some(owner))
     }
 
     fn input_versions(&self) -> Result<Vec<Option<FileKey>>, Error> {
@@ -235,7 +235,9 @@ impl Run<'_> {
         while !self.attempt.should_stop() && started.elapsed() < LIVENESS_TIMEOUT {
             let waited_ms = started.elapsed().as_millis() as u64;
             let Ok(cluster) = self.client.cluster() else { break };
-            if cluster.epoch != epoch || cluster.workers.iter().all(|it| !it.live || it.seen_ms_ago < waited_ms) {
+            if cluster.epoch != epoch
+                || cluster.workers.iter().all(|worker| !worker.live || worker.seen_ms_ago < waited_ms)
+            {
                 return cluster.epoch != epoch;
             }
             std::thread::sleep(LIVENESS_INTERVAL);

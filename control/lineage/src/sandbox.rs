@@ -126,10 +126,12 @@ impl Options {
     fn show_without(&mut self, files: &[PathBuf], real: &Path, shown: &Path) {
         self.add("--tmpfs", &[shown]);
         // The tmpfs is open to all, so it stays empty if `nobody` could not enter the real directory.
-        if is_root() && !real.metadata().is_ok_and(|it| it.permissions().mode() & 0o001 != 0) {
+        if is_root() && !real.metadata().is_ok_and(|metadata| metadata.permissions().mode() & 0o001 != 0) {
             return;
         }
-        for entry in fs::read_dir(real).into_iter().flatten().flatten().filter(|it| !is_version_of(files, &it.path())) {
+        for entry in
+            fs::read_dir(real).into_iter().flatten().flatten().filter(|entry| !is_version_of(files, &entry.path()))
+        {
             let path = shown.join(entry.file_name());
             match path.read_link() {
                 Ok(target) => self.add("--symlink", &[&target, &path]),

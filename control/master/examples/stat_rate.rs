@@ -72,8 +72,8 @@ fn main() {
                 all.sort_by(f64::total_cmp);
                 all[all.len() / 2]
             };
-            let (stat_ns, echo_ns) = (median(|it| it.0.0), median(|it| it.1.0));
-            let (stat_rate, echo_rate) = (median(|it| it.0.1), median(|it| it.1.1));
+            let (stat_ns, echo_ns) = (median(|round| round.0.0), median(|round| round.1.0));
+            let (stat_rate, echo_rate) = (median(|round| round.0.1), median(|round| round.1.1));
             println!(
                 "{:<34} {stat_ns:>9.0} {echo_ns:>9.0} {:>6.2}   {stat_rate:>10.0} {echo_rate:>10.0} {:>6.2}",
                 format!("{what}, {how}"),

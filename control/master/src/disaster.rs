@@ -42,7 +42,7 @@ impl RecoveredState {
     /// # Errors
     /// `Corrupt` if the file is damaged or is not a backup.
     pub fn from_backup(backup: &mut File) -> Result<Self, Failure> {
-        let (machine, coverage) = offline::import(backup, StateMachine::default()).map_err(|it| unusable(&it))?;
+        let (machine, coverage) = offline::import(backup, StateMachine::default()).map_err(|error| unusable(&error))?;
         Self::new(machine, coverage)
     }
 

@@ -98,8 +98,11 @@ fn mount_is_added_and_removed() {
         for entry in entries {
             state.apply(&Command::decode(entry).unwrap(), 1).unwrap();
             let of = |mount: &citius_control::state::Mount| mount.options.clone();
-            seen +=
-                state.mounts().map(of).filter(|options| options.0.iter().any(|it| it.1.expose() == secret())).count();
+            seen += state
+                .mounts()
+                .map(of)
+                .filter(|options| options.0.iter().any(|option| option.1.expose() == secret()))
+                .count();
         }
     });
     assert_eq!((seen, left), (1, 0));

@@ -53,7 +53,7 @@ impl<'a> IdToken<'a> {
     pub(crate) fn is_from(&self, issuer: &str, audience: &str) -> bool {
         let named = &self.claims["aud"];
         self.claims["iss"] == issuer
-            && (named == audience || named.as_array().is_some_and(|all| all.iter().any(|it| it == audience)))
+            && (named == audience || named.as_array().is_some_and(|all| all.iter().any(|listed| listed == audience)))
     }
 
     /// Whether the token has a valid signature by `key`, which is a JSON Web Key (RFC 7517).
@@ -129,7 +129,7 @@ mod tests {
         let (random, text) = (ring::rand::SystemRandom::new(), |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes));
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&P256, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(&P256, pkcs8.as_ref(), &random).unwrap();
-        let signed = [header, claims].map(|it| text(it.to_string().as_bytes())).join(".");
+        let signed = [header, claims].map(|part| text(part.to_string().as_bytes())).join(".");
         let (x, y) = key.public_key().as_ref()[1..].split_at(32);
         let signature = text(key.sign(&random, signed.as_bytes()).unwrap().as_ref());
         (format!("{signed}.{signature}"), json!({ "kty": "EC", "kid": "1", "x": text(x), "y": text(y) }))

@@ -63,7 +63,7 @@ pub enum Refusal {
 /// Any [`Refusal`].
 pub async fn verify(providers: &[Provider], text: &str) -> Result<Subject, Refusal> {
     let token = IdToken::decode(text).ok_or(Refusal::Invalid("the ID token is malformed"))?;
-    let provider = providers.iter().find(|it| token.is_from(&it.issuer, &it.audience));
+    let provider = providers.iter().find(|provider| token.is_from(&provider.issuer, &provider.audience));
     let provider = provider.ok_or(Refusal::Invalid("no --oidc has the issuer and the audience of the ID token"))?;
     if provider.check_signature(&token, KEYS_INTERVAL).await.is_err() {
         provider.refresh_keys().await;

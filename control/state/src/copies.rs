@@ -131,7 +131,8 @@ impl State {
 
     /// The workers that have a block of a complete file, or may return with it.
     pub fn holders_of(&self, file: WrittenFile, index: u32) -> impl Iterator<Item = &Worker> {
-        let survives = move |it: &Holder<'_>| is_pending(file) || it.is_running() && it.is_same_incarnation();
+        let survives =
+            move |holder: &Holder<'_>| is_pending(file) || holder.is_running() && holder.is_same_incarnation();
         self.holders(file, index).filter(survives).filter_map(|holder| holder.now)
     }
 
@@ -153,7 +154,8 @@ impl State {
     pub fn exposure(&self, file: WrittenFile) -> Exposure {
         let all_holders = || (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(file, index));
         if self.is_lost(file) {
-            let took_it = |it: &Holder<'_>| !is_pending(file) && it.is_same_incarnation() && !it.is_running();
+            let took_it =
+                |holder: &Holder<'_>| !is_pending(file) && holder.is_same_incarnation() && !holder.is_running();
             let needed = all_holders().filter(took_it).map(|holder| holder.member.worker).collect();
             return Exposure { needed, ..Exposure::default() };
         }

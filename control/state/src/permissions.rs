@@ -279,7 +279,7 @@ impl Rights<'_> {
         let mount = self
             .state
             .mount(mount)
-            .filter(|it| self.state.entries.indexes().extended_bytes() > 0 || it.has_folder_permissions());
+            .filter(|mount| self.state.entries.indexes().extended_bytes() > 0 || mount.has_folder_permissions());
         mount.map(|mount| self.in_force(mount, store_path)).is_some_and(|found| found.has_acl())
     }
 
@@ -340,7 +340,8 @@ impl Rights<'_> {
         NamespacePath::parse(path).is_ok_and(|path| {
             let mut above = core::iter::successors(path.parent(), NamespacePath::parent);
             self.check_rights(user, &path, 0).is_ok()
-                && (self.check_owner(user, &path).is_ok() || above.all(|it| self.check_rights(user, &it, READ).is_ok()))
+                && (self.check_owner(user, &path).is_ok()
+                    || above.all(|directory| self.check_rights(user, &directory, READ).is_ok()))
         })
     }
 
@@ -528,7 +529,9 @@ impl State {
     pub fn may_inherit_acl(&self, path: &NamespacePath) -> bool {
         self.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let has_default = |end| {
-                self.entries.attributes(mount.id, &store_path[..end]).is_some_and(|it| it.text(DEFAULT_ACL).is_some())
+                self.entries
+                    .attributes(mount.id, &store_path[..end])
+                    .is_some_and(|entry| entry.text(DEFAULT_ACL).is_some())
             };
             self.has_attributes(mount.id)
                 && (has_default(0) || store_path.match_indices('/').any(|(end, _)| has_default(end)))
@@ -551,7 +554,7 @@ impl State {
         let path = NamespacePath::parse(path)?;
         let Permissions { owner, group, access, default, .. } = permissions;
         let store_path = self.check_attributes_of(&path, mount)?;
-        let is_owned = |it: &AttributeEntry| it.attributes.owner.is_some();
+        let is_owned = |entry: &AttributeEntry| entry.attributes.owner.is_some();
         if !replaces_owner && self.entries.attributes(mount, store_path).is_some_and(is_owned) {
             return Ok(());
         }

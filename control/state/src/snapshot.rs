@@ -200,7 +200,8 @@ impl State {
         let outcomes = self.write_outcomes.clone();
         to.defer(move |to| write_all(to, outcomes.iter(), |_| 0, Section::WriteOutcomes));
         let backlog: Vec<_> = self.backlog.iter().map(|(key, entry)| (key, entry.clone())).collect();
-        let record_bytes = |(_, entry): &(_, BacklogEntry)| entry.attempt.as_ref().map_or(0, |it| it.record.len());
+        let record_bytes =
+            |(_, entry): &(_, BacklogEntry)| entry.attempt.as_ref().map_or(0, |attempt| attempt.record.len());
         to.defer(move |to| write_all(to, backlog.into_iter(), record_bytes, Section::Backlog));
         let conditions = self.conditions.clone();
         to.defer(move |to| write_conditions(to, conditions));
@@ -394,7 +395,9 @@ impl Contents {
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
             Section::Exchanges(items) => self.exchanges.extend(items),
-            Section::WriteLeases(items) => items.into_iter().for_each(|(top, it)| self.write_leases.insert(top, it)),
+            Section::WriteLeases(items) => {
+                items.into_iter().for_each(|(top, lease)| self.write_leases.insert(top, lease))
+            }
             Section::Sources(items) => items.into_iter().for_each(|(file, source)| self.sources.insert(file, source)),
             Section::Catalogs(items) => items.iter().for_each(|(id, key, value)| self.catalogs.add(*id, key, value)),
             Section::Deferred(items) => {

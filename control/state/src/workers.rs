@@ -222,7 +222,8 @@ impl Workers {
     /// Whether a worker that holds the second copy of one of the first `blocks` blocks is gone.
     pub(super) fn is_any_replica_gone(&self, epoch: Epoch, place: Place, blocks: u32) -> bool {
         let RetainedRing { ring, gone, .. } = &self.rings[&epoch];
-        !gone.is_empty() && (0..blocks).filter_map(|index| ring.replica(place, index)).any(|it| gone[it.member])
+        !gone.is_empty()
+            && (0..blocks).filter_map(|index| ring.replica(place, index)).any(|replica| gone[replica.member])
     }
 
     /// Whether this incarnation of a worker owns block 0, and therefore publishes the file.

@@ -21,7 +21,7 @@ pub(crate) fn getfacl(client: &Client, global: &GlobalArgs, args: &GetfaclArgs) 
 
 fn text_of(path: &str, Permissions { owner, group, flags, access, default }: &Permissions) -> String {
     let [path, owner, group] =
-        [Some(path), owner.as_deref(), group.as_deref()].map(|it| escape_unprintable(it.unwrap_or("-")));
+        [Some(path), owner.as_deref(), group.as_deref()].map(|name| escape_unprintable(name.unwrap_or("-")));
     let mut text = format!("# file: {path}\n# owner: {owner}\n# group: {group}\n");
     if *flags != 0 {
         let letters = [(0o4000, 's'), (0o2000, 's'), (0o1000, 't')]

@@ -124,7 +124,7 @@ fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     if global.json {
         let ttls: Vec<_> =
-            abandoned.ttls.iter().map(|it| json!({ "path": it.path, "expires_ms": it.expires_ms })).collect();
+            abandoned.ttls.iter().map(|ttl| json!({ "path": ttl.path, "expires_ms": ttl.expires_ms })).collect();
         let report = json!({
             "last_term": coverage.last.term,
             "last_index": coverage.last.index,
@@ -202,7 +202,7 @@ pub(super) fn rescue(global: &GlobalArgs, journals: &[PathBuf], to: &Path) -> Re
 /// The path of an absolute URI that names a local file.
 fn local_path(uri: &str) -> Option<&str> {
     Some(uri.strip_prefix("file://").or_else(|| uri.strip_prefix("file:")).unwrap_or(uri))
-        .filter(|it| it.starts_with('/'))
+        .filter(|path| path.starts_with('/'))
 }
 
 fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), CliError> {

@@ -265,7 +265,7 @@ fn list_tasks(
                 let base = base.get_or_insert_with(|| entry.path.clone());
                 let relative_path = entry.path[base.len()..].trim_start_matches('/');
                 let target = if relative_path.is_empty() { to.clone() } else { to.join(relative_path) };
-                let mode = entry.info.attributes.as_ref().and_then(|it| it.mode);
+                let mode = entry.info.attributes.as_ref().and_then(|attributes| attributes.mode);
                 if entry.info.kind == EntryKind::Directory {
                     target.create_dir(client, mode)?;
                 } else {
@@ -316,7 +316,7 @@ fn list_tasks(
 
 /// The mode of a pipe or a device says nothing about what is read from it.
 fn local_mode(path: &Path) -> Option<u32> {
-    fs::metadata(path).ok().filter(|it| it.is_file() || it.is_dir()).map(|it| it.mode())
+    fs::metadata(path).ok().filter(|metadata| metadata.is_file() || metadata.is_dir()).map(|metadata| metadata.mode())
 }
 
 /// The error for a missing source. If the path exists on this machine, the message says how to name it.

@@ -19,7 +19,9 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &LineageCommand
             let record = Lineage::from(client.lineage(find(client, record)?)?);
             Ok(if global.json { json_line(&mut io::stdout(), &record) } else { show(&record) }?)
         }
-        LineageCommand::Rm { records } => super::for_each(records, |it| Ok(client.lineage_remove(find(client, it)?)?)),
+        LineageCommand::Rm { records } => {
+            super::for_each(records, |record| Ok(client.lineage_remove(find(client, record)?)?))
+        }
         LineageCommand::Recompute { records, detach } => {
             let ids = records.iter().map(|record| find(client, record)).collect::<Result<Vec<_>, _>>()?;
             // All are started first, so that they run side by side.
@@ -82,15 +84,15 @@ fn find(client: &Client, text: &str) -> Result<LineageId, CliError> {
 }
 
 fn as_table(records: &[Lineage]) -> String {
-    let row = |it: &Lineage| {
-        let outputs = escape_unprintable(&it.outputs.join(", "));
+    let row = |record: &Lineage| {
+        let outputs = escape_unprintable(&record.outputs.join(", "));
         vec![
-            it.id.to_string(),
-            it.state.clone(),
-            it.runs.to_string(),
-            recovery(it),
-            human_bytes(it.bytes),
-            parents(it),
+            record.id.to_string(),
+            record.state.clone(),
+            record.runs.to_string(),
+            recovery(record),
+            human_bytes(record.bytes),
+            parents(record),
             outputs,
         ]
     };

@@ -92,7 +92,7 @@ fn print_entry(
         let (mode, time) = (format_mode(mode_of(info), info.kind), format_time(info.modified_ms));
         let attributes = info.attributes.clone().unwrap_or_default();
         let [owner, group] =
-            [attributes.owner, attributes.group].map(|it| escape_unprintable(it.as_deref().unwrap_or("-")));
+            [attributes.owner, attributes.group].map(|name| escape_unprintable(name.as_deref().unwrap_or("-")));
         writeln!(out, "{mode}  {owner:<8} {group:<8} {length:>14}  {time}  {state:<11}  {name}")?;
     } else {
         writeln!(out, "{name}")?;

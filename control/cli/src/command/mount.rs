@@ -44,7 +44,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
             client.mount_remove(path)?;
             print_warnings(
                 global,
-                &settings.iter().map(|it| format!("{it} has ended with the mount")).collect::<Vec<_>>(),
+                &settings.iter().map(|setting| format!("{setting} has ended with the mount")).collect::<Vec<_>>(),
             );
         }
     }

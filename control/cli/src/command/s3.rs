@@ -58,9 +58,9 @@ fn named_key(client: &Client, name: &str) -> Result<AccessKey, CliError> {
 /// Returns the URL of the nearest S3 endpoint, and the named access key. Without a name, it returns the caller's own
 /// key or the default key.
 pub(super) fn endpoint_and_key(client: &Client, name: Option<&str>) -> Result<(String, AccessKey), CliError> {
-    let served = client.cluster()?.interfaces.into_iter().filter(|it| it.interface == Interface::S3);
+    let served = client.cluster()?.interfaces.into_iter().filter(|traffic| traffic.interface == Interface::S3);
     let own = format!("//{}:", crate::serve::host_name());
-    let url = served.flat_map(|it| it.urls).min_by_key(|url| !url.contains(&own));
+    let url = served.flat_map(|traffic| traffic.urls).min_by_key(|url| !url.contains(&own));
     let url = url.ok_or_else(|| CliError::unavailable("no worker serves S3: start one with --s3-listen HOST:PORT"))?;
     let own_key = citius_s3::key_of_user(&client.endpoint().token).filter(|_| name.is_none());
     let key = own_key.map_or_else(|| named_key(client, name.unwrap_or(KEY_DEFAULT)), Ok)?;

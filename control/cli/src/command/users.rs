@@ -50,9 +50,9 @@ pub(crate) fn token(client: &Client, global: &GlobalArgs, command: &TokenCommand
         TokenCommand::Ls => {
             let mut tokens = client.tokens()?;
             tokens.sort_by(|one, other| one.user.cmp(&other.user));
-            let row = |it: &TokenInfo| {
-                let expires = it.expires_ms.map_or("never".to_owned(), format_time);
-                vec![it.id.to_string(), it.user.clone(), expires, escape_unprintable(&it.note)]
+            let row = |token: &TokenInfo| {
+                let expires = token.expires_ms.map_or("never".to_owned(), format_time);
+                vec![token.id.to_string(), token.user.clone(), expires, escape_unprintable(&token.note)]
             };
             let values: Vec<_> = tokens.iter().cloned().map(citius_api::TokenInfo::from).collect();
             Ok(print_list(global, &values, |_| table(&["id", "user", "expires", "note"], tokens.iter().map(row)))?)
@@ -98,9 +98,9 @@ fn changed(mut user: User, UserArgs { role, groups, impersonate, limits, .. }: &
 }
 
 fn print_users(global: &GlobalArgs, users: &[User]) -> Result<(), CliError> {
-    let row = |it: &User| {
-        let more = if it.can_impersonate { ", impersonates" } else { "" };
-        vec![it.name.clone(), format!("{}{more}", it.role.name()), it.groups.join(",")]
+    let row = |user: &User| {
+        let more = if user.can_impersonate { ", impersonates" } else { "" };
+        vec![user.name.clone(), format!("{}{more}", user.role.name()), user.groups.join(",")]
     };
     let values: Vec<_> = users.iter().cloned().map(citius_api::User::from).collect();
     Ok(print_list(global, &values, |_| table(&["name", "role", "groups"], users.iter().map(row)))?)

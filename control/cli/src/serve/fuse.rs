@@ -193,7 +193,7 @@ fn resolve(dir: &Path) -> io::Result<PathBuf> {
 
 fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Command> {
     let (mut command, time) =
-        (Command::new(std::env::current_exe()?), |it: Duration| format!("{}ms", it.as_millis()).into());
+        (Command::new(std::env::current_exe()?), |duration: Duration| format!("{}ms", duration.as_millis()).into());
     let flags: [(&str, Option<OsString>); _] = [
         ("--home", global.home.clone().map(Into::into)),
         ("--master", global.master.clone().map(Into::into)),
@@ -220,8 +220,9 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
 }
 
 async fn start_in_background(dir: &Path, args: &FuseArgs, arguments: &[OsString]) -> Result<(), CliError> {
-    let of_user =
-        std::env::home_dir().filter(|_| !rustix::process::geteuid().is_root()).map(|it| it.join(".citius-fuse.log"));
+    let of_user = std::env::home_dir()
+        .filter(|_| !rustix::process::geteuid().is_root())
+        .map(|home| home.join(".citius-fuse.log"));
     let path = args.log_file.clone().or(of_user).unwrap_or_else(|| "/var/log/citius-fuse.log".into());
     let no_log = |error| refusal(dir, format!("{}: {error}; choose another --log-file", path.display()));
     let mut log = File::options().read(true).append(true).create(true).open(&path).map_err(no_log)?;

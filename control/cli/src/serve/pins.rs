@@ -156,6 +156,7 @@ fn is_outermost_pin(rule: &CacheRuleInfo, rules: &[CacheRuleInfo]) -> bool {
 }
 
 fn owned_blocks(ring: &Ring, worker: WorkerId, place: Place, file: &WalkEntry) -> Vec<u32> {
-    let is_owned = |index: &u32| ring.owner(place, *index).is_some_and(|it| ring.members[it.member].worker == worker);
+    let is_owned =
+        |index: &u32| ring.owner(place, *index).is_some_and(|owner| ring.members[owner.member].worker == worker);
     (0..block_count(file.info.length, file.info.block_bytes) as u32).filter(is_owned).collect()
 }

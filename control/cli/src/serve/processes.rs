@@ -128,7 +128,7 @@ pub(crate) fn run_master(
             return Err(CliError::usage("--join needs --token-file with the file token from the home of a master"));
         }
     }
-    let is_listed = |address: &String| args.join.iter().flat_map(|all| all.split(',')).any(|it| it == address);
+    let is_listed = |address: &String| args.join.iter().flat_map(|all| all.split(',')).any(|listed| listed == address);
     if args.founder.as_ref().is_some_and(|founder| !is_listed(founder) || args.advertise.is_none()) {
         return Err(CliError::usage("--founder needs --advertise, and must be one of the addresses of --join"));
     }

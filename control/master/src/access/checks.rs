@@ -192,18 +192,20 @@ impl Access {
             Operation::Complete { file, attributes: Some(attributes), .. } => {
                 self.check_attributes_of_write(&user.name, *file, attributes)
             }
-            Operation::Access(it) if let AccessOperation::ChangeAcl(path, _) = &**it => {
+            Operation::Access(access) if let AccessOperation::ChangeAcl(path, _) = &**access => {
                 self.leader.rights(|rights| rights.check_owner(user, &parse(path)?))
             }
             // As on Linux, only a user who could open a file can keep others from locking it.
-            Operation::SetLocks(it) if !it.is_held && !it.locks.is_empty() => self.leader.rights(|rights| {
-                let path = parse(&it.file.path)?;
-                check_owner_or_writer(rights, user, &path).or_else(|_| rights.check_rights(user, &path, READ))
-            }),
+            Operation::SetLocks(request) if !request.is_held && !request.locks.is_empty() => {
+                self.leader.rights(|rights| {
+                    let path = parse(&request.file.path)?;
+                    check_owner_or_writer(rights, user, &path).or_else(|_| rights.check_rights(user, &path, READ))
+                })
+            }
             Operation::Persist { path } => {
                 self.leader.rights(|rights| check_owner_or_writer(rights, user, &parse(path)?))
             }
-            Operation::Object(it) => match &**it {
+            Operation::Object(object) => match &**object {
                 ObjectOperation::DeleteFile(path, _)
                 | ObjectOperation::DeleteDirectory(path)
                 | ObjectOperation::PruneDirectory(path) => self.check_removal(user, &parse(path)?, false).await,
@@ -223,7 +225,7 @@ impl Access {
                 }
                 _ => Ok(()),
             },
-            Operation::Job(it) => match &**it {
+            Operation::Job(job_operation) => match &**job_operation {
                 JobOperation::Submit(spec) => self.check_job_paths(user, spec),
                 JobOperation::Get { job, .. } | JobOperation::Cancel(job) => self.leader.state(|state| {
                     state.find_job(*job)?;
@@ -235,7 +237,7 @@ impl Access {
                 JobOperation::DeleteMoved(moved) => self.check_removal(user, &parse(&moved.from)?, false).await,
                 _ => Ok(()),
             },
-            Operation::Lineage(it) => match &**it {
+            Operation::Lineage(lineage) => match &**lineage {
                 LineageOperation::Create(spec) => {
                     self.resolver.read_permissions(&spec.inputs, Use::Contents).await?;
                     spec.inputs.iter().try_for_each(|input| self.leader.check_rights(user, input, READ))?;

@@ -95,12 +95,12 @@ impl AuditLog {
     /// Begins the lines of a request. `principal` is `None` if its token is not valid.
     pub(crate) fn draft(&self, peer: &Peer, principal: Option<&Principal>) -> AuditDraft<'_> {
         let mut head = head();
-        field(&mut head, "user", principal.map(|it| it.user.name.as_str()));
-        field(&mut head, "by", principal.and_then(|it| Some(it.actor.as_ref()?.name.as_str())));
+        field(&mut head, "user", principal.map(|principal| principal.user.name.as_str()));
+        field(&mut head, "by", principal.and_then(|principal| Some(principal.actor.as_ref()?.name.as_str())));
         field(&mut head, "token", peer.login.token.map(|id| id.to_string()).as_deref());
         field(&mut head, "key", peer.login.key_name.as_deref());
         field(&mut head, "address", Some(&peer.address.to_string()));
-        field(&mut head, "forwarded_for", peer.login.forwarded_for.map(|it| it.to_string()).as_deref());
+        field(&mut head, "forwarded_for", peer.login.forwarded_for.map(|address| address.to_string()).as_deref());
         field(&mut head, "interface", Some(peer.login.interface.as_str()).filter(|name| !name.is_empty()));
         let source = match principal {
             None => Source::Limited(ANONYMOUS.to_owned()),
@@ -165,7 +165,7 @@ impl AuditDraft<'_> {
 
         for (number, end, needs_refusal) in self.entries {
             let text = &self.text[std::mem::replace(&mut start, end)..end];
-            let status = failure_of(number).map(|it| it.status);
+            let status = failure_of(number).map(|failure| failure.status);
             let is_refusal = matches!(status, Some(Status::PermissionDenied | Status::Unauthenticated));
             if is_refusal || !needs_refusal && !matches!(status, Some(Status::Busy | Status::NotLeader)) {
                 lines.extend_from_slice(&self.head);
@@ -179,7 +179,11 @@ impl AuditDraft<'_> {
                         .filter(|_| needs_refusal && self.source == Source::Trusted)
                         .map(|failure| failure.message.as_str()),
                 );
-                field(&mut lines, "result", Some(status.map(|it| format!("{it:?}")).as_deref().unwrap_or("Ok")));
+                field(
+                    &mut lines,
+                    "result",
+                    Some(status.map(|status| format!("{status:?}")).as_deref().unwrap_or("Ok")),
+                );
                 lines.extend_from_slice(b"}\n");
             }
         }

@@ -44,7 +44,9 @@ impl Intents {
         // The condition is looked up by path, because a close takes no lock and may have replaced the file. The new
         // file has the same condition.
         let condition = self.leader.state(|state| state.condition_at(path).cloned());
-        let Some(condition) = condition.filter(|it| *it != PersistCondition::Absent) else { return Ok(None) };
+        let Some(condition) = condition.filter(|condition| *condition != PersistCondition::Absent) else {
+            return Ok(None);
+        };
         Ok(self.stored_token(mounted, path).await?.filter(|token| condition.allows(token)))
     }
 

@@ -34,7 +34,8 @@ impl Settings {
     /// Refuses a rename if the settings that move with it would replace others at the new paths.
     pub(crate) fn check_rename_keeps_settings(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         self.leader.state(|state| {
-            let is_one_mount = || state.mount_of(from).map(|it| it.id) == state.mount_of(to).map(|it| it.id);
+            let is_one_mount =
+                || state.mount_of(from).map(|mount| mount.id) == state.mount_of(to).map(|mount| mount.id);
             if (state.ttl_count() == 0 && state.cache_rules().next().is_none()) || !is_one_mount() {
                 return Ok(());
             }

@@ -76,7 +76,7 @@ impl StoreChange<'_> {
                     Err(error)
                         if may_be_missing
                             && is_missing(&error)
-                            && find(store, at).await?.is_none_or(|it| it.is_file()) => {}
+                            && find(store, at).await?.is_none_or(|stat| stat.is_file()) => {}
                     renamed => *copied = renamed?,
                 }
                 Ok(scope)

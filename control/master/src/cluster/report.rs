@@ -33,7 +33,8 @@ impl Cluster {
         let traffic = self.leader.registry.traffic();
         let mut infos: Vec<_> =
             self.leader.stores.all().iter().map(|mounted| self.describe(mounted, traffic.get(&mounted.id))).collect();
-        for reason in infos.iter_mut().map(|info| &mut info.traffic.breaker_reason).filter(|it| !it.is_empty()) {
+        for reason in infos.iter_mut().map(|info| &mut info.traffic.breaker_reason).filter(|reason| !reason.is_empty())
+        {
             *reason = viewer.cause(reason);
         }
         infos

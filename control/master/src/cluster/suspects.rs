@@ -47,7 +47,11 @@ impl Cluster {
     pub(crate) fn describe_target(&self, target: &ProbeTarget) -> String {
         match target {
             ProbeTarget::Mount(id) => {
-                let path = self.leader.stores.get(*id).map_or_else(|| format!("mount {id}"), |it| it.path.to_string());
+                let path = self
+                    .leader
+                    .stores
+                    .get(*id)
+                    .map_or_else(|| format!("mount {id}"), |mounted| mounted.path.to_string());
                 format!("the under-store of {path}")
             }
             ProbeTarget::Worker(address) => format!("the worker at {address}"),

@@ -23,11 +23,15 @@ impl Cluster {
     /// # Errors
     /// `AlreadyExists` if the other worker is running; `Unavailable` while it is silent, but still in the ring.
     pub(super) async fn check_no_twin(&self, new: &Member) -> Result<(), Failure> {
-        let source = |it: &Member| self.writes.client_addresses.get(ClientId::of_worker(it.worker, it.incarnation));
+        let source =
+            |member: &Member| self.writes.client_addresses.get(ClientId::of_worker(member.worker, member.incarnation));
         let find_other = || {
             // All live workers are searched rather than the ring, because a draining worker has left the ring.
             let old = self.leader.state(|state| {
-                state.workers().find(|it| it.live && it.member.worker == new.worker).map(|it| it.member.clone())
+                state
+                    .workers()
+                    .find(|worker| worker.live && worker.member.worker == new.worker)
+                    .map(|worker| worker.member.clone())
             })?;
             (!is_same_home((&old, source(&old)), (new, source(new)))).then_some(old)
         };

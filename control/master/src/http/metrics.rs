@@ -147,7 +147,8 @@ fn of_leader(metrics: &mut MetricsPage, service: &Service) {
 
     metrics.interfaces(&cluster.interfaces);
     metrics.backlog(&cluster.backlog);
-    let unsynced = service.writes.unsynced_journals().values().fold(0, |sum, it| it.unsynced_bytes.saturating_add(sum));
+    let unsynced =
+        service.writes.unsynced_journals().values().fold(0, |sum, journal| journal.unsynced_bytes.saturating_add(sum));
     metrics.gauge("citius_backlog_unsynced_bytes", "Acknowledged bytes that journals still lack", unsynced);
     service.leader.state(|state| metrics.backlog_by_mount(state));
     service.leader.state(|state| metrics.jobs(state));
@@ -211,17 +212,21 @@ impl MetricsPage {
                 self.line(format_args!("{name}{{interface=\"{}\"}} {}", traffic.interface.name(), count(traffic)));
             }
         };
-        counter("citius_interface_requests_total", "Requests to S3 endpoints or POSIX mounts", |it| it.requests);
-        counter("citius_interface_failures_total", "Requests that failed, not by their sender's mistake", |it| {
-            it.failures
+        counter("citius_interface_requests_total", "Requests to S3 endpoints or POSIX mounts", |traffic| {
+            traffic.requests
         });
-        counter("citius_interface_read_bytes_total", "Bytes sent to programs", |it| it.read_bytes);
+        counter("citius_interface_failures_total", "Requests that failed, not by their sender's mistake", |traffic| {
+            traffic.failures
+        });
+        counter("citius_interface_read_bytes_total", "Bytes sent to programs", |traffic| traffic.read_bytes);
         counter(
             "citius_interface_reread_bytes_total",
             "Bytes sent again from mapped blocks, unseen by workers",
             |traffic| traffic.reread_bytes,
         );
-        counter("citius_interface_written_bytes_total", "Bytes received from programs", |it| it.written_bytes);
+        counter("citius_interface_written_bytes_total", "Bytes received from programs", |traffic| {
+            traffic.written_bytes
+        });
     }
 
     fn jobs(&mut self, state: &State) {
@@ -293,12 +298,14 @@ impl MetricsPage {
                 }
             }
         };
-        by_device("capacity_bytes", "Bytes that a device may hold", "gauge", |it| it.capacity_bytes);
-        by_device("used_bytes", "Bytes on a device", "gauge", |it| it.used_bytes);
-        by_device("blocks", "Blocks on a device", "gauge", |it| it.blocks);
-        by_device("read_bytes_total", "Bytes read from a device", "counter", |it| it.read_bytes);
-        by_device("written_bytes_total", "Bytes written to a device", "counter", |it| it.written_bytes);
-        by_device("failed", "1 if a device was taken out of use", "gauge", |it| u64::from(it.failure.is_some()));
+        by_device("capacity_bytes", "Bytes that a device may hold", "gauge", |device| device.capacity_bytes);
+        by_device("used_bytes", "Bytes on a device", "gauge", |device| device.used_bytes);
+        by_device("blocks", "Blocks on a device", "gauge", |device| device.blocks);
+        by_device("read_bytes_total", "Bytes read from a device", "counter", |device| device.read_bytes);
+        by_device("written_bytes_total", "Bytes written to a device", "counter", |device| device.written_bytes);
+        by_device("failed", "1 if a device was taken out of use", "gauge", |device| {
+            u64::from(device.failure.is_some())
+        });
     }
 
     fn mounts(&mut self, mounts: &[MountInfo]) {
@@ -313,28 +320,32 @@ impl MetricsPage {
             ("barred_requests", "Requests not sent because the circuit breaker was open"),
             ("saved_requests", "Requests saved by a cache or by sharing another request"),
         ];
-        let counts = |it: &MountTraffic| {
+        let counts = |traffic: &MountTraffic| {
             [
-                it.read_requests,
-                it.read_bytes,
-                it.other_requests,
-                it.write_bytes,
-                it.retries,
-                it.retries_denied,
-                it.hedges,
-                it.barred,
-                it.saved_requests,
+                traffic.read_requests,
+                traffic.read_bytes,
+                traffic.other_requests,
+                traffic.write_bytes,
+                traffic.retries,
+                traffic.retries_denied,
+                traffic.hedges,
+                traffic.barred,
+                traffic.saved_requests,
             ]
         };
         for (i, (field, help)) in counters.into_iter().enumerate() {
-            self.by_mount(&format!("citius_mount_{field}_total"), help, "counter", mounts, |it| counts(it)[i]);
+            self.by_mount(&format!("citius_mount_{field}_total"), help, "counter", mounts, |traffic| {
+                counts(traffic)[i]
+            });
         }
         let limit = "Current limit of concurrent requests, summed over workers and master";
-        self.by_mount("citius_mount_concurrency_limit", limit, "gauge", mounts, |it| it.concurrency_limit);
-        self.by_mount("citius_mount_requests_in_flight", "Requests in flight", "gauge", mounts, |it| it.in_flight);
+        self.by_mount("citius_mount_concurrency_limit", limit, "gauge", mounts, |traffic| traffic.concurrency_limit);
+        self.by_mount("citius_mount_requests_in_flight", "Requests in flight", "gauge", mounts, |traffic| {
+            traffic.in_flight
+        });
         let breaker =
             "State of the circuit breaker: 0 closed, 1 half-open (one probe is sent), 2 open (no requests are sent)";
-        self.by_mount("citius_mount_breaker", breaker, "gauge", mounts, |it| it.breaker as u64);
+        self.by_mount("citius_mount_breaker", breaker, "gauge", mounts, |traffic| traffic.breaker as u64);
         self.scratch(mounts);
         self.failures(mounts);
         self.latencies(mounts);

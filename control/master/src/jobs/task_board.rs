@@ -104,7 +104,7 @@ impl TaskBoard {
     /// Whether a worker has an ability; `None` if none has, but some have not polled yet.
     pub(crate) fn has_ability(&self, state: &State, ability: &str) -> Option<bool> {
         let known: Vec<_> = state.ring().members.iter().map(|member| self.abilities.get(&member.worker)).collect();
-        let has_it = known.iter().flatten().any(|abilities| abilities.iter().any(|it| it == ability));
+        let has_it = known.iter().flatten().any(|abilities| abilities.iter().any(|offered| offered == ability));
         (has_it || !known.is_empty() && !known.contains(&None)).then_some(has_it)
     }
 

@@ -158,7 +158,8 @@ impl WorkerRegistry {
     pub(crate) fn assign(&self, ring: &Ring, work: &Work) {
         let mut workers = self.workers.lock();
         for member in &ring.members {
-            if let Some(entry) = workers.get_mut(&member.worker).filter(|it| it.incarnation == member.incarnation) {
+            if let Some(entry) = workers.get_mut(&member.worker).filter(|entry| entry.incarnation == member.incarnation)
+            {
                 entry.push(work.clone());
             }
         }

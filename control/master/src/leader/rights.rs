@@ -29,8 +29,9 @@ impl Leader {
     #[inline]
     pub(crate) fn needs_folders(&self, state: &State, path: &str) -> bool {
         self.stores.has_folder_permissions()
-            && NamespacePath::parse(path)
-                .is_ok_and(|path| state.mounts().any(|it| it.has_folder_permissions() && path.is_under(&it.path)))
+            && NamespacePath::parse(path).is_ok_and(|path| {
+                state.mounts().any(|mount| mount.has_folder_permissions() && path.is_under(&mount.path))
+            })
     }
 
     /// Reads the permissions of these paths and of the directories above them, in mounts with `permissions=folder`.
@@ -47,7 +48,7 @@ impl Leader {
             let with_ancestors =
                 |path: &str| std::iter::successors(NamespacePath::parse(path).ok(), NamespacePath::parent);
             for path in paths.iter().flat_map(|path| with_ancestors(path.as_ref())) {
-                if let Some(mount) = state.mount_of(&path).filter(|it| it.has_folder_permissions()) {
+                if let Some(mount) = state.mount_of(&path).filter(|mount| mount.has_folder_permissions()) {
                     by_mount.entry(mount.id).or_default().extend(path.relative_to(&mount.path).map(str::to_owned));
                 }
             }

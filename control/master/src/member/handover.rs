@@ -106,7 +106,8 @@ impl Member {
 /// Chooses the successor with the fewest unreached targets. A candidate must reach everything that the leader reaches,
 /// plus at least one of the `failing` targets.
 fn choose<'a, M>(failing: &Targets, own: &Targets, others: &'a [(M, Targets)]) -> Option<&'a (M, Targets)> {
-    let is_better = |theirs: &Targets| theirs.is_subset(own) && own.difference(theirs).any(|it| failing.contains(it));
+    let is_better =
+        |theirs: &Targets| theirs.is_subset(own) && own.difference(theirs).any(|target| failing.contains(target));
     others.iter().filter(|(_, theirs)| is_better(theirs)).min_by_key(|(_, theirs)| theirs.len())
 }
 

@@ -117,7 +117,8 @@ impl Member {
     /// The welcome that ends a handshake, and its payload.
     pub(crate) fn welcome(&self, is_leader: bool) -> (Welcome, Vec<u8>) {
         // A follower's state may be locked for seconds, while it restores a snapshot.
-        let known = is_leader.then(|| self.raft.with_state(|it| (it.state.ring().epoch, it.state.cluster())));
+        let known =
+            is_leader.then(|| self.raft.with_state(|machine| (machine.state.ring().epoch, machine.state.cluster())));
         let (epoch, cluster) = known.unwrap_or_default();
         let masters = self.master_addresses();
         let hint = LeaderHint {

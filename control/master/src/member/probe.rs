@@ -28,7 +28,8 @@ impl Member {
     /// The targets that fail, or do not answer within `time_allowed`.
     pub(crate) async fn unreached(&self, targets: Targets, time_allowed: Duration) -> Targets {
         self.probe_stores.0.lock().retain(|(id, generation), _| {
-            self.raft.with_state(|machine| machine.state.mount(*id).is_some_and(|it| it.generation == *generation))
+            self.raft
+                .with_state(|machine| machine.state.mount(*id).is_some_and(|mount| mount.generation == *generation))
         });
         let probes = targets.into_iter().map(|target| async move {
             let is_reached = match &target {

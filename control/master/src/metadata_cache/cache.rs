@@ -228,7 +228,7 @@ impl MetadataCache {
     pub(crate) fn keep(&self, stamp: FetchStamp, mount: MountId, path: &str, found: Found) {
         let (key, mut shard) = self.locate(mount, path);
         let exists = found != Found::Nothing;
-        let existed = shard.entries.peek(&key as &dyn KeyParts).is_some_and(|it| it.found != Found::Nothing);
+        let existed = shard.entries.peek(&key as &dyn KeyParts).is_some_and(|entry| entry.found != Found::Nothing);
         if shard.changes == stamp.changes {
             shard.keep(&key, Entry { found, requested_ms: stamp.at_ms });
         }
@@ -289,7 +289,7 @@ impl MetadataCache {
         let (key, mut shard) = self.locate(mount, path);
         let running = shard.in_flight.get(&key as &dyn KeyParts);
         let same = running.filter(|running| running.stamp.changes == stamp.changes);
-        if let Some((stamp, fetch)) = same.and_then(|it| Some((it.stamp, it.fetch.upgrade()?))) {
+        if let Some((stamp, fetch)) = same.and_then(|running| Some((running.stamp, running.fetch.upgrade()?))) {
             self.figures.joined.fetch_add(1, Relaxed);
             shard.saved_requests.count(mount);
             return (stamp, fetch);
@@ -338,7 +338,7 @@ impl MetadataCache {
         let (key, mut shard) = self.locate(mount, directory);
         shard.changes += 1;
         // A directory outlasts its last entry, so one without a time stays as it is.
-        if shard.entries.peek(&key as &dyn KeyParts).is_some_and(|it| it.found != Found::directory(0)) {
+        if shard.entries.peek(&key as &dyn KeyParts).is_some_and(|entry| entry.found != Found::directory(0)) {
             shard.remove(&key);
         }
     }
@@ -438,7 +438,11 @@ impl Shard {
     /// Removes a fetch when it has finished or no caller waits for it any more.
     fn remove_finished_fetch(&mut self, key: &BorrowedKey<'_>) {
         let name = key as &dyn KeyParts;
-        if self.in_flight.get(name).is_some_and(|it| it.fetch.upgrade().is_none_or(|fetch| fetch.peek().is_some())) {
+        if self
+            .in_flight
+            .get(name)
+            .is_some_and(|running| running.fetch.upgrade().is_none_or(|fetch| fetch.peek().is_some()))
+        {
             self.in_flight.remove(name);
         }
     }

@@ -253,7 +253,7 @@ mod tests {
             let mut walks = Walks::<()>::default();
             let size = |_: &str| Some(pages);
             (1..200).find(|miss| {
-                walks.on_miss(&format!("/top/{}", 999 - miss), 0..1, size).is_some_and(|it| it.first == "/top/!")
+                walks.on_miss(&format!("/top/{}", 999 - miss), 0..1, size).is_some_and(|step| step.first == "/top/!")
             })
         };
         assert_eq!([1, 21, 90, 1000].map(misses), [Some(6), Some(6), Some(24), None]);

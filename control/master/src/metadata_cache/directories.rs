@@ -143,7 +143,7 @@ impl Directories {
     /// information.
     pub(super) fn stamp_in_tree(&mut self, tree: &ListingStamp, path: &str) -> Option<ListingStamp> {
         let directory = (tree.directory.0, path.to_owned());
-        self.trees.iter().find(|it| it.stamp.serial == tree.serial && !it.outdated.contains(path))?;
+        self.trees.iter().find(|running| running.stamp.serial == tree.serial && !running.outdated.contains(path))?;
         if self.follow(&directory).gap_at("").1.is_some_and(|listed_ms| listed_ms >= tree.at_ms) {
             return None;
         }
@@ -151,7 +151,7 @@ impl Directories {
     }
 
     pub(super) fn end_tree(&mut self, tree: &ListingStamp) {
-        self.trees.retain(|it| it.stamp.serial != tree.serial);
+        self.trees.retain(|running| running.stamp.serial != tree.serial);
     }
 
     /// Returns the start times of the tree listings that may still deliver this directory.
@@ -168,7 +168,8 @@ impl Directories {
 
     /// Applies a page of a listing to its directory. `None` if the listing is outdated.
     pub(super) fn update<T>(&mut self, stamp: &ListingStamp, apply: impl FnOnce(&mut Directory) -> T) -> Option<T> {
-        let directory = self.by_path.get_mut(&stamp.directory).filter(|it| it.serial_min <= stamp.serial)?;
+        let directory =
+            self.by_path.get_mut(&stamp.directory).filter(|directory| directory.serial_min <= stamp.serial)?;
         directory.serial_min = stamp.serial;
         self.bytes -= directory.bytes;
         let result = apply(directory);
@@ -212,7 +213,7 @@ impl Directory {
     /// Returns the last known name up to `name`, and when the gap after that name was seen to be empty.
     pub(super) fn gap_at(&self, name: &str) -> (&str, Option<u64>) {
         let last = self.names.range::<str, _>((Unbounded, Included(name))).next_back();
-        last.map(|(name, it)| (&**name, it.gap_ms)).expect("the empty name is the first")
+        last.map(|(name, entry)| (&**name, entry.gap_ms)).expect("the empty name is the first")
     }
 
     /// Whether the directory was listed completely and fits into one page.
@@ -228,7 +229,7 @@ impl Directory {
 
     /// Returns the names after `after`, each with the time at which the gap following it was seen to be empty.
     pub(super) fn names_after(&self, after: &str) -> impl Iterator<Item = (&str, Option<u64>)> {
-        self.names.range::<str, _>((Excluded(after), Unbounded)).map(|(name, it)| (&**name, it.gap_ms))
+        self.names.range::<str, _>((Excluded(after), Unbounded)).map(|(name, entry)| (&**name, entry.gap_ms))
     }
 
     /// Returns the start time of the oldest listing of this directory that the cache may still serve.
@@ -237,7 +238,7 @@ impl Directory {
     }
 
     pub(super) fn has_changed_since(&self, stamp: &ListingStamp, name: &str) -> bool {
-        self.names.get(name).is_some_and(|it| it.changed_serial > stamp.serial)
+        self.names.get(name).is_some_and(|entry| entry.changed_serial > stamp.serial)
     }
 
     /// Records that the store had exactly the `listed` names from `after` up to the last of them, or none behind
@@ -260,10 +261,10 @@ impl Directory {
         }
         let mut gone = Vec::new();
         let from_start = self.names.range_mut::<str, _>((Included(after), Unbounded));
-        for (name, it) in from_start.take_while(|(name, _)| end.is_none_or(|end| ***name < *end)) {
+        for (name, entry) in from_start.take_while(|(name, _)| end.is_none_or(|end| ***name < *end)) {
             let is_listed = **name == *after || listed.binary_search(&&**name).is_ok();
-            it.gap_ms = Some(stamp.at_ms);
-            if !is_listed && it.changed_serial <= stamp.serial {
+            entry.gap_ms = Some(stamp.at_ms);
+            if !is_listed && entry.changed_serial <= stamp.serial {
                 gone.push(name.clone());
             }
         }
@@ -286,6 +287,6 @@ impl Directory {
 
     /// Makes all gaps unknown.
     pub(super) fn forget_gaps(&mut self) {
-        self.names.values_mut().for_each(|it| it.gap_ms = None);
+        self.names.values_mut().for_each(|entry| entry.gap_ms = None);
     }
 }

@@ -191,7 +191,7 @@ impl MetadataCache {
     pub(crate) fn listing_age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
         let mut directories = self.directories.lock();
         let is_fresh = |at_ms: &u64| interval.is_fresh(*at_ms, now_ms);
-        let listed_ms = directories.get(mount, path).and_then(|it| it.listed_ms(is_fresh));
+        let listed_ms = directories.get(mount, path).and_then(|directory| directory.listed_ms(is_fresh));
         let oldest_ms = directories.trees_begun_ms(mount, path).filter(is_fresh).chain(listed_ms).min();
         oldest_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
     }
@@ -276,7 +276,7 @@ impl MetadataCache {
         self.replace_entry(&mut directories, *mount, path, Some(Found::directory(0)), now_ms);
     }
 
-    /// Whether a listing or a change has put a name at a path.
+    /// Whether the cached names of the parent directory include this path, because it was listed or changed.
     pub(crate) fn may_exist(&self, mount: MountId, path: &str) -> bool {
         let (parent, name) = split(path);
         self.directories.lock().get(mount, parent).is_some_and(|directory| directory.gap_at(name).0 == name)

@@ -36,7 +36,8 @@ pub(super) fn parse(message: &str) -> Option<Vec<Event>> {
     if let Some(wrapped) = message["Message"].as_str() {
         message = serde_json::from_str(wrapped).ok()?;
     }
-    let records = message["Records"].as_array().or(message.as_array()).map_or(std::slice::from_ref(&message), |it| it);
+    let records =
+        message["Records"].as_array().or(message.as_array()).map_or(std::slice::from_ref(&message), |records| records);
     Some(records.iter().map(parse_record).collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
 }
 

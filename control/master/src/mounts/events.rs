@@ -44,7 +44,7 @@ impl Mounts {
         let mut paths = Vec::new();
         for Event { key, kind, .. } in &events {
             if let Some(path) =
-                mounted.namespace_path(&key[prefix.len()..]).ok().filter(|it| it.is_under(&mounted.path))
+                mounted.namespace_path(&key[prefix.len()..]).ok().filter(|path| path.is_under(&mounted.path))
             {
                 self.invalidate(mounted, relative_to_mount(mounted, &path), *kind);
                 paths.push(path);

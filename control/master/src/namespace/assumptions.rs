@@ -186,7 +186,8 @@ impl Resolver {
 
     /// Whether the state has nothing at a path, and no change of it is under way.
     pub(super) fn is_only_in_store(&self, path: &NamespacePath) -> bool {
-        self.leader.state(|state| state.resolve(path).is_ok_and(|it| it.overlay == Overlay::None && !it.is_changing))
+        self.leader
+            .state(|state| state.resolve(path).is_ok_and(|found| found.overlay == Overlay::None && !found.is_changing))
     }
 
     /// Invalidates the cache for a file that the store has refused, so that the next attempt asks the store. Another

@@ -57,7 +57,7 @@ impl Reader {
             // Only names that really are in the folder are kept. The listing may have come from the cache, or through a
             // link that has replaced the directory.
             let is_there = |name: &str| {
-                walk.get(format!("{directory}/{name}").trim_start_matches('/')).is_some_and(|it| it.inode.is_some())
+                walk.get(format!("{directory}/{name}").trim_start_matches('/')).is_some_and(|step| step.inode.is_some())
             };
             let leads_to_mount = |name: &str| {
                 mounted

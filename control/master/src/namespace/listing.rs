@@ -135,8 +135,9 @@ impl Reader {
     /// as far as they have got, unless they are exchanged.
     async fn wait_for_renamed_files(&self, directory: &NamespacePath) -> Result<(), Failure> {
         for (path, ended) in self.resolver.locks.renames_in(directory) {
-            let moves_it = |it: &Intent| {
-                (it.moves_overlay_file || it.versions.source.is_some()) && it.action.paths().any(|own| own == &*path)
+            let moves_it = |intent: &Intent| {
+                (intent.moves_overlay_file || intent.versions.source.is_some())
+                    && intent.action.paths().any(|own| own == &*path)
             };
             let is_exchanged =
                 |state: &State| state.exchanges().flat_map(|exchange| &exchange.paths).any(|own| **own == *path);

@@ -167,7 +167,8 @@ impl Resolver {
 
     fn is_one_kind(&self, schemes: [&str; 2]) -> bool {
         let mut backends = self.leader.config.under_stores.backends();
-        schemes[0] == schemes[1] || backends.any(|it| schemes.iter().all(|scheme| it.schemes().contains(scheme)))
+        schemes[0] == schemes[1]
+            || backends.any(|backend| schemes.iter().all(|scheme| backend.schemes().contains(scheme)))
     }
 
     /// Whether a path is a directory. Only an outage is an error here, because the job reports other errors for each

@@ -308,9 +308,9 @@ impl Resolver {
         now_ms: u64,
     ) -> Result<ResolvedPath, Failure> {
         self.wait_for_locks(path, self.locks.wait_until_readable(path.as_str())).await?;
-        let (id, answer, is_changing) = self
-            .leader
-            .state(|state| state.resolve(path).map(|it| (it.mount.id, state_answer(state, &it), it.is_changing)))?;
+        let (id, answer, is_changing) = self.leader.state(|state| {
+            state.resolve(path).map(|found| (found.mount.id, state_answer(state, &found), found.is_changing))
+        })?;
         let mounted = self.leader.stores.find(id)?;
         if let StateAnswer::Entry(entry) = answer {
             return Ok(ResolvedPath { mounted, entry });

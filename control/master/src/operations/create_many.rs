@@ -76,9 +76,10 @@ impl Service {
     ) -> Option<Vec<Result<Outcome, Failure>>> {
         // Files that get permissions of their own take the general way.
         let is_plain = |path: &str| NamespacePath::parse(path).is_ok_and(|path| !self.access.needs_claim(user, &path));
-        let has_none = |it: &Siblings<'_>| {
-            !self.access.needs_claim(user, &it.first_path)
-                && (!self.leader.state(|state| state.has_added_users()) || it.paths.iter().all(|path| is_plain(path)))
+        let has_none = |siblings: &Siblings<'_>| {
+            !self.access.needs_claim(user, &siblings.first_path)
+                && (!self.leader.state(|state| state.has_added_users())
+                    || siblings.paths.iter().all(|path| is_plain(path)))
         };
         let siblings = Siblings::of(operations).filter(has_none)?;
         let mounted = self.local_mount_of(&siblings.directory)?;
@@ -120,7 +121,7 @@ impl Service {
         }
         // A missing file may have left its TTL behind.
         let has_ttl = |path: &&str| {
-            NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|it| it.has_settled_ttl(&path)))
+            NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|state| state.has_settled_ttl(&path)))
         };
         if self.leader.state(|state| state.ttl_count() > 0) && siblings.paths.iter().any(has_ttl) {
             return None;

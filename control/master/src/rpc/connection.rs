@@ -232,7 +232,10 @@ async fn check_user(
         Err(_) => Peer::unknown(address, ""),
     });
     let checked = authenticated.and_then(|client| {
-        match service.filter(|_| client.hello.target == Target::Master).map(|it| (it, it.leader.principal_of(&peer))) {
+        match service
+            .filter(|_| client.hello.target == Target::Master)
+            .map(|service| (service, service.leader.principal_of(&peer)))
+        {
             Some((service, Ok(principal))) => service.writes.client_addresses.record(principal.client, &peer),
             // The status becomes `Unauthenticated`, because a handshake cannot fail with `PermissionDenied`.
             Some((_, Err(refusal))) => return Err(Failure { status: Status::Unauthenticated, ..refusal }),
@@ -381,9 +384,9 @@ impl<'a> Dispatcher<'a> {
             self.principal = self.service.leader.principal_of(&self.peer);
             self.last_directory = LastDirectory::default();
         }
-        let answer_stats = |it: &Principal| {
+        let answer_stats = |principal: &Principal| {
             self.service.reader.answer_stats(
-                &it.user,
+                &principal.user,
                 &mut self.last_directory,
                 buffer,
                 &mut self.out,
@@ -483,8 +486,15 @@ impl<'a> Dispatcher<'a> {
         // A request with added fields skips the fast path, because the archived batch does not include them.
         let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
         if head.prelude.flags.has(Flags::ADDED)
-            || !self.principal.as_ref().is_ok_and(|it| {
-                self.service.reader.try_answer(it, &mut self.last_directory, may_open, batch, now_ms, &mut self.results)
+            || !self.principal.as_ref().is_ok_and(|principal| {
+                self.service.reader.try_answer(
+                    principal,
+                    &mut self.last_directory,
+                    may_open,
+                    batch,
+                    now_ms,
+                    &mut self.results,
+                )
             })
         {
             let batch = head.read::<Batch>()?;

@@ -94,7 +94,9 @@ impl DeferredRequest {
                 let draft = audit.and_then(|log| draft_of(log, &principal, &batch));
                 let reply = service.batch(&principal, batch).await;
                 if let Some(draft) = draft {
-                    draft.finish(|number| reply.as_ref().map_or_else(Some, |it| it.results[number].as_ref().err()));
+                    draft.finish(|number| {
+                        reply.as_ref().map_or_else(Some, |reply| reply.results[number].as_ref().err())
+                    });
                 }
                 encode::<Batch>(request_id, &reply)
             }

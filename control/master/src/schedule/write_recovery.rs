@@ -242,7 +242,7 @@ mod tests {
         let remnants = [upload(Some(unknown)), upload(Some(known)), upload(None), temporary(unknown), temporary(known)];
         for (now_ms, is_old) in [(9 * DAY_MS, false), (10 * DAY_MS - 1, false), (10 * DAY_MS, true)] {
             assert_eq!(ages.is_any_old(now_ms), is_old);
-            let is_orphan = |it| is_orphaned(it, |id| id == known, |id| ages.observe(MountId(1), id, now_ms));
+            let is_orphan = |remnant| is_orphaned(remnant, |id| id == known, |id| ages.observe(MountId(1), id, now_ms));
             assert_eq!(remnants.each_ref().map(is_orphan), [is_old, false, false, true, false]);
             ages.end_sweep();
         }

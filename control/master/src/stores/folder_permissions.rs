@@ -104,7 +104,9 @@ impl FolderPermissions {
                 Some(Err(errno)) => Err(*errno),
             };
             let (inode, permissions) = match &file {
-                Ok(file) => file.metadata().and_then(|it| Ok((Some(it.ino()), names.permissions_of(file, &it)?)))?,
+                Ok(file) => file
+                    .metadata()
+                    .and_then(|metadata| Ok((Some(metadata.ino()), names.permissions_of(file, &metadata)?)))?,
                 Err(Errno::NOENT | Errno::NOTDIR) => (None, Permissions::of_missing_path()),
                 Err(Errno::ACCESS) => (None, Permissions::closed()),
                 Err(errno) => return Err((*errno).into()),
@@ -150,11 +152,11 @@ impl Names {
 }
 
 fn user_name(known: &mut HashMap<u32, String>, id: u32) -> String {
-    let find = || User::from_uid(id.into()).ok().flatten().map_or_else(|| id.to_string(), |it| it.name);
+    let find = || User::from_uid(id.into()).ok().flatten().map_or_else(|| id.to_string(), |user| user.name);
     known.entry(id).or_insert_with(find).clone()
 }
 
 fn group_name(known: &mut HashMap<u32, String>, id: u32) -> String {
-    let find = || Group::from_gid(id.into()).ok().flatten().map_or_else(|| id.to_string(), |it| it.name);
+    let find = || Group::from_gid(id.into()).ok().flatten().map_or_else(|| id.to_string(), |group| group.name);
     known.entry(id).or_insert_with(find).clone()
 }

@@ -152,8 +152,8 @@ impl OwnOptions {
 
     fn shown(&self) -> impl Iterator<Item = (String, String)> {
         let values = [
-            self.read_type.map(|it| it.name().to_owned()),
-            self.may_prefetch.map(|it| it.to_string()),
+            self.read_type.map(|read_type| read_type.name().to_owned()),
+            self.may_prefetch.map(|may_prefetch| may_prefetch.to_string()),
             self.permissions.clone(),
             self.attributes.clone(),
             self.size.clone(),
@@ -471,7 +471,7 @@ impl MountTable {
             }
         }
         self.has_folder_permissions
-            .store(updated.values().chain(&unopened).any(|it| it.folder_permissions.is_some()), Relaxed);
+            .store(updated.values().chain(&unopened).any(|mounted| mounted.folder_permissions.is_some()), Relaxed);
         let is_remote =
             |mounted: &Arc<Mounted>| !folder_of(&mounted.spec.uri).starts_with('/') && !mounted.is_scratch();
         self.has_remote.store(updated.values().any(is_remote), Relaxed);

@@ -183,8 +183,9 @@ impl Writes {
     /// Releases the path locks of persist attempts whose intents have ended.
     pub(crate) fn unlock_settled_attempts(&self) {
         let mut locks = self.persisting.locks.lock();
-        self.leader
-            .state(|state| locks.retain(|id, _| state.backlog().attempt(*id).is_some_and(|(_, it)| it.has_intent)));
+        self.leader.state(|state| {
+            locks.retain(|id, _| state.backlog().attempt(*id).is_some_and(|(_, attempt)| attempt.has_intent))
+        });
     }
 
     /// Locks the path of a file. `None` if the file is gone, or was renamed meanwhile.
@@ -215,7 +216,7 @@ impl Writes {
         }
         let failure_of = |id| report.failed.iter().find(|(failed, _)| *failed == id).map(|(_, failure)| failure);
         let commands = ended.iter().map(|&(_, attempt)| {
-            let is_lost = failure_of(attempt).is_some_and(|it| it.status.exit_code() == ExitCode::Integrity);
+            let is_lost = failure_of(attempt).is_some_and(|failure| failure.status.exit_code() == ExitCode::Integrity);
             Command { caller: None, change: Change::PersistFailed { attempt, is_lost } }
         });
         // If the log fails, the next report finds the same attempts.
@@ -418,7 +419,7 @@ impl Writes {
             let last = failing.iter().max_by_key(|(file, cause, failures)| (failures.last_ms, file != cause));
             info.failure = last.map(|&(file, cause, failures)| {
                 let failure = backlog_failure(state, file, cause, failures);
-                let is_visible = [file, cause].into_iter().all(|it| viewer.sees(state, &state.path_of(it)));
+                let is_visible = [file, cause].into_iter().all(|file| viewer.sees(state, &state.path_of(file)));
                 if is_visible { failure } else { Viewer::hidden(&failure) }
             });
             if info.files > 0 && state.persisting_ring().members.is_empty() {

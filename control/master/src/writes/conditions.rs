@@ -68,7 +68,9 @@ impl Writes {
     }
 
     fn first_conflict(&self, path: &NamespacePath) -> Option<Conflict> {
-        self.leader.state(|state| state.conflicts().find(|it| it.path.is_under(path) || it.kept_at.is_under(path)))
+        self.leader.state(|state| {
+            state.conflicts().find(|conflict| conflict.path.is_under(path) || conflict.kept_at.is_under(path))
+        })
     }
 
     /// Fails if a file at or below a path could not be persisted under its name.

@@ -51,10 +51,12 @@ impl Writes {
                         .await?;
                 }
                 let status = self.worker_statuses(Some(worker)).await.pop();
-                WorkersOutcome::Status(status.filter(|it| it.member.incarnation == incarnation).ok_or_else(|| {
-                    let text = format!("worker {worker} was restarted or removed: see `citius workers ls`");
-                    Failure::new(Status::Aborted, text)
-                })?)
+                WorkersOutcome::Status(status.filter(|status| status.member.incarnation == incarnation).ok_or_else(
+                    || {
+                        let text = format!("worker {worker} was restarted or removed: see `citius workers ls`");
+                        Failure::new(Status::Aborted, text)
+                    },
+                )?)
             }
             WorkersOperation::Remove { worker } => {
                 self.leader.propose(None, change(WorkerChange::Remove(worker))).await?;
@@ -85,7 +87,8 @@ impl Writes {
         self.leader.propose_all(&copied).await;
 
         let is_draining = self.leader.state(|state| state.worker_state(report.worker)) == Some(WorkerState::Draining);
-        let is_empty = |it: &WorkerStatus| it.state == WorkerState::Draining && it.holdings.files + it.writes == 0;
+        let is_empty =
+            |status: &WorkerStatus| status.state == WorkerState::Draining && status.holdings.files + status.writes == 0;
         let is_released = is_draining && self.worker_statuses(Some(report.worker)).await.iter().any(is_empty);
         let files = self.copying.plan.lock().next_files(reporter, if report.is_idle { JOBS_MAX } else { 0 });
         let now_ms = self.leader.now_ms();
@@ -160,7 +163,12 @@ impl Writes {
             let mut last = None;
             for key in state.backlog().keys_after(after).take(SURVEY_STEP_FILES) {
                 let file = state.file(key).expect("the backlog holds files");
-                survey.add(state, file, copies.failure(key), persists.failures.get(&key).map(|it| &it.last));
+                survey.add(
+                    state,
+                    file,
+                    copies.failure(key),
+                    persists.failures.get(&key).map(|failures| &failures.last),
+                );
                 last = Some(key);
             }
             last
@@ -235,8 +243,10 @@ fn locate(state: &State, key: FileKey, index: u32) -> Result<Holders, Failure> {
 /// The number of open files that may have blocks on a worker, and of its publications in progress.
 fn writes_on(state: &State, member: &Member) -> u64 {
     let worker = WorkerIncarnation { worker: member.worker, incarnation: member.incarnation };
-    let open =
-        state.being_written().filter(|file| state.ring_of(file.epoch).is_some_and(|it| it.members.contains(member)));
-    let publishing = state.backlog().attempts().filter(|(_, it)| it.has_intent && it.publisher == Some(worker));
+    let open = state
+        .being_written()
+        .filter(|file| state.ring_of(file.epoch).is_some_and(|ring| ring.members.contains(member)));
+    let publishing =
+        state.backlog().attempts().filter(|(_, attempt)| attempt.has_intent && attempt.publisher == Some(worker));
     (open.count() + publishing.count()) as u64
 }

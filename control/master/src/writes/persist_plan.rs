@@ -145,7 +145,9 @@ impl PersistPlan {
         self.pauses.retain(|_, pause| now_ms < pause.until_ms && !is_draining);
         self.streaks.retain(|_, streak| now_ms < streak.began_ms + 2 * OVERDUE_MS);
         let mut used: HashMap<MountId, u64> = HashMap::new();
-        let running = backlog.attempts().filter(|(_, it)| it.publisher.is_some_and(|it| it.worker == worker));
+        let running = backlog
+            .attempts()
+            .filter(|(_, attempt)| attempt.publisher.is_some_and(|publisher| publisher.worker == worker));
         for file in running.filter_map(|(key, _)| state.file(key)) {
             *used.entry(file.mount).or_default() += slots(file);
         }
@@ -161,7 +163,8 @@ impl PersistPlan {
             let Some(owner) = ring.owner(file.place, 0) else { return false };
             let first = (owner.member + self.failure_count(file.key) as usize) % ring.members.len();
             let mut turns = ring.members[first..].iter().chain(&ring.members[..first]).map(|member| member.worker);
-            let is_able = |it: &WorkerId| excluded.get(&file.mount).is_none_or(|workers| !workers.contains(it));
+            let is_able =
+                |candidate: &WorkerId| excluded.get(&file.mount).is_none_or(|workers| !workers.contains(candidate));
             turns.find(is_able) == Some(worker)
                 && !self.is_paused(state, *file)
                 && !is_held_back(file)
@@ -188,7 +191,8 @@ impl PersistPlan {
                 chosen.push(file.key);
             }
         }
-        for file in chosen.iter().filter_map(|key| state.file(*key)).filter(|it| it.length >= REUPLOAD_BYTES_PER_SECOND)
+        for file in
+            chosen.iter().filter_map(|key| state.file(*key)).filter(|file| file.length >= REUPLOAD_BYTES_PER_SECOND)
         {
             let until_ms = now_ms + (file.length / REUPLOAD_BYTES_PER_SECOND * 1000).min(PAUSE_MS_MAX);
             self.pauses.insert(state.path_of(file), Pause { file: file.key, length: file.length, until_ms });

@@ -243,7 +243,7 @@ impl Writes {
     pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {
         if let Operation::PublishFailed { file } = operation
             && let Some((mount, path)) =
-                self.leader.state(|state| state.file(*file).map(|it| (it.mount, state.path_of(it))))
+                self.leader.state(|state| state.file(*file).map(|written| (written.mount, state.path_of(written))))
             && let Some(mounted) = self.leader.stores.get(mount).filter(|mounted| path.is_under(&mounted.path))
         {
             self.resolver.note_refused_file(&mounted, &path);

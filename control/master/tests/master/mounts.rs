@@ -143,7 +143,10 @@ fn unreachable_mount_is_degraded_until_it_opens() {
     assert_eq!(status(client.stat("/away/f")), Status::Unavailable);
     assert_eq!(status(client.list("/away")), Status::Unavailable);
     let Outcome::Cluster(cluster) = client.one(Operation::Cluster).unwrap() else { panic!() };
-    assert!(cluster.warnings.iter().any(|it| it.contains("/away") && it.contains("does not exist")), "{cluster:?}");
+    assert!(
+        cluster.warnings.iter().any(|warning| warning.contains("/away") && warning.contains("does not exist")),
+        "{cluster:?}"
+    );
     assert!(client.exists("/"), "other mounts work");
     fs::rename(other.path().join("hidden"), &folder).unwrap();
     fs::write(folder.join("f"), "").unwrap();

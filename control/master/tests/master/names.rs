@@ -124,7 +124,9 @@ fn namespace_survives_a_restart() {
         let Outcome::Mounts(now) = client.one(Operation::MountList).unwrap() else { panic!() };
         let Outcome::Mounts(before) = &mounts else { panic!() };
         let shown = |all: &[citius_wire::MountInfo]| {
-            all.iter().map(|it| (it.mount, it.path.clone(), it.uri.clone(), it.sync_interval_ms)).collect::<Vec<_>>()
+            all.iter()
+                .map(|info| (info.mount, info.path.clone(), info.uri.clone(), info.sync_interval_ms))
+                .collect::<Vec<_>>()
         };
         assert_eq!(shown(&now), shown(before));
         assert_eq!(now[1].sync_interval_ms, 1234);

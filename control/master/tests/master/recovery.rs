@@ -88,7 +88,11 @@ fn retried_change_happens_once_after_a_crash_at_each_step() {
             check(&rig.root(), &mut client);
             eventually("no temporary file is left", || rig.temporary_files().is_empty());
             let Outcome::Cluster(cluster) = client.one(Operation::Cluster).unwrap() else { panic!() };
-            assert!(!cluster.warnings.iter().any(|it| it.contains("namespace changes")), "{:?}", cluster.warnings);
+            assert!(
+                !cluster.warnings.iter().any(|warning| warning.contains("namespace changes")),
+                "{:?}",
+                cluster.warnings
+            );
         }
     }
 }
@@ -185,7 +189,7 @@ fn restart_leaves_files_that_came_after_an_interrupted_change() {
         let mut client = rig.client();
         eventually("no intent is pending", || {
             let Outcome::Cluster(cluster) = client.one(Operation::Cluster).unwrap() else { panic!() };
-            !cluster.warnings.iter().any(|it| it.contains("namespace changes"))
+            !cluster.warnings.iter().any(|warning| warning.contains("namespace changes"))
         });
         for (name, content) in after {
             assert_eq!(fs::read_to_string(root.join(name)).unwrap(), *content, "{name} after {ask:?}, {happened}");
@@ -299,7 +303,7 @@ fn cleans_up_aborted_writes() {
     client.done(Operation::Abort { file: created.file }).unwrap();
     eventually("the staged data is deleted", || rig.temporary_files().is_empty());
     eventually("the cleanup is logged", || match client.one(Operation::Cluster).unwrap() {
-        Outcome::Cluster(cluster) => !cluster.warnings.iter().any(|it| it.contains("aborted writes")),
+        Outcome::Cluster(cluster) => !cluster.warnings.iter().any(|warning| warning.contains("aborted writes")),
         other => panic!("{other:?}"),
     });
     client.ask(&heartbeat(1, 1)).unwrap();

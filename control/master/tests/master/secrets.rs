@@ -60,7 +60,7 @@ fn secrets_appear_in_no_output() {
         outputs.push(format!("{:?}", client.one(mount("/n", uri, option)).unwrap_err()));
     }
     let registered = register(&mut client, 1, 1);
-    assert!(registered.view.mounts.iter().any(|it| it.options.iter().any(|(_, value)| value.expose() == SECRET)));
+    assert!(registered.view.mounts.iter().any(|mount| mount.options.iter().any(|(_, value)| value.expose() == SECRET)));
     outputs.push(format!("{registered:?}"));
     for restarted in [false, true] {
         if restarted {

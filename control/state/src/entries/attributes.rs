@@ -340,7 +340,7 @@ impl State {
     /// Checks that the attributes of a path can be changed. Returns the path relative to its mount.
     pub(crate) fn check_attributes_of<'a>(&self, path: &'a NamespacePath, mount: MountId) -> Result<&'a str, Failure> {
         // The root of a read-only mount may be changed, because its permissions govern all files of the mount.
-        let is_root = self.mount(mount).is_some_and(|it| it.read_only && it.path == *path);
+        let is_root = self.mount(mount).is_some_and(|found| found.read_only && found.path == *path);
         if !is_root && self.find_writable(path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some())
         {
             return Err(claimed_failure(path));

@@ -96,7 +96,8 @@ impl State {
             };
             self.lineage.remove(id);
         }
-        let mut parents: BTreeSet<_> = self.input_files(&spec).filter_map(|it| self.lineage.producer(it.key)).collect();
+        let mut parents: BTreeSet<_> =
+            self.input_files(&spec).filter_map(|file| self.lineage.producer(file.key)).collect();
         for input in &spec.inputs {
             parents.extend(self.lineage.overlapping(input).into_iter().filter(|id| {
                 let other = &self.lineage.by_id[id];
@@ -131,7 +132,8 @@ impl State {
     /// Adds the outputs of a record to the backlog.
     fn checkpoint(&mut self, id: LineageId, now_ms: u64) {
         let Ok(record) = self.record(id) else { return };
-        let keys: Vec<FileKey> = self.output_files(record).filter(|it| !self.is_lost(*it)).map(|it| it.key).collect();
+        let keys: Vec<FileKey> =
+            self.output_files(record).filter(|file| !self.is_lost(*file)).map(|file| file.key).collect();
         for file in keys.into_iter().filter_map(|key| self.files.by_key(key)) {
             self.backlog.add(file, now_ms);
         }

@@ -144,10 +144,11 @@ impl Records {
                 record.changed_input.get_or_insert_with(|| path.to_owned());
             }
             let moves = |other: &String| renamed_to.is_some() && is_at_or_below(other, path);
-            record.has_changed_output |= record.spec.outputs.iter().any(|it| overlap(it, path) && !moves(it));
+            record.has_changed_output |=
+                record.spec.outputs.iter().any(|output| overlap(output, path) && !moves(output));
             if let Some(to) = renamed_to.filter(|_| record.spec.paths().any(moves)) {
                 let mut record = self.remove(id);
-                for moved in record.spec.inputs.iter_mut().chain(&mut record.spec.outputs).filter(|it| moves(it)) {
+                for moved in record.spec.inputs.iter_mut().chain(&mut record.spec.outputs).filter(|path| moves(path)) {
                     moved.replace_range(..path.len(), to);
                 }
                 self.insert(record);
@@ -165,7 +166,11 @@ impl Records {
             rebuilt.insert(record.clone());
         }
         assert!(rebuilt.by_path == self.by_path && rebuilt.by_file == self.by_file, "the indices match the records");
-        assert_eq!(self.by_file.len(), self.iter().map(|it| it.files.len()).sum::<usize>(), "a file has one producer");
+        assert_eq!(
+            self.by_file.len(),
+            self.iter().map(|record| record.files.len()).sum::<usize>(),
+            "a file has one producer"
+        );
     }
 }
 

@@ -11,7 +11,7 @@ const TEXT_BYTES_MAX: usize = 64;
 impl Objects {
     pub(super) fn add_key(&mut self, key: &AccessKey) -> Result<(), Failure> {
         let is_word =
-            |text: &str| (1..=TEXT_BYTES_MAX).contains(&text.len()) && text.bytes().all(|it| it.is_ascii_graphic());
+            |text: &str| (1..=TEXT_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
         if ![&key.name, &key.id, key.secret.expose()].into_iter().all(is_word) {
             let text = format!(
                 "name, id and secret of a key must have 1 to {TEXT_BYTES_MAX} ASCII characters, without spaces"

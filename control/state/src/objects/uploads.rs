@@ -91,17 +91,19 @@ impl State {
     /// Lists a page of the open uploads whose paths begin with `prefix`, starting after `after`. If `owner` is given,
     /// only that user's uploads are listed.
     pub fn open_uploads(&self, prefix: &str, after: &UploadName, owner: Option<&str>) -> Vec<Upload> {
-        let is_shown =
-            |it: &&Upload| it.phase == UploadPhase::Open && (owner.is_none() || self.upload_owner(&it.name) == owner);
+        let is_shown = |upload: &&Upload| {
+            upload.phase == UploadPhase::Open && (owner.is_none() || self.upload_owner(&upload.name) == owner)
+        };
         let later = self.objects.uploads.entries.iter_after(prefix.max(&key_of(after))).map(|(_, upload)| upload);
-        listed(later.take_while(|it| it.name.path.starts_with(prefix)).filter(is_shown))
+        listed(later.take_while(|upload| upload.name.path.starts_with(prefix)).filter(is_shown))
     }
 
     /// Some uploads that have been idle for `idle_ms`, or need no longer be remembered.
     pub fn expired_uploads(&self, idle_ms: u64, now_ms: u64) -> Vec<Upload> {
-        let lifetime_ms = |it: &Upload| if it.phase == UploadPhase::Open { idle_ms } else { idle_ms.min(ENDED_MS_MAX) };
+        let lifetime_ms =
+            |upload: &Upload| if upload.phase == UploadPhase::Open { idle_ms } else { idle_ms.min(ENDED_MS_MAX) };
         let all = self.objects.uploads.entries.iter().map(|(_, upload)| upload);
-        listed(all.filter(|it| now_ms.saturating_sub(it.changed_ms) >= lifetime_ms(it)))
+        listed(all.filter(|upload| now_ms.saturating_sub(upload.changed_ms) >= lifetime_ms(upload)))
     }
 
     pub(super) fn abort_upload(

@@ -49,7 +49,7 @@ proptest! {
         let chosen = next_checkpoints(&graph, NOW_MS, is_hot);
         for (&id, node) in &graph {
             let yields_to = |other| is_urgent(other) || graph[&other].progress == Progress::Persisting || rank(other) > rank(id);
-            let is_best = rank(id).is_some() && !graph.iter().any(|(other, it)| it.mount == node.mount && yields_to(*other));
+            let is_best = rank(id).is_some() && !graph.iter().any(|(other, candidate)| candidate.mount == node.mount && yields_to(*other));
             prop_assert_eq!((times[&id], chosen.contains(&id)), (time(id), is_urgent(id) || is_best));
         }
     }

@@ -46,8 +46,9 @@ fn users_tokens_owners_and_acls_survive_a_snapshot() {
 #[test]
 fn users_and_tokens_are_limited_and_expired_tokens_make_room() {
     let mut fixture = Fixture::new();
-    let mut status =
-        |change, now_ms| fixture.state.apply(&Command { caller: None, change }, now_ms).err().map(|it| it.status);
+    let mut status = |change, now_ms| {
+        fixture.state.apply(&Command { caller: None, change }, now_ms).err().map(|failure| failure.status)
+    };
     let added = ["ada", "b", "c", "d", "e", "admin"]
         .map(|name| status(AccessChange::AddUser(User::new(name, UserRole::Reader)).into(), 0));
     assert_eq!(added[3..], [None, Some(Status::NoSpace), Some(Status::AlreadyExists)]);

@@ -92,10 +92,10 @@ fn interfaces(earlier: Option<&Cluster>, now: &Cluster) -> Option<String> {
         };
         vec![
             interface.name.clone(),
-            number(rate(|it| it.requests)),
-            bytes(rate(|it| it.read_bytes)),
-            bytes(rate(|it| it.written_bytes)),
-            number(rate(|it| it.failures)),
+            number(rate(|traffic| traffic.requests)),
+            bytes(rate(|traffic| traffic.read_bytes)),
+            bytes(rate(|traffic| traffic.written_bytes)),
+            number(rate(|traffic| traffic.failures)),
         ]
     };
     let rows: Vec<_> = now.interfaces.iter().filter(|interface| interface.requests > 0).map(row).collect();

@@ -252,7 +252,9 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         }
         // Once a pending file is persisted, its parent directories show their times from the under-store, so they
         // change.
-        Change::PublishDone { file, .. } => state.backlog().attempt(*file).map_or_else(Vec::new, |it| of_file(it.0)),
+        Change::PublishDone { file, .. } => {
+            state.backlog().attempt(*file).map_or_else(Vec::new, |attempt| of_file(attempt.0))
+        }
         Change::Condition(change) if let ConditionChange::RecordConflict { file, .. } = **change => of_file(file),
         // These commands need no recall: they end a change that has kept leases away, concern only unpersisted files,
         // or change no entry. Another cluster's changes to a bucket are seen within the sync interval, like those of
