@@ -11,7 +11,7 @@ use citius_client::{
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 
-// The kinds of a change of ACLs besides a modification. `Acls` in Java has the same numbers.
+// Codes for the kinds of ACL change. Any other code means "modify". The Java class `Acls` uses the same numbers.
 const REPLACE: i32 = 1;
 const REMOVE: i32 = 2;
 
@@ -55,7 +55,7 @@ pub fn change_acl<'local>(
 pub fn access<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, rights: i32) {
     call(env, &class, |env| {
         let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
-        // The master checks the directories above the path.
+        // Only the path itself is checked here. The master checks the directories above it in `permissions`.
         let (found, user) = (client.permissions(&path).map_err(finding)?, client.whoami()?);
         let (name, wanted) = (&user.name, rights as u8);
         let refusal = if wanted & WRITE != 0 && user.role < UserRole::Writer {
@@ -81,16 +81,16 @@ pub fn set_mode<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: 
         let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
         let old = match client.stat(&path) {
             Ok(info) if info.kind == EntryKind::Directory => info.attributes.and_then(|set| set.mode),
-            // A file that is being written is not found, but can get a mode.
+            // Ignore `NotFound`: `stat` does not see a file that is being written, but its mode can still be set.
             Err(error) if error.status() != Status::NotFound => return Err(error.into()),
             _ => None,
         };
-        // Hadoop cannot express this bit of a mode, so its changes keep it on directories.
+        // Hadoop cannot express the setgid bit, so a directory keeps that bit when its mode changes.
         Ok(chmod(&client, &path, mode.cast_unsigned() | (old.unwrap_or(0) & SETGID))?)
     })
 }
 
-/// Returns [`NO_MODE`] if the master gives that mode anyway.
+/// Computes the mode of a new file or directory. Returns [`NO_MODE`] if the master would assign that mode anyway.
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn initial_mode<'local>(
     env: EnvUnowned<'local>,
@@ -103,7 +103,7 @@ pub fn initial_mode<'local>(
 ) -> i32 {
     call(env, &class, |env| {
         let parent = permissions_above(&*handles::get::<Client>(client)?, &path.try_to_string(env)?)?;
-        // The mode that the master gives is the same for all users.
+        // Any user will do here, because the default mode does not depend on the user.
         let given = parent.of_new_entry(&User::new("", UserRole::Writer), is_directory);
         let mode = match parent.default.0.is_empty() {
             true => given.flags | masked.cast_unsigned(),
@@ -124,7 +124,7 @@ fn permissions_above(client: &Client, path: &str) -> Result<Permissions, Error> 
     loop {
         directory = directory.parent().unwrap_or_else(NamespacePath::root);
         match client.permissions(directory.as_str()) {
-            // The create reports a file that is in the way.
+            // Go up to the next directory. If a file is in the way, the create that follows reports it.
             Err(error)
                 if matches!(error.status(), Status::NotFound | Status::NotADirectory)
                     && directory.parent().is_some() => {}

@@ -5,7 +5,7 @@ use nix::unistd::{Group, User, getegid, geteuid};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-/// Names that are remembered. Each lookup may ask a directory server.
+/// The most names that are cached. An uncached lookup may have to ask a directory server.
 const NAMES_MAX: usize = 4096;
 
 pub(crate) struct HostAccounts {
@@ -53,7 +53,7 @@ impl Accounts for HostAccounts {
     }
 }
 
-/// One id for all users, or for all groups, of the cluster.
+/// Maps all users, or all groups, of the cluster to a single local id.
 pub(crate) struct CommonAccount {
     pub(crate) id: u32,
     /// The user that the mount acts for.

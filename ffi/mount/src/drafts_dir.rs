@@ -1,6 +1,7 @@
 //! The folder in which the servers of a supervised mount save their drafts.
 //!
-//! The supervisor and its server hold a shared lock on it. One without a lock is left over from a machine that has crashed, and the next mount removes it.
+//! The supervisor and its server hold a shared lock on the folder. An unlocked folder is left over from a machine
+//! crash, and the next mount removes it.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,14 +10,14 @@ use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "citius-drafts-";
 
-/// The last process that drops it removes the folder.
+/// A locked drafts folder. The last process to drop its lock removes the folder.
 pub(crate) struct DraftsDir {
     path: PathBuf,
     lock: File,
 }
 
 impl DraftsDir {
-    /// Creates one in the folder of the spool.
+    /// Creates a drafts folder in `spool_dir`, after removing abandoned ones.
     pub(crate) fn create(spool_dir: &Path) -> io::Result<Self> {
         let is_own = |entry: &fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with(PREFIX)
@@ -31,7 +32,7 @@ impl DraftsDir {
             .flatten()
             .filter(is_own)
             .for_each(|entry| drop(Self::open(entry.path())));
-        // It gets its prefix only when it is locked.
+        // Add the prefix only after locking the folder, so that another mount cannot remove it as abandoned.
         let new =
             tempfile::Builder::new().prefix("").permissions(PermissionsExt::from_mode(0o700)).tempdir_in(spool_dir)?;
         let mut dir = Self::open(new.keep())?;

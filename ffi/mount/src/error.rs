@@ -12,7 +12,7 @@ pub(crate) type Result<T> = core::result::Result<T, Error>;
 pub enum Error {
     /// A rule of POSIX forbids the call.
     Refused(Errno),
-    /// A refusal that its number does not explain.
+    /// A refusal with a message, for cases that the errno alone does not explain.
     Explained(Errno, String),
     /// The cluster or the spool has failed or refused.
     Failed(citius_client::Error),
@@ -24,20 +24,22 @@ impl Error {
         Self::Explained(Errno::IO, reason.to_owned())
     }
 
-    /// The error for a lost draft. ENOENT would make no sense for an open file, and leave no line in the log.
+    /// Converts the error of a lost draft. Errors such as ENOENT become a conflict, because they make no sense for an
+    /// open file and would not be logged.
     pub(crate) fn of_draft(error: citius_client::Error) -> Self {
         let is_name = matches!(error.status(), Status::NotFound | Status::AlreadyExists | Status::IsADirectory);
         Self::Failed(if is_name { citius_client::Error::new(Status::Conflict, error.to_string()) } else { error })
     }
 
-    /// The number for the program.
+    /// The errno that the calling program gets.
     pub fn errno(&self) -> Errno {
         let error = match self {
             Self::Refused(errno) | Self::Explained(errno, _) => return *errno,
             Self::Failed(error) => error,
         };
         match error.status() {
-            // The client has tried until its time limit. ENOTCONN would say that the mount is dead.
+            // The client has already retried until its time limit, so report a timeout. ENOTCONN would suggest that the
+            // mount is dead.
             status if status.is_retryable() => Errno::TIMEDOUT,
             Status::Aborted | Status::LogStopped => Errno::IO,
             Status::Conflict => Errno::STALE,
@@ -45,7 +47,7 @@ impl Error {
         }
     }
 
-    /// Whether the number says it all, so that the log needs no line.
+    /// Whether the errno explains the error well enough that it need not be logged.
     pub fn is_routine(&self) -> bool {
         let routine = [Errno::NOENT, Errno::EXIST, Errno::NOTDIR, Errno::ISDIR, Errno::NOTEMPTY, Errno::XDEV];
         matches!(self, Self::Refused(errno) if *errno != Errno::IO) || routine.contains(&self.errno())

@@ -15,7 +15,7 @@ use std::process::Command;
 const DEVICE: &str = "/dev/fuse";
 const FILE_SYSTEM: &str = "fuse.citius";
 const FUSERMOUNT: &str = "fusermount3";
-/// The kernel's default is 128, and only root can raise it.
+/// The kernel's read-ahead for the mount. The default is 128 KiB, and only root can raise it.
 const READ_AHEAD_KIB: &str = "4096";
 
 /// The settings of a mount that the kernel knows.
@@ -23,54 +23,57 @@ const READ_AHEAD_KIB: &str = "4096";
 pub struct MountOptions {
     /// The source that `mount` and `df` show.
     pub source: String,
-    /// Whether it refuses all changes.
+    /// Whether the mount refuses all changes.
     pub is_read_only: bool,
-    /// Whether programs in it cannot be run.
+    /// Whether executing programs from the mount is forbidden.
     pub is_noexec: bool,
-    /// Whether other users can use it.
+    /// Whether other users can access the mount.
     pub allows_others: bool,
-    /// The same as that of its servers.
+    /// How callers get their permissions. The servers of the mount must use the same setting.
     pub callers: Callers,
 }
 
-/// Whose rights the programs on a mount have.
+/// Determines which permissions the programs on a mount have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Callers {
-    /// Those of the mount's client, as far as modes allow it to their account on this host.
+    /// Programs have the permissions of the mount's client, restricted by the file modes for their local account.
     #[default]
     Accounts,
-    /// Each account but root has those of the cluster's user of that name.
+    /// Each local account except root has the permissions of the cluster user with the same name.
     ClusterUsers,
-    /// Those of the mount's client, whatever their account: ids mean nothing in a container. `chown` has no effect.
+    /// All programs have the permissions of the mount's client, because ids mean nothing in a container. `chown` has no
+    /// effect.
     Anybody {
         /// The owner that all files show.
         uid: u32,
-        /// The group that they show.
+        /// The group that all files show.
         gid: u32,
     },
 }
 
 impl Callers {
-    /// The ids that stand for all callers.
+    /// The uid and gid that all files show, if callers are not told apart.
     pub(crate) fn common_ids(self) -> Option<(u32, u32)> {
         if let Self::Anybody { uid, gid } = self { Some((uid, gid)) } else { None }
     }
 }
 
-/// All that a server needs to go on with a mount. While some process holds both, callers wait instead of failing.
+/// The state that a server needs to take over a mount. While any process holds both descriptors, calls on the mount
+/// wait instead of failing.
 pub struct Session {
     /// The open /dev/fuse.
     pub device: OwnedFd,
     /// A file in memory with the nodes and handles that the kernel knows.
     pub nodes: OwnedFd,
-    /// The [`device_number`] of the mount. Without it, the close of a duplicated descriptor publishes too.
+    /// The [`device_number`] of the mount. Without it, duplicated descriptors cannot be recognized, so closing one
+    /// publishes the file.
     pub number: Option<String>,
 }
 
 /// Checks that this process can mount.
 ///
 /// # Errors
-/// What is missing, with advice.
+/// If /dev/fuse or fusermount3 is unavailable. The message says how to fix that.
 pub fn check_access() -> io::Result<()> {
     open_device()?;
     if geteuid().is_root() { Ok(()) } else { run(Command::new(FUSERMOUNT).arg("--version")) }
@@ -79,7 +82,7 @@ pub fn check_access() -> io::Result<()> {
 /// Mounts at a canonical path. Calls wait until a [`Server`](crate::Server) runs.
 ///
 /// # Errors
-/// If this process may not.
+/// If this process is not allowed to mount.
 pub fn mount(dir: &Path, options: &MountOptions) -> io::Result<Session> {
     let nodes = rustix::fs::memfd_create("citius-nodes", rustix::fs::MemfdFlags::CLOEXEC)?;
     let device = mount_device(dir, options)?.into();
@@ -104,10 +107,10 @@ fn mount_device(dir: &Path, options: &MountOptions) -> io::Result<File> {
     mount_without_root(dir, &format!("fsname={source},subtype=citius,noatime,{access},{programs}{common}"))
 }
 
-/// Takes a mount out of its directory at once. It ends when its last file is closed.
+/// Detaches a mount from its directory at once. The mount ends when its last file is closed.
 ///
 /// # Errors
-/// If this user may not.
+/// If this user is not allowed to unmount it.
 pub fn unmount(dir: &Path) -> io::Result<()> {
     match nix::mount::umount2(dir, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
         Err(Errno::EPERM) => run(Command::new(FUSERMOUNT).args(["-u", "-z", "--"]).arg(dir)),
@@ -142,7 +145,7 @@ pub(crate) fn mounted_directories() -> Vec<PathBuf> {
 }
 
 fn raise_read_ahead(dir: &Path) {
-    // Containers have no writable /sys, and keep the default.
+    // Ignore errors: in a container /sys is not writable, and the default read-ahead stays.
     drop(
         device_number(dir)
             .map(|device| std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB)),
@@ -155,7 +158,7 @@ fn open_device() -> io::Result<File> {
     opened.map_err(|error| io::Error::new(error.kind(), format!("cannot open {DEVICE}: {error}; {advice}")))
 }
 
-/// fusermount3 sends the device to the socket whose number is in `_FUSE_COMMFD`.
+/// Mounts through fusermount3, which sends the open /dev/fuse to the socket whose number is in `_FUSE_COMMFD`.
 fn mount_without_root(dir: &Path, options: &str) -> io::Result<File> {
     let (own, its) = UnixStream::pair()?;
     run(Command::new(FUSERMOUNT)

@@ -1,7 +1,7 @@
 //! Keeps a mount alive while its server is replaced. As long as some process holds /dev/fuse, callers wait instead of failing.
 //!
 //! A server gets the device as its standard input, the saved nodes as its standard output, and the folder of its drafts
-//! and the number of its mount in variables.
+//! and the number of its mount in environment variables.
 
 use crate::drafts_dir::DraftsDir;
 use crate::mount::{MountOptions, Session, device_number, mount, unmount};
@@ -21,33 +21,34 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const DRAFTS_VARIABLE: &str = "CITIUS_DRAFTS_DIR";
 const NUMBER_VARIABLE: &str = "CITIUS_MOUNT_NUMBER";
-/// The program of this process, also after its file was replaced.
+/// The executable of this process. This path still works after an upgrade has replaced the file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
-/// Keeps a server that crashes at its start from taking a whole core.
+/// The pause before a restart, so that a server that crashes at startup does not take a whole core.
 const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 const CRASH_SIGNALS: [Signal; 6] = [Signal::ABORT, Signal::BUS, Signal::FPE, Signal::ILL, Signal::SEGV, Signal::SYS];
 /// The exit code of a Rust program whose main thread has panicked.
 const PANIC_CODE: i32 = 101;
-/// A file among the drafts for as long as a server may have queued changes, which need not have drafts.
+/// A marker file that keeps the drafts folder non-empty while a server may have queued changes, because not all of
+/// those have drafts.
 const QUEUE_MARKER: &str = "queue";
-/// A program that crashes this soon after its start cannot serve.
+/// A newly installed program that crashes within this time after its start is considered broken.
 const START_DURATION: Duration = Duration::from_secs(10);
-/// How often it looks whether the server is stuck, which no signal tells.
+/// How often the supervisor checks for a server that has died but cannot exit. No signal reports that state.
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The program that a server runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Program {
-    /// The one that has started the mount, and so can read all that its servers have saved.
+    /// The executable that started the mount. It can read all state that the mount's servers have saved.
     Original,
-    /// Whatever is at its path now. That may be another release.
+    /// The executable that is now at the program's path, which may be another release.
     Installed,
 }
 
 /// A mount with its server. Dropping it unmounts and kills the server, whose drafts are then lost.
 pub struct Supervisor {
     dir: PathBuf,
-    /// Tells this mount from a later one at the same directory.
+    /// The device number, which distinguishes this mount from a later one at the same directory.
     number: Option<String>,
     device: OwnedFd,
     nodes: OwnedFd,
@@ -65,7 +66,7 @@ impl Supervisor {
     /// Calls wait until it does. Drafts are saved in a new folder in `spool_dir`.
     ///
     /// # Errors
-    /// If either fails.
+    /// If mounting or starting the server fails.
     pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, mut command: Command) -> io::Result<Self> {
         let drafts = DraftsDir::create(spool_dir)?;
         let Session { device, nodes, number } = mount(dir, options)?;
@@ -90,11 +91,12 @@ impl Supervisor {
     /// original one goes on. Needs tokio, and can be cancelled.
     ///
     /// # Errors
-    /// If that cannot be started, or reports that it cannot serve.
+    /// If the original program cannot be started, or reports that it cannot serve.
     pub async fn run(&mut self) -> io::Result<()> {
         loop {
             let status = self.end_of_server().await?;
-            // With write-back, the drafts include closed files, and outlast the unmount.
+            // With write-back, closed files may still be unsent after the unmount, so another server may be needed for
+            // them.
             let has_drafts = !self.drafts.is_empty();
             let has_refused = status.code().is_some_and(|code| code != 0 && !(code == PANIC_CODE && has_drafts));
             let is_over = Device::is_unmounted(&self.device)? && (status.success() || !has_drafts);
@@ -135,7 +137,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Has the server end once that loses nothing. [`Supervisor::run`] then starts the program anew, which may have been upgraded.
+    /// Asks the server to exit as soon as no data would be lost. [`Supervisor::run`] then starts the program anew,
+    /// which may have been upgraded.
     pub fn retire_server(&mut self) {
         self.signal_server(Signal::HUP);
     }
@@ -151,7 +154,8 @@ impl Supervisor {
         if self.drafts.is_empty() && status.code().is_some_and(|code| code != 0) {
             return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
         }
-        // It may have crashed, or have just been replaced. The next one serves until the last file is closed.
+        // If drafts are left, the server has crashed or was just being replaced. Run another until the last file is
+        // closed.
         if self.drafts.is_empty() { Ok(()) } else { self.run().await }
     }
 
@@ -186,7 +190,7 @@ impl Drop for Supervisor {
         drop(self.unmount());
         drop(self.server.kill());
         self.drafts.remove();
-        // A stuck server would keep the device open, and its callers waiting.
+        // Abort the FUSE connection, because a stuck server would keep the device open and its callers waiting.
         if let Some(minor) = self.number.as_ref().and_then(|number| number.strip_prefix("0:"))
             && matches!(Device::is_unmounted(&self.device), Ok(false))
         {
@@ -206,12 +210,13 @@ fn spawn(program: &OsStr, template: &Command, [device, nodes]: [&OwnedFd; 2], dr
         };
     }
     command.stdin(device.try_clone()?).stdout(nodes.try_clone()?).env(DRAFTS_VARIABLE, drafts.path());
-    // In a group of its own, so that Ctrl-C reaches only the supervisor.
+    // Start the server in its own process group, so that Ctrl-C reaches only the supervisor.
     command.process_group(0).spawn()
 }
 
-/// Runs in the process that a [`Supervisor`] has started, on tokio. SIGTERM ends it at the next moment without a draft, and SIGHUP
-/// as soon as the next server can go on with them all. The runtime must not wait for its blocking threads then.
+/// Serves the mount in a process that a [`Supervisor`] has started. Needs tokio. After SIGTERM it returns once no
+/// drafts are left, and after SIGHUP once all drafts are saved for the next server. The runtime must then shut down
+/// without waiting for its blocking threads.
 ///
 /// # Errors
 /// As [`Server::new`] and [`Server::run`].

@@ -31,7 +31,7 @@ pub(crate) fn of_target(error: Error, location: &Path) -> object_store::Error {
     }
 }
 
-/// Whether the path is not what the call needs: it is missing, lies below a file, or is of the other kind.
+/// Whether the error means that there is no such object: the path is missing, lies below a file, or has the wrong type.
 pub(crate) fn is_absent(error: &Error) -> bool {
     matches!(error.status(), Status::NotFound | Status::NotADirectory | Status::IsADirectory)
 }

@@ -13,15 +13,16 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use object_store::path::{DELIMITER_CHAR, Path};
 use object_store::{Extensions, ListResult, ObjectMeta, Result};
 
-/// Directories that a recursive listing reads at the same time.
+/// The most directories that a recursive listing reads at the same time.
 const DIRECTORIES_IN_FLIGHT_MAX: usize = 16;
-/// Entries that it takes from a directory before it descends. With the depth of the tree, this bounds its memory.
+/// The most entries that a recursive listing reads from a directory before it descends. Together with the depth of the
+/// tree, this bounds its memory.
 const BATCH_ENTRIES_MAX: usize = 1000;
 
 /// A directory whose entries were not all read yet.
 struct Directory {
     location: Path,
-    /// `None` before the first read.
+    /// The listing in progress. `None` before the first read.
     listing: Option<AsyncListing>,
 }
 
@@ -102,7 +103,7 @@ pub(crate) fn object_meta(location: Path, info: &FileInfo) -> ObjectMeta {
         location,
         last_modified: modified.unwrap_or(DateTime::<chrono::Utc>::MAX_UTC),
         size: info.length,
-        // Some under-stores list no versions.
+        // Leave out the ETag if the under-store's listing has no versions.
         e_tag: (info.version != FileKey([0; 16])).then(|| info.version.to_string()),
         version: None,
     }
@@ -114,13 +115,14 @@ fn may_contain_later(directory: &Path, offset: &Path) -> bool {
     prefix.as_str() > offset || offset.starts_with(&prefix)
 }
 
-/// A name up to which the entries of `directory` have nothing after `offset`, so that the master can skip them.
+/// Returns a name that the listing of `directory` can start after without missing any object that follows `offset`.
 ///
 /// The name in `offset` itself will not do: the directory `a` comes before the name `a.b`, but its object `a/x` comes after it.
 fn last_skipped_name<'a>(directory: &Path, offset: &'a Path) -> &'a str {
     let offset: &str = offset.as_ref();
     let rest = if directory.is_root() { Some(offset) } else { offset.strip_prefix(&format!("{directory}/")) };
-    let mut stem = rest.and_then(|rest| rest.split(|it| it <= DELIMITER_CHAR).next()).unwrap_or_default().chars();
+    let mut stem =
+        rest.and_then(|rest| rest.split(|character| character <= DELIMITER_CHAR).next()).unwrap_or_default().chars();
     stem.next_back();
     stem.as_str()
 }

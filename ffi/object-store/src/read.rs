@@ -16,7 +16,7 @@ use object_store::{Attributes, Extensions, GetOptions, GetRange, GetResult, GetR
 
 /// The most bytes that a stream copies at a time. A view is not limited by this, but by its block.
 const COPY_BYTES_MAX: u64 = 8 << 20;
-/// Versions that one call tries to read, if the file keeps being replaced.
+/// The most versions that one call tries to read if the file keeps being replaced.
 const VERSIONS_MAX: u32 = 8;
 
 impl CitiusStore {
@@ -46,7 +46,7 @@ impl CitiusStore {
         .await
     }
 
-    /// Opens a file and runs `read` on it; again, if the file is replaced during the read.
+    /// Opens a file and runs `read` on it. Starts again if the file is replaced during the read.
     async fn with_file<T, Read: Future<Output = Result<T>>>(
         &self,
         location: &Path,
@@ -56,7 +56,8 @@ impl CitiusStore {
         loop {
             let file = self.client.open(&path).await.map_err(|error| of_source(error, location))?;
             match read(file).await {
-                // A condition of the caller that does not hold has another type of source.
+                // Retry only if the error comes from Citius. A failed precondition of the caller has another type of
+                // `source`.
                 Err(object_store::Error::Precondition { source, .. })
                     if source.is::<Error>() && versions < VERSIONS_MAX =>
                 {
@@ -97,7 +98,7 @@ fn chunks(file: AsyncFile, range: Range<u64>) -> BoxStream<'static, Result<Bytes
     stream::try_unfold((file, range), next).boxed()
 }
 
-/// The start of a range within the file: at least one byte, unless the range is empty.
+/// Reads the start of a range within the file: at least one byte, unless the range is empty.
 async fn read_chunk(file: &AsyncFile, range: Range<u64>) -> Result<Bytes, Error> {
     let length = range.end - range.start;
     if let Some(view) = file.view_if_worthwhile(range.start, length as usize).await? {
@@ -108,7 +109,7 @@ async fn read_chunk(file: &AsyncFile, range: Range<u64>) -> Result<Bytes, Error>
     Ok(buffer.into())
 }
 
-/// Takes views of the ranges that have one, and reads all others in one call, from their workers in parallel.
+/// Returns zero-copy views where that pays off, and reads all other ranges from their workers in one parallel call.
 async fn read_ranges(file: &AsyncFile, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, Error> {
     let info = file.info();
     let block_bytes = u64::from(info.block_bytes);

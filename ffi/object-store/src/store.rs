@@ -15,7 +15,7 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, RenameTargetMode, Result,
 };
 
-/// Deletes that one stream has in flight.
+/// The most deletes that one stream has in flight.
 const DELETES_IN_FLIGHT_MAX: usize = 32;
 
 /// The files of a Citius cluster as an [`ObjectStore`]. It needs no particular async runtime, and cloning is cheap.
@@ -23,8 +23,8 @@ const DELETES_IN_FLIGHT_MAX: usize = 32;
 /// Directories are created as needed, are never objects, and stay when they are emptied. `PutMode::Update` and attributes
 /// are `NotImplemented`, old versions are `NotSupported`, and tags are ignored.
 ///
-/// Large reads beside a worker return [`Bytes`] over its memory. As long as they live, the worker cannot reuse the memory
-/// of their block; copy what you keep for long.
+/// Large reads on a worker's host return [`Bytes`] that point into the worker's memory. The worker cannot reuse that
+/// block's memory while they exist, so copy data that you keep for long.
 #[derive(Clone, Debug)]
 pub struct CitiusStore {
     pub(crate) client: AsyncClient,

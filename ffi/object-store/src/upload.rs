@@ -1,8 +1,8 @@
 //! A multipart upload: one file being written, to which the parts are appended in the order of `put_part`.
 //!
-//! The future of a part first drives the earlier parts, and ends only when its own bytes are written. So parts can be polled
-//! in any order or dropped, and the upload holds no bytes but those of unfinished parts: a caller that limits them limits
-//! the memory.
+//! The future of a part first drives the earlier parts, and completes only when its own bytes are written. So parts can
+//! be polled in any order, or dropped. The upload buffers only unfinished parts, so a caller bounds its memory by
+//! limiting the parts in flight.
 //!
 //! If the path has another writer, the upload cannot wait for it as a put does, because one task may feed both. It then
 //! writes a temporary file beside the path, which listings hide, and renames it at the end.
@@ -27,14 +27,14 @@ use std::sync::Arc;
 /// With the id of the client, this makes the name of a temporary file unique.
 static TEMPORARY_NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Appends one part. Any task can continue it, and none can cancel it.
+/// A shared future that appends one part. Any task can drive it, and dropping one clone does not cancel it.
 type Append = Shared<BoxFuture<'static, Result<(), Error>>>;
 
 /// The writer, until the upload is completed or aborted.
 type SharedWriter = Arc<futures::lock::Mutex<Option<AsyncWriter>>>;
 
-/// The parts that are not written yet, oldest first. Only the first may have started. If it fails, it stays, and so fails
-/// all later ones.
+/// The parts that are not written yet, oldest first. Only the first may have started. A failed part stays at the front,
+/// so all later parts fail too.
 #[derive(Default)]
 struct PartQueue(Mutex<VecDeque<Append>>);
 
@@ -42,7 +42,7 @@ struct PartQueue(Mutex<VecDeque<Append>>);
 pub(crate) struct Upload {
     store: CitiusStore,
     location: Path,
-    /// The path that is written, if it is not that of `location`.
+    /// The path of the temporary file, if the upload does not write to `location` directly.
     temporary: Option<String>,
     /// `None` once `complete` or `abort` was called.
     writer: Option<SharedWriter>,
@@ -78,7 +78,7 @@ impl Upload {
             drop(self.store.client.delete(temporary, false).await);
             return Err(error);
         }
-        // A rename may change the version, and a stat could already see that of the next writer.
+        // Return no ETag: the rename may change the version, and a stat could already see the next writer's version.
         Ok(put_result(None))
     }
 }
@@ -106,7 +106,8 @@ impl MultipartUpload for Upload {
     async fn abort(&mut self) -> Result<()> {
         let first = self.parts.0.lock().drain(..).next();
         let Some(writer) = self.writer.take() else { return Ok(()) };
-        // A part that has started holds the lock, and its own future may never be polled again.
+        // Drive the first part while waiting for the lock. It may hold the lock, and its caller may never poll it
+        // again.
         let drive_first = async {
             OptionFuture::from(first).await;
             future::pending().await
@@ -129,7 +130,7 @@ impl PartQueue {
     /// Writes the parts up to and including `last`.
     async fn write_through(&self, last: &Append) -> Result<(), Error> {
         loop {
-            // In this order: a part leaves the queue only after it has a result, or by an abort.
+            // Read the queue before checking the result. An empty queue without a result then reliably means an abort.
             let first = self.0.lock().front().cloned();
             if let Some(result) = last.peek() {
                 return result.clone();

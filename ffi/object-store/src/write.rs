@@ -1,7 +1,8 @@
 //! Puts, copies, renames and deletes.
 //!
-//! A path of Citius has one writer at a time, while users of an object store expect concurrent writes to take turns. So a
-//! change waits for the other writer. An exclusive one waits too: it must not report an object that may never exist.
+//! A path of Citius has one writer at a time, while users of an object store expect concurrent writes to take turns. So
+//! a change waits for the other writer. An exclusive create waits too, because the other write may fail, and
+//! `AlreadyExists` would then be wrong.
 
 use crate::error::{failure, of_source, of_target};
 use crate::store::CitiusStore;
@@ -33,7 +34,7 @@ impl CitiusStore {
     }
 
     pub(crate) async fn rename_object(&self, from: &Path, to: &Path, overwrite: bool) -> Result<()> {
-        // Citius would also rename a directory, with all its objects.
+        // Check that the source is a file, because Citius would also rename a directory with all its objects.
         self.stat_file(from).await.map_err(|error| of_source(error, from))?;
         if from == to {
             return onto_itself(to, overwrite);
@@ -72,7 +73,8 @@ impl CitiusStore {
 
     async fn make_parent(&self, location: &Path) -> Result<(), Error> {
         match self.client.mkdir(&self.path(&location.parent().unwrap_or_default()), true).await {
-            // A file is in the way. The change itself reports that, and not as if its target existed.
+            // A file is in the way. Let the rename report that, because `AlreadyExists` would suggest that its target
+            // exists.
             Err(error) if error.status() == Status::AlreadyExists => Ok(()),
             made => made,
         }
@@ -90,7 +92,8 @@ pub(crate) fn put_result(version: Option<FileKey>) -> PutResult {
     PutResult { e_tag: version.map(|version| version.to_string()), version: None, extensions: Extensions::new() }
 }
 
-/// An exclusive write conflicts only if another program has created the object in the under-store meanwhile.
+/// Reports the conflict of an exclusive write as `AlreadyExists`: another program has created the object in the
+/// under-store meanwhile.
 fn exclusive_conflict(error: Error, overwrite: bool) -> Error {
     if error.status() == Status::Conflict && !overwrite {
         return failure(Status::AlreadyExists, error.to_string());

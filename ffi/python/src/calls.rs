@@ -1,4 +1,4 @@
-//! Calls in flight for an event loop. The loop's own thread drives them, so no other thread needs the interpreter's lock.
+//! Runs client calls for an asyncio event loop. The loop's own thread drives them, so no other thread needs the GIL.
 
 use crate::call::{call, exception};
 use crate::client::{Client, create_options};
@@ -28,7 +28,7 @@ pub(crate) struct Calls {
 
 struct State {
     client: AsyncClient,
-    /// A cancelled call ends with `None`.
+    /// The calls in flight. A cancelled call yields `None`.
     running: FuturesUnordered<BoxFuture<'static, Option<Ended>>>,
     cancellers: HashMap<u64, AbortHandle>,
     last_number: u64,
@@ -50,7 +50,7 @@ struct Event(OwnedFd);
 
 impl Wake for Event {
     fn wake(self: Arc<Self>) {
-        // It fails only if the counter is full, and so is readable anyway.
+        // The write fails only if the counter is full, and then the eventfd is readable anyway.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 }
@@ -108,11 +108,11 @@ impl Calls {
         })
     }
 
-    /// Reads the bytes that a slice with these limits would have.
+    /// Reads the bytes `[start:end]` of a file, with the meaning of a Python slice.
     fn read(&self, path: String, start: Option<i64>, end: Option<i64>) -> PyResult<u64> {
         self.start(|client| async move {
             let read = match read_slice(&client, &path, start, end).await {
-                // The second open has the master look at the under-store.
+                // The file was replaced. Retry once, because the second open makes the master check the under-store.
                 Err(error) if error.status() == Status::VersionChanged => read_slice(&client, &path, start, end).await,
                 read => read,
             };

@@ -1,4 +1,4 @@
-//! Paths as arguments.
+//! Converts Python path arguments to Rust strings.
 
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -36,7 +36,6 @@ impl AsRef<str> for PathText {
     }
 }
 
-/// Copies paths.
 pub(crate) fn strings(paths: &[PathText]) -> Vec<String> {
     paths.iter().map(|path| path.to_string()).collect()
 }

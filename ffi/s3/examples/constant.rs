@@ -1,6 +1,6 @@
 //! An S3 server that checks the signature of each GET and answers with the same 4 KiB.
 //!
-//! It costs what hyper and s3s cost, which makes it the baseline of small reads in `perf/python/s3.py`.
+//! It has only the overhead of hyper and s3s, which makes it the baseline for small reads in `perf/python/s3.py`.
 
 use std::error::Error;
 use std::time::SystemTime;

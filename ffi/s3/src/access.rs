@@ -1,6 +1,7 @@
 //! Access keys, their rights, and the options that requests may have.
 //!
-//! The token of a user is a key too. Its requests go through a client with that token, so the master checks their rights.
+//! A user's Citius token also works as an access key. Requests signed with it go through a client with that token, so
+//! the master checks their permissions.
 //!
 //! Invariant: an option that Citius cannot honour is refused. s3s would pass it on, and the call would report a false success.
 
@@ -30,13 +31,14 @@ use tokio::sync::{Mutex, Semaphore};
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Unknown keys make an endpoint ask the master at most this often.
 const FETCH_INTERVAL: Duration = Duration::from_millis(50);
-/// The beginning of the id of a user's key. The id of the token follows.
+/// The prefix of the access key id for a user's token. The token's id follows it.
 const USER_KEY_PREFIX: &str = "CU";
-/// Wrong keys that are reported at the same time. Each report takes one of the master's slots for handshakes.
+/// The most failed authentications that are reported to the master at once. Each report takes one of the master's
+/// handshake slots.
 const REPORTS_MAX: usize = 2;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
-/// As in S3.
+/// The longest lifetime of a presigned URL, as in S3.
 const PRESIGNED_SECONDS_MAX: u32 = 7 * 86_400;
 
 const PUBLIC_CALLS: [&str; 7] = [
@@ -49,15 +51,16 @@ const PUBLIC_CALLS: [&str; 7] = [
     "ListObjectVersions",
 ];
 const ADMINISTRATIVE_CALLS: [&str; 2] = ["PutBucketCors", "DeleteBucketCors"];
-/// boto3 still presigns with signature version 2.
+/// The calls that accept signature version 2, with which boto3 still presigns URLs.
 const VERSION_2_CALLS: [&str; 6] =
     ["GetObject", "HeadObject", "PutObject", "UploadPart", "DeleteObject", "ListObjects"];
-/// The calls that a request with an unknown subresource is taken for.
+/// s3s parses a request with an unknown subresource as one of these calls, so they must refuse unknown query
+/// parameters.
 const PLAIN_CHANGES: [&str; 5] = ["PutObject", "CopyObject", "DeleteObject", "CreateBucket", "DeleteBucket"];
-/// The beginnings of the names of their parameters.
+/// The prefixes of the query parameters that `PLAIN_CHANGES` may have.
 const PLAIN_PARAMETERS: [&str; 7] =
     ["x-", "content-", "cache-control", "awsaccesskeyid", "signature", "expires", "versionid"];
-/// The beginnings of headers, after `x-amz-`.
+/// The prefixes of refused header names, without their leading `x-amz-`.
 const UNSUPPORTED_OPTIONS: [&str; 6] = [
     "server-side-encryption",
     "copy-source-server-side-encryption",
@@ -77,7 +80,7 @@ pub fn new_key(name: String, is_administrator: bool) -> std::io::Result<AccessKe
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(|error| std::io::Error::other(error.to_string()))?;
     let digits = blake3::Hash::from_bytes(random).to_hex();
-    // As long as those of AWS.
+    // The id and the secret have the same lengths as those of AWS.
     Ok(AccessKey {
         name,
         id: format!("CK{}", digits[..18].to_uppercase()),
@@ -86,7 +89,7 @@ pub fn new_key(name: String, is_administrator: bool) -> std::io::Result<AccessKe
     })
 }
 
-/// The key that the token of a user is; `None` for other tokens.
+/// Derives the access key for a user's token. Returns `None` for other tokens.
 pub fn key_of_user(token: &Token) -> Option<AccessKey> {
     let id = format!("{USER_KEY_PREFIX}{}", token.id()?.to_string().to_uppercase());
     Some(AccessKey { name: id.clone(), id, secret: token.to_hex().into(), is_administrator: false })
@@ -102,16 +105,17 @@ pub(crate) struct Access(Arc<Shared>);
 struct Shared {
     client: AsyncClient,
     public_buckets: Vec<String>,
-    /// By id, with the time of their request.
+    /// The cached access keys by id, and when they were requested from the master.
     keys: RwLock<Option<(Instant, HashMap<String, AccessKey>)>>,
     fetching: Mutex<()>,
     callers: Callers,
     reports: Semaphore,
-    /// Wrong keys that the master has not heard of, and will not.
+    /// The number of failed authentications that could not be reported one by one. The master gets only their count.
     unreported: AtomicU64,
 }
 
-/// Counts a wrong key as unreported, unless it is forgotten. The client can cancel a report by hanging up.
+/// A guard that counts a failed authentication as unreported when it is dropped. This covers a client that cancels the
+/// report by hanging up.
 struct Unreported<'a>(&'a AtomicU64);
 
 impl Drop for Unreported<'_> {
@@ -137,7 +141,8 @@ impl Access {
         &self.0.callers
     }
 
-    /// Tells the master if this response refuses a key or a signature. It writes the audit log, and slows an address down that keeps trying.
+    /// Tells the master if this response refuses a key or a signature. The master writes the audit log, and slows down
+    /// an address that keeps trying.
     pub(crate) async fn report_if_wrong_key(&self, body: &[u8], address: IpAddr) {
         let has_code = |code| String::from_utf8_lossy(body).contains(&format!("<Code>{code}</Code>"));
         if has_code("SignatureDoesNotMatch") || has_code("InvalidAccessKeyId") {
@@ -154,7 +159,7 @@ impl Access {
         }
     }
 
-    /// Tells the master how many wrong keys it has missed.
+    /// Periodically sends the master the number of failed authentications that were not reported one by one.
     pub(crate) async fn keep_reporting_counts(&self) {
         loop {
             tokio::time::sleep(COUNT_INTERVAL).await;
@@ -165,7 +170,7 @@ impl Access {
         }
     }
 
-    /// Returns whether the master has got it.
+    /// Reports failed authentications, and returns whether the master received the report.
     async fn report(&self, request: &SignIn, forwarded_for: Option<IpAddr>) -> bool {
         let config = Config { forwarded_for, timeout: REPORT_TIMEOUT, ..self.0.client.config().clone() };
         let answer = self.0.client.endpoint().forward_sign_in(request, &config).await;
@@ -191,7 +196,7 @@ impl Access {
             .ok_or_else(|| refusal!(InvalidAccessKeyId, "Citius has no such access key: `citius s3 env` prints one"))
     }
 
-    /// The secret of a key, and its name unless it is the key of a user.
+    /// Returns the secret of an access key and its name. A key derived from a user's token has no name.
     pub(crate) async fn secret_of(&self, id: &str) -> Result<(Secret, Option<String>)> {
         match token_id(id) {
             Some(id) => Ok((self.0.client.endpoint().token.for_user(id).to_hex().into(), None)),
@@ -278,7 +283,7 @@ pub(crate) fn check_request(request: &S3AccessContext<'_>) -> Result<()> {
     Ok(())
 }
 
-/// As in S3, a signature must cover all headers of S3.
+/// Checks that the signature covers the request's `x-amz-` headers, as S3 requires.
 fn check_signature_scope(request: &S3AccessContext<'_>, query: &Query<'_>) -> Result<()> {
     let parameter = |wanted| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
     let (call, is_version_2) = (request.s3_op().name(), parameter("Signature").is_some());
@@ -304,7 +309,7 @@ fn check_signature_scope(request: &S3AccessContext<'_>, query: &Query<'_>) -> Re
     }
 }
 
-/// Checks a header, a parameter or a field of a form.
+/// Refuses an unsupported `x-amz-` option in a header, a query parameter or a form field.
 pub(crate) fn check_option(name: &str, value: &str) -> Result<()> {
     let Some(option) = name.strip_prefix("x-amz-").filter(|_| !value.is_empty()) else { return Ok(()) };
     let is_checksum = |name: &str| ALGORITHMS.iter().any(|algorithm| name.eq_ignore_ascii_case(algorithm.header));
@@ -324,7 +329,7 @@ pub(crate) fn check_option(name: &str, value: &str) -> Result<()> {
         _ if option.starts_with("checksum-") => is_checksum(name),
         _ => !UNSUPPORTED_OPTIONS.iter().any(|unsupported| option.starts_with(unsupported)),
     };
-    // The value may be a key.
+    // Leave the value out of the error message, because it may be an encryption key.
     if is_supported {
         Ok(())
     } else {

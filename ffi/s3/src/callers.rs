@@ -1,7 +1,8 @@
-//! The senders of requests, and their shares of an endpoint.
+//! Identifies the senders of requests, and limits each user's share of an endpoint.
 //!
-//! A request takes nothing that others need before its signature is verified. Until then its connection can be closed
-//! for a newer one. A change gets its turn only if its user may still write.
+//! A request uses none of the users' resources until its signature is verified. Until then its sender is a *stranger*,
+//! whose connection can be closed to make room for a newer one. A request that changes something needs one of a limited
+//! number of *turns*, and gets it only if its user may still write.
 
 use crate::access::token_id;
 use crate::error::{Result, refusal};
@@ -17,22 +18,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Clients that stay connected: one for each key, and for a user's key one for each address that uses it.
+/// The most cluster clients that are kept connected. There is one per access key, or one per source address for a
+/// user's key.
 const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
-/// One connection in this many may be that of a stranger.
+/// Unauthenticated connections are limited to the total divided by this number.
 const STRANGERS_PART: usize = 3;
-/// A change or a new connection asks the master for its user again after this time.
+/// How long a user's role is cached. After that, a change or a new connection asks the master again.
 const USER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The id of a key, and the address if it is that of a user.
+/// The id of an access key and, for a user's key, the source address.
 type CallerKey = (String, Option<IpAddr>);
 
-/// The holder of the key that has signed a request, among the extensions of that request.
+/// The authenticated sender of a request. It is stored in the request's extensions.
 pub(crate) struct Caller {
     pub(crate) client: AsyncClient,
     pub(crate) user: User,
     pub(crate) account: Account,
-    /// When the master has named the user; `None` if the key is no user's.
+    /// When `user` was fetched from the master. `None` if the key does not belong to a user.
     asked: Option<Instant>,
 }
 
@@ -44,7 +46,7 @@ pub(crate) struct Callers {
     pub(crate) turns: SharedPool,
 }
 
-/// The connection of a request, among its extensions.
+/// The connection on which a request arrived. It is stored in the request's extensions.
 pub(crate) struct Connection {
     pub(crate) address: IpAddr,
     slot: Mutex<Slot>,
@@ -64,7 +66,7 @@ impl Connection {
 
 impl Callers {
     pub(crate) fn new(client: AsyncClient, connections_max: usize) -> Self {
-        // One slot is always left for the connection that replaces the oldest stranger.
+        // Keep one slot free, so that a new connection can always replace the oldest unauthenticated one.
         let strangers_max = connections_max.div_ceil(STRANGERS_PART);
         let known_max = connections_max.saturating_sub(strangers_max + 1);
         Self {
@@ -76,7 +78,7 @@ impl Callers {
         }
     }
 
-    /// Admits the connection of a stranger. The future resolves when it must be closed for a newer one.
+    /// Admits a connection that is not authenticated yet. The future resolves when it must be closed for a newer one.
     pub(crate) fn connect(&self, address: IpAddr) -> (Arc<Connection>, impl Future<Output = ()> + use<>) {
         let (keep_open, released) = oneshot::channel();
         let slot = Mutex::new(Slot::Stranger(self.strangers.enter(keep_open)));
@@ -133,21 +135,21 @@ impl Callers {
         let asked = id.map(|_| Instant::now());
         let user = client.whoami().await?;
         let mut known = self.known.lock();
-        // Requests that have come together share the first client.
+        // If a concurrent request has already connected a client for this key, use that client.
         let client = known.peek(&key).map_or(client, |first| first.client.clone());
         let caller = Arc::new(Caller { client, account: user.account(), user, asked });
         known.put(key, Arc::clone(&caller));
         Ok(caller)
     }
 
-    /// Waits for the turn of a change.
+    /// Waits for one of the limited slots for requests that change something.
     pub(crate) async fn take_turn(
         &self,
         Caller { client, user, .. }: &Caller,
         path: impl FnOnce() -> String,
     ) -> Result<Permit> {
         if user.role < UserRole::Writer {
-            // The master refuses this for the role alone, and writes the audit log.
+            // Send a request that the master refuses for this role, so that the attempt appears in the audit log.
             let refused = client.check_names(&path(), Vec::new()).await.err();
             if refused.is_some() {
                 return Err(refusal!(

@@ -1,4 +1,5 @@
-//! Requests of browsers from other origins, by the rules of their bucket. See the Fetch standard, "CORS protocol".
+//! Checks cross-origin requests from browsers against their bucket's CORS rules. See the Fetch standard, "CORS
+//! protocol".
 
 use crate::error::{Result, refusal};
 use crate::names::bucket_path;

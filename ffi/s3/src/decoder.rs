@@ -1,5 +1,5 @@
-//! HTTP around s3s: bounds the memory and the silence of request bodies, completes error documents, and keeps the clients of slow
-//! changes waiting.
+//! The HTTP layer around s3s. It limits the memory and idle time of request bodies, completes error documents, and
+//! sends padding during slow changes so that clients do not time out.
 
 use crate::REGION;
 use crate::callers::Caller;
@@ -44,7 +44,7 @@ pub(crate) struct Decoder {
     form_budget: SharedPool,
 }
 
-/// The state that a change shares with its connection.
+/// The state that the handler of a modifying request shares with its connection.
 #[derive(Default)]
 pub(crate) struct Exchange {
     intake: Mutex<Intake>,
@@ -57,9 +57,9 @@ struct Intake {
     checks: Checks,
     /// Bytes of XML that may still come; `None` if the body is the content of an object.
     xml_bytes_left: Option<usize>,
-    /// Bytes that s3s has received and not passed on, and their share of a budget.
+    /// The number of bytes that s3s has buffered and not passed on yet, and the permits for their memory.
     unparsed: (usize, Vec<Permit>),
-    /// Whether s3s has begun to pass them on. It receives more only after it has passed on all.
+    /// Whether s3s has begun to pass the `unparsed` bytes on. It reads more only after it has passed on all of them.
     is_parsed: bool,
     /// Why the body was cut off. s3s would report that as an internal error.
     refusal: Option<Error>,
@@ -83,12 +83,13 @@ impl Exchange {
         self.intake.lock().is_parsed = true;
     }
 
-    /// From now on the answer may begin with 200, and have an error in its body, as S3 does it.
+    /// Allows a slow response to start with status 200 and whitespace. A later error then goes into the body, as in S3.
     pub(crate) fn allow_padding(&self) {
         self.may_pad.notify_one();
     }
 
-    /// s3s may stop reading after the announced length, so the last bytes are verified before it gets them.
+    /// Checks the size and checksums of a body as its bytes arrive. The checksums are verified before s3s gets the last
+    /// bytes, because it may stop reading at the announced length.
     fn check(&self, bytes: &[u8], is_last: bool) -> Result<(), Error> {
         let Intake { checks, xml_bytes_left, .. } = &mut *self.intake.lock();
         if let Some(left) = xml_bytes_left {
@@ -119,7 +120,8 @@ impl Decoder {
         Self { service: builder.build(), unparsed_budget, form_budget }
     }
 
-    /// A change runs as a task, which keeps `running`. It finishes or cleans up, also if its client hangs up.
+    /// Answers a request. A modifying request runs as a task that holds `running`, so that it finishes or cleans up
+    /// even if the client hangs up.
     pub(crate) async fn answer(&self, mut request: Request<Incoming>, running: impl Send + 'static) -> HttpResponse {
         if request.method().is_safe() {
             return self.call(request.map(|_| Body::empty())).await;
@@ -143,7 +145,7 @@ impl Decoder {
     async fn call(&self, request: Request<Body>) -> HttpResponse {
         match Box::pin(self.service.call(request)).await {
             Ok(mut response) if response.status().is_success() => {
-                // s3s does this only for a get.
+                // Set status 206 for any response with a range. s3s does so only for `GetObject`.
                 if response.headers().contains_key(header::CONTENT_RANGE) {
                     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
                 }
@@ -184,7 +186,7 @@ impl Decoder {
             intake.unparsed = Default::default();
         }
         intake.unparsed.0 += count;
-        // A piece costs memory of its own, however short it is.
+        // Charge each piece for its overhead too, so that many tiny pieces cannot exceed the budget.
         let cost = (count + size_of::<(Bytes, Permit)>()) as u64;
         let held = match &intake.turn {
             Some(_) if intake.unparsed.0 <= UNPARSED_BYTES_FREE => return Ok(()),
@@ -204,15 +206,15 @@ impl S3Host for Names {
     }
 }
 
-/// Every directory below the root is a bucket, also if S3 would not give a new bucket its name.
+/// Accepts any directory name as a bucket name, even one that S3 would not allow for a new bucket.
 impl NameValidation for Names {
     fn validate_bucket_name(&self, name: &str) -> bool {
         bucket_path(name).is_ok()
     }
 }
 
-/// The usual cause is the put of an object whose bucket is only in the host name, which looks like that of a new
-/// bucket.
+/// The error for an XML body that is too long. The usual cause is a `PutObject` with its bucket in an unknown host
+/// name, which is parsed as `CreateBucket`.
 fn xml_too_long() -> Error {
     refusal!(
         MaxMessageLengthExceeded,
@@ -238,7 +240,8 @@ pub(crate) fn error_response(error: Error) -> HttpResponse {
     complete_error(S3Error::from(error).to_http_response().expect("XML can be written to memory"))
 }
 
-/// Adds what clients look for: tensorstore the region in a 403, and the CRT the size of the object in a 416.
+/// Adds details that clients expect in errors: tensorstore needs the region in a 403, and the AWS CRT needs the
+/// object's size in a 416.
 fn complete_error(mut response: HttpResponse) -> HttpResponse {
     if response.status() == StatusCode::NOT_MODIFIED {
         return response.map(|_| Body::empty());
@@ -254,7 +257,7 @@ fn complete_error(mut response: HttpResponse) -> HttpResponse {
     response
 }
 
-/// A 200 whose body is blank until the document of `response` is there.
+/// A response with status 200 that sends whitespace until `response` is ready, and then its document.
 fn padded(response: impl Future<Output = HttpResponse> + Unpin + Send + 'static) -> HttpResponse {
     let rest = stream::unfold(Some(response), |response| async move {
         let mut response = response?;
@@ -271,8 +274,8 @@ fn padded(response: impl Future<Output = HttpResponse> + Unpin + Send + 'static)
     padded
 }
 
-/// Decodes the bytes of a connection as an endpoint does, and returns its answers. Everybody is admitted, and each valid call gets
-/// `NotImplemented`. For fuzzing; it needs a tokio runtime.
+/// Decodes the bytes of a connection as an endpoint does, and returns its answers. Everybody is admitted, and each
+/// valid call gets `NotImplemented`. This is for fuzzing, and needs a tokio runtime.
 pub async fn decode_only(bytes: &[u8]) -> Vec<u8> {
     struct NoCluster;
     impl S3 for NoCluster {}

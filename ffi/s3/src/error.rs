@@ -1,4 +1,4 @@
-//! The errors of S3, with the explanations of Citius.
+//! Converts Citius errors to S3 error codes, and keeps their messages.
 
 use citius_client::Status;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -9,7 +9,7 @@ pub(crate) type Result<T> = core::result::Result<T, Error>;
 #[derive(Debug)]
 pub(crate) enum Error {
     Refused(S3Error),
-    /// It keeps its status, for callers that expect some.
+    /// An error of the cluster. It is converted late, so that callers can still match on its status.
     Cluster(citius_client::Error),
 }
 
@@ -22,7 +22,7 @@ macro_rules! refusal {
 pub(crate) use refusal;
 
 impl Error {
-    /// For codes that s3s lacks, or gives another status.
+    /// Builds an error whose code s3s does not know, or maps to another HTTP status.
     pub(crate) fn with_code(status: StatusCode, code: &'static str, message: &'static str) -> Self {
         let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
         error.set_status_code(status);
@@ -42,7 +42,7 @@ impl Error {
         }
     }
 
-    /// Whether the path of a key is missing, is of the other kind, or cannot exist.
+    /// Whether the path of a key is missing, has the wrong type, or cannot exist.
     pub(crate) fn is_absent(&self) -> bool {
         matches!(
             self.status(),
@@ -71,7 +71,7 @@ impl From<Error> for S3Error {
         };
         let code = match error.status() {
             Status::NotFound => S3ErrorCode::NoSuchKey,
-            // Not 409, which some clients retry, and others take for a lost race.
+            // Answer 400 instead of 409, which some clients retry and others take for a lost race.
             Status::AlreadyExists | Status::NotADirectory | Status::IsADirectory => S3ErrorCode::InvalidRequest,
             Status::InvalidArgument | Status::InvalidName => S3ErrorCode::InvalidArgument,
             Status::PermissionDenied | Status::Unauthenticated | Status::ReadOnly | Status::EscapesMount => {

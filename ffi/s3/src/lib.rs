@@ -19,7 +19,7 @@
 //! | `payload` | the bodies of uploads, and their checksums |
 //! | `limits`, `error` | the bounds of memory and time; S3's errors for those of Citius |
 //!
-//! An endpoint has no state that another lacks, so any worker can answer any request.
+//! Endpoints keep all essential state in the cluster, so any worker can answer any request.
 
 mod access;
 mod callers;

@@ -2,30 +2,32 @@
 
 use core::time::Duration;
 
-/// Open connections, unless that is more than half of the open files. A third of them are for strangers.
+/// The most open connections, further limited to half of the process's file descriptors. A third of them are reserved
+/// for unauthenticated connections.
 pub(crate) const CONNECTIONS_MAX: usize = 24_576;
 /// The receive buffer of a connection, which must hold the head of a request.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// Changes in progress. Each holds up to 2 MiB; further ones wait.
+/// The most modifying requests in progress. Each holds up to 2 MiB, and further requests wait.
 pub(crate) const CHANGES_MAX: usize = 256;
-/// Bytes that the parser holds for a change without asking the shared budget: XML, or a chunk that awaits its signature.
+/// How many bytes the parser may buffer per request without using the shared budget. It buffers XML, and chunks whose
+/// signature is not verified yet.
 pub(crate) const UNPARSED_BYTES_FREE: usize = 256 << 10;
-/// That budget.
+/// The budget that all requests share for buffered bytes beyond `UNPARSED_BYTES_FREE`.
 pub(crate) const UNPARSED_BYTES_MAX: usize = 256 << 20;
-/// The XML of a request. The completion of 10,000 parts with checksums has 2 MB.
+/// The longest XML body of a request. The completion of 10,000 parts with checksums has 2 MB.
 pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
 /// Browser forms are held in memory before their sender is known, so all of them share a budget of their own.
 pub(crate) const FORM_BYTES_MAX: usize = 64 << 20;
-/// A piece of a download that is not mapped.
+/// The size of the pieces in which a download copies data that is not mapped.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
-/// Such pieces, in all downloads.
+/// The most pieces of `PIECE_BYTES` that all downloads hold together.
 pub(crate) const PIECES_MAX: usize = 256;
-/// The pieces of a download while that budget is used up.
+/// The piece size of a download while `PIECES_MAX` is reached.
 pub(crate) const SMALL_PIECE_BYTES: usize = 32 << 10;
 
-/// The longest silence of a client within a request or between two, and the longest wait for a turn.
+/// How long a client may be silent within or between requests, and how long a request waits for a free slot.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a client may take no bytes of a response.
+/// How long a client may stop reading a response before it is disconnected.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Copies and listings send something after this time, because pyarrow gives up after 3 s of silence.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -1,4 +1,4 @@
-//! Keys as paths, versions as ETags, and times.
+//! Converts between S3 keys and paths, ETags and versions, and the two kinds of timestamps.
 
 use crate::error::Result;
 use citius_client::{EntryKind, FileInfo, FileKey, NamespacePath, Status};
@@ -7,12 +7,12 @@ use s3s::dto::{ETag, ETagCondition, Owner, Timestamp};
 use std::fmt::Display;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The MD5 of no bytes.
+/// The ETag of every directory: the MD5 of empty content.
 const DIRECTORY_ETAG: &str = "d41d8cd98f00b204e9800998ecf8427e";
 /// The end of the year 9999. A folder can have later times, which HTTP cannot express.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
-/// The place of an object.
+/// The bucket and key of an object, as a path in the namespace.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Key {
     pub(crate) path: NamespacePath,
@@ -21,7 +21,8 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// Nothing is normalized, so no two keys have the same file, and none leaves its bucket.
+    /// Converts a key to a path. Keys that would need normalizing are refused, so no two keys name the same file, and
+    /// none escapes its bucket.
     pub(crate) fn parse(bucket: &str, key: &str) -> Result<Self> {
         let relative = key.strip_suffix('/').unwrap_or(key);
         if relative.split('/').any(|name| matches!(name, "" | "." | "..") || name.starts_with(UPLOAD_FILE_PREFIX)) {
@@ -45,7 +46,8 @@ pub(crate) fn bucket_of_host<'a>(host: &'a str, domains: &[String]) -> Option<&'
     domains.iter().filter_map(|domain| host.strip_suffix(domain)?.strip_suffix('.')).min_by_key(|bucket| bucket.len())
 }
 
-/// The suffix is that of multipart uploads. It tells clients that the digits are no MD5 of the content.
+/// Builds an ETag with the `-1` suffix of a multipart upload, which tells clients that it is not the MD5 of the
+/// content.
 pub(crate) fn etag(id: impl Display) -> ETag {
     ETag::Strong(format!("{id}-1"))
 }
@@ -62,7 +64,7 @@ pub(crate) fn version_of(etag: &ETag) -> Option<FileKey> {
     FileKey::from_hex(etag.value().strip_suffix("-1")?)
 }
 
-/// The meaning of `If-Match`. An ETag that Citius has not made names a version that no file has.
+/// Converts `If-Match` to the condition of a write. An ETag that Citius did not issue matches no file.
 pub(crate) fn expected(if_match: Option<&ETagCondition>) -> Expected {
     match if_match {
         None => Expected::Anything,
@@ -79,7 +81,7 @@ pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// All keys belong to one account.
+/// The owner that is reported for all buckets and objects.
 pub(crate) fn owner() -> Owner {
     Owner { display_name: Some("citius".to_owned()), id: Some("citius".to_owned()) }
 }

@@ -1,4 +1,4 @@
-//! The body of an upload. It ends well only if it has its announced length and all its checksums.
+//! The body of an upload. Reading it fails unless its length and all its checksums match those announced.
 
 use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
@@ -12,7 +12,8 @@ use s3s::dto::StreamingBlob;
 use s3s::{S3Request, StdError, TrailingHeaders};
 use std::sync::Arc;
 
-/// Bytes that are received before the file is created, so that a small upload never keeps its key busy while it waits for its client.
+/// How many bytes are received before the file is created, so that a small upload never keeps its key busy while it
+/// waits for its client.
 const HEAD_BYTES: usize = 1 << 20;
 const CONTENT_MD5: &str = "content-md5";
 
@@ -52,7 +53,7 @@ impl Algorithm {
         Self { header, start: || Box::new(C::new()) }
     }
 
-    /// Whether it describes an object, and not only the body of a request.
+    /// Whether this checksum describes an object, and not only the body of a request.
     pub(crate) fn is_of_objects(&self) -> bool {
         self.header != CONTENT_MD5
     }
@@ -66,7 +67,7 @@ impl Algorithm {
     }
 }
 
-/// The checksums that a request announces for its body. One without a value comes in a trailer.
+/// The checksums that a request announces for its body. A checksum that has no value here arrives in a trailer.
 #[derive(Default)]
 pub(crate) struct Checks(Vec<(Algorithm, Box<dyn Hasher>, Option<HeaderValue>)>);
 
@@ -85,7 +86,8 @@ impl Checks {
         )
     }
 
-    /// Those of a call whose XML s3s reads by itself. The checksum of a completion is that of its object.
+    /// The checks for a call with an XML body, which s3s reads itself. `CompleteMultipartUpload` has none, because its
+    /// checksum describes the object.
     pub(crate) fn of_document(call: &str, headers: &HeaderMap) -> Self {
         if matches!(call, "PutObject" | "PostObject" | "UploadPart" | "CompleteMultipartUpload") {
             Self::default()
@@ -122,12 +124,12 @@ pub(crate) struct Payload {
     announced_length: Option<u64>,
     head: Vec<u8>,
     pub(crate) length: u64,
-    /// The verified checksum, at the end: as a header of the answer, and as bytes.
+    /// The verified checksum, as a response header and as bytes. It is set once the whole body has been read.
     pub(crate) verified: (HeaderMap, Vec<u8>),
 }
 
 impl Payload {
-    /// Receives the head of a body.
+    /// Starts to read a body, and buffers its first `HEAD_BYTES`.
     pub(crate) async fn receive<T>(body: Option<StreamingBlob>, request: &S3Request<T>) -> Result<Self> {
         let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
         let mut payload = Self {
@@ -153,7 +155,8 @@ impl Payload {
         if self.head.is_empty() { self.pull().await } else { Ok(Some(core::mem::take(&mut self.head).into())) }
     }
 
-    /// Most clients read an answer only after they have sent their body, and would report a broken pipe instead of its error.
+    /// Reads and discards the rest of the body before an error is sent. Most clients read the response only after
+    /// sending their body, and would otherwise report a broken pipe.
     pub(crate) async fn discard_rest(&mut self) {
         drop(tokio::time::timeout(IDLE_TIMEOUT, async { while let Ok(Some(_)) = self.pull().await {} }).await);
     }
@@ -183,7 +186,7 @@ impl Payload {
     }
 }
 
-/// s3s does not export the types of these errors.
+/// Converts an error of s3s's body stream. It matches on the text, because s3s does not export the error types.
 fn body_error(error: &StdError) -> Error {
     match error.to_string() {
         text if text.ends_with("Sha256Mismatch") => Error::with_code(

@@ -1,4 +1,4 @@
-//! The metadata of S3 as properties of Citius. Most have the names of their headers.
+//! Stores S3 metadata as Citius properties. Most properties are named after their HTTP headers.
 
 use crate::error::{Result, refusal};
 use citius_wire::Properties;
@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use url::form_urlencoded;
 
 pub(crate) const USER_PREFIX: &str = "x-amz-meta-";
-/// The rules of a bucket, as JSON.
+/// The property that holds a bucket's CORS rules as JSON.
 pub(crate) const CORS: &str = "cors";
 /// Marks a directory that was made by a PUT.
 pub(crate) const MARKER: &str = "marker";
-/// It is not stored, so the objects of most data tools take no room in the log.
+/// The default content type. It is not stored, so the objects of most data tools take no room in the masters' log.
 pub(crate) const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 
 /// The limits of S3.
@@ -22,7 +22,7 @@ const TAG_KEY_CHARS_MAX: usize = 128;
 const TAG_VALUE_CHARS_MAX: usize = 256;
 pub(crate) const OBJECT_TAGS_MAX: usize = 10;
 pub(crate) const BUCKET_TAGS_MAX: usize = 50;
-/// An object whose parts have more runs counts as a single part.
+/// Part lengths are stored run-length encoded. An object that needs more runs than this is treated as a single part.
 const RUNS_MAX: usize = 128;
 
 /// Takes the properties out of the input of a put, a copy or the start of an upload.
@@ -61,7 +61,7 @@ pub(crate) fn collect(
     Ok(own.chain(user.into_iter().flatten().map(|(name, value)| (format!("{USER_PREFIX}{name}"), value))).collect())
 }
 
-/// That encoding belongs to the request, and not to the object.
+/// Removes `aws-chunked` from a `Content-Encoding`, because it describes the request and not the object.
 pub(crate) fn without_chunking(encodings: String) -> String {
     if !encodings.contains("aws-chunked") {
         return encodings;
@@ -79,7 +79,7 @@ pub(crate) fn find<'a>(properties: &'a [(String, String)], wanted: &str) -> Opti
     properties.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
 }
 
-/// The changes that turn one set into another.
+/// The changes that turn the `old` properties into the `new` ones.
 pub(crate) fn replacing(old: &[(String, String)], new: Properties) -> Vec<(String, Option<String>)> {
     old.iter()
         .map(|(name, _)| (name.clone(), None))
@@ -94,7 +94,7 @@ pub(crate) fn decode_tags(text: &str) -> Vec<Tag> {
         .collect()
 }
 
-/// `None` for no tags.
+/// Validates tags and encodes them as a query string. Returns `None` if there are no tags.
 pub(crate) fn encode_tags(tags: Vec<Tag>, count_max: usize) -> Result<Option<String>> {
     let count = tags.len();
     let pairs: BTreeMap<_, _> =

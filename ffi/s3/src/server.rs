@@ -41,9 +41,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Config {
     /// The name or address at which clients reach this machine.
     pub host: String,
-    /// Its certificates, and the connections that must have TLS.
+    /// The endpoint's certificates, and the rule for which connections must use TLS.
     pub tls: Acceptor,
-    /// A request for the host `BUCKET.DOMAIN` names its bucket that way.
+    /// The domains for virtual-hosted requests, which name their bucket in the host as `BUCKET.DOMAIN`.
     pub domains: Vec<String>,
     /// The buckets that can be read without a key.
     pub public_buckets: Vec<String>,
@@ -55,7 +55,7 @@ pub struct Config {
 pub struct Server {
     url: String,
     endpoint: Arc<Endpoint>,
-    /// Connections and changes hold its receivers.
+    /// Signals the shutdown. Each connection and running change holds a receiver, so `stop` can wait for them.
     stopping: watch::Sender<()>,
     runtime: Option<Runtime>,
 }
@@ -115,7 +115,7 @@ impl Server {
         &self.url
     }
 
-    /// Tells the leader that URL now, instead of within a second.
+    /// Reports the endpoint's URL to the leader now, instead of with the next periodic report.
     pub async fn announce(&self) {
         self.endpoint.calls.meter.report(&self.endpoint.calls.client).await;
     }
@@ -199,7 +199,8 @@ impl Endpoint {
         }
         let address = connection.address;
         request.extensions_mut().insert(connection);
-        // hyper sends no `100 Continue` for an empty body. botocore then misreads the next upload's answer on that connection.
+        // Close the connection in this case: hyper sends no `100 Continue` for an empty body, and botocore would then
+        // misread the next upload's response.
         let must_close = request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
         let has_origin = request.headers().contains_key(header::ORIGIN);
         let permission = if has_origin { Box::pin(self.permission(&request)).await } else { None };
@@ -240,7 +241,7 @@ fn connections_max() -> usize {
     CONNECTIONS_MAX.min(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) as usize / 2)
 }
 
-/// Answers one request with the reason, and closes the connection.
+/// Answers a plain HTTP request with an error that asks for HTTPS, and closes the connection.
 async fn refuse_plain(stream: TcpStream) {
     let refuse =
         |_| core::future::ready(Ok::<_, Infallible>(error_response(refusal!(InvalidRequest, "{HTTPS_REQUIRED}"))));

@@ -1,7 +1,8 @@
 //! A TCP socket that sends mapped blocks without a copy, as `sendfile` does for files.
 //!
-//! The socket then refers to the pages themselves, until the client has read them. That is safe only for the sealed memory of a
-//! [`View`], which nobody ever writes again. hyper passes plain slices, so views are known here by their addresses.
+//! With `vmsplice`, the socket refers to the pages themselves until the client has read them. That is safe only for the
+//! sealed memory of a [`View`], which is never written again. hyper passes plain slices, so views are recognized by
+//! their addresses.
 //!
 //! Budget: two system calls for each MiB, and a new pipe whenever a socket is full.
 #![allow(unsafe_code)]
@@ -19,12 +20,14 @@ use std::io::{self, IoSlice};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Shorter slices are copied. Each could keep a whole hugepage after its block was evicted.
+/// The shortest slice that is spliced. Shorter ones are copied, because each could pin a whole hugepage after its block
+/// was evicted.
 const SPLICED_BYTES_MIN: usize = 512 << 10;
-/// The most that Linux gives a user without privileges.
+/// The size of the pipe, which is the most that Linux allows an unprivileged user by default.
 const PIPE_BYTES: usize = 1 << 20;
 
-/// The number of [`Immutable`] views that end at each address. hyper only ever cuts off the beginning of a slice.
+/// The number of [`Immutable`] views that end at each address. The end identifies a view, because hyper only ever cuts
+/// off the start of a slice.
 static VIEW_ENDS: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
 
 thread_local! {
@@ -32,9 +35,9 @@ thread_local! {
     static PIPE: Cell<Option<(OwnedFd, OwnedFd)>> = const { Cell::new(None) };
 }
 
-/// A view as a piece of a response.
+/// Wraps a view for a response, and registers it for zero-copy sending if it qualifies.
 pub(crate) fn piece_of(view: View) -> Bytes {
-    // The worker counts on getting the pages of the pool back when it evicts their block.
+    // Do not splice pages of the hugepage pool, because the worker must get them back when it evicts their block.
     if view.len() < SPLICED_BYTES_MIN || view.is_in_hugepage_pool() {
         return Bytes::from_owner(view);
     }
@@ -75,7 +78,7 @@ fn splice_to(stream: &TcpStream, bytes: &[u8]) -> Option<rustix::io::Result<usiz
     // SAFETY: the descriptor is the writing end, so the kernel only reads the bytes, and they lie in a view, so they never change.
     let queued = unsafe { vmsplice(&inlet, &[IoSliceRaw::from_slice(bytes)], SpliceFlags::NONBLOCK) }.ok()?;
     let sent = splice(&outlet, None, stream, None, queued, SpliceFlags::NONBLOCK);
-    // Bytes that are left in the pipe must not reach another client.
+    // Reuse the pipe only if it is empty, so that leftover bytes cannot reach another client.
     PIPE.set((sent == Ok(queued)).then_some((outlet, inlet)));
     Some(sent)
 }

@@ -16,7 +16,7 @@ impl AsyncClient {
         self.change_masters(MastersOperation::List).await
     }
 
-    /// As [`AsyncClient::masters`], and whether they keep up with the log.
+    /// Lists the masters like [`AsyncClient::masters`], and reports whether each keeps up with the log.
     ///
     /// # Errors
     /// As [`AsyncClient::masters`].
@@ -31,7 +31,8 @@ impl AsyncClient {
     /// with a checksum. `id` is a random number.
     ///
     /// # Errors
-    /// `PermissionDenied` with a client token; `Aborted` if the leader changes meanwhile; those of `write`.
+    /// `PermissionDenied` with a client token; `Aborted` if the leader changes meanwhile; any error that `write`
+    /// returns.
     pub async fn backup<E: From<Error>>(
         &self,
         id: u64,
@@ -60,10 +61,10 @@ impl AsyncClient {
         self.change_masters(MastersOperation::FinishRecovery).await.map(drop)
     }
 
-    /// Removes a master from the cluster, also the leader or one that no longer runs. Returns the remaining ones.
+    /// Removes a master from the cluster, even if it is the leader or no longer runs. Returns the remaining masters.
     ///
     /// # Errors
-    /// `PermissionDenied` with a client token; `InvalidArgument` if the rest could not elect a leader.
+    /// `PermissionDenied` with a client token; `InvalidArgument` if the remaining masters could not elect a leader.
     pub async fn remove_master(&self, id: u64) -> Result<Vec<MasterInfo>, Error> {
         self.change_masters(MastersOperation::Remove { id }).await
     }

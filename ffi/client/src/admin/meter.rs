@@ -1,4 +1,4 @@
-//! Counts the traffic of an interface, and reports it to the leader.
+//! Counts the traffic of an interface, such as S3 or a mount, and reports it to the leader.
 
 use crate::client::AsyncClient;
 use crate::draft::SpoolSpace;
@@ -14,7 +14,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub struct TrafficMeter(Mutex<InterfaceTraffic>);
 
 impl TrafficMeter {
-    /// A server with a URL needs the cluster's token, and reports also while it is idle.
+    /// Creates a meter. A server that gives its URL needs the cluster's token, and sends reports even while it is idle.
     pub fn new(interface: Interface, url: Option<String>) -> Self {
         Self(Mutex::new(InterfaceTraffic { urls: Vec::from_iter(url), ..InterfaceTraffic::none(interface) }))
     }
@@ -26,7 +26,8 @@ impl TrafficMeter {
         traffic.failures += u64::from(has_failed);
     }
 
-    /// Counts bytes that a program has got. A worker counts a map as one read of its block, and sees no further ones.
+    /// Counts bytes that a program has read. Reads from an already mapped block also count as rereads, because the
+    /// worker sees only the first mapping of a block.
     pub fn count_read(&self, bytes: &ReadBytes) {
         let length = bytes.as_ref().len() as u64;
         let mut traffic = self.0.lock();
@@ -36,7 +37,7 @@ impl TrafficMeter {
         }
     }
 
-    /// Counts bytes that a program has got again from a cache in front of this server.
+    /// Counts bytes that a program has read again from a cache in front of this server.
     pub fn count_reread(&self, bytes: u64) {
         let mut traffic = self.0.lock();
         traffic.read_bytes += bytes;
@@ -48,22 +49,22 @@ impl TrafficMeter {
         self.0.lock().written_bytes += bytes as u64;
     }
 
-    /// Lets the next report tell who holds the turns of an endpoint, of which there are `size`.
+    /// Records, for the next report, how many of an endpoint's `size` request slots each user holds.
     pub fn note_turns(&self, size: u64, usage: &Usage) {
         self.0.lock().turns = Some((size, usage.users().collect()));
     }
 
-    /// The same for the bytes of its unverified request bodies.
+    /// Records, for the next report, how many bytes of unverified request bodies each user has buffered.
     pub fn note_buffers(&self, size: u64, usage: &Usage) {
         self.0.lock().buffers = Some((size, usage.users().collect()));
     }
 
-    /// The same for the spool of a mount.
+    /// Records, for the next report, the largest users of a mount's spool.
     pub fn note_spool(&self, spool: &SpoolSpace) {
         self.0.lock().spool = spool.largest_uses();
     }
 
-    /// Reports once. The counts are lost if no leader answers, as they are when it changes.
+    /// Sends the counts to the leader and resets them. They are lost if no leader answers.
     pub async fn report(&self, client: &AsyncClient) {
         let growth = {
             let mut traffic = self.0.lock();

@@ -45,7 +45,7 @@ impl AsyncClient {
         self.operate_access(AccessOperation::AddUser(user)).await.map(drop)
     }
 
-    /// Replaces the role and the groups of a user. When it returns, they hold for all clients.
+    /// Replaces the role and the groups of a user. The change applies to all clients by the time this returns.
     ///
     /// # Errors
     /// `NotFound`; `InvalidArgument` as [`User::check`], and for the user `admin`.
@@ -61,7 +61,7 @@ impl AsyncClient {
         self.operate_access(AccessOperation::RemoveUser(name.to_owned())).await.map(drop)
     }
 
-    /// Makes a token for a user. It cannot be asked for again.
+    /// Issues a token for a user. The token cannot be retrieved again later.
     ///
     /// # Errors
     /// `NotFound` if there is no such user.
@@ -90,7 +90,8 @@ impl AsyncClient {
         }
     }
 
-    /// Revokes a token. Its clients can use what they have cached for another second, and read the files that they have open.
+    /// Revokes a token. Clients that use it can rely on their caches for another second, and can still read their open
+    /// files.
     ///
     /// # Errors
     /// `NotFound`, also if it belongs to another user and the caller is no administrator.
@@ -117,11 +118,11 @@ impl AsyncClient {
         self.operate_access(AccessOperation::ChangeAcl(parse_path(path)?.into_string(), change)).await.map(drop)
     }
 
-    /// The use that a user makes of each shared limit; without a name, that of the largest users of each. Superusers
-    /// have no shares.
+    /// Returns how much of each shared limit `user` takes up, or the largest users of each limit if `user` is `None`.
+    /// Superusers have no shares.
     ///
     /// # Errors
-    /// `NotFound`; `PermissionDenied` if it concerns others, and the caller is no administrator.
+    /// `NotFound`; `PermissionDenied` if a caller who is not an administrator asks about other users.
     pub async fn limit_uses(&self, user: Option<&str>) -> Result<Vec<LimitUse>, Error> {
         match self.operate_access(AccessOperation::Usage(user.map(str::to_owned))).await? {
             Some(AccessOutcome::Usage(uses)) => Ok(uses),
@@ -129,10 +130,10 @@ impl AsyncClient {
         }
     }
 
-    /// Checks users and groups that a person has typed, before they get rights on a path.
+    /// Checks that user and group names exist, to catch typing errors before the names get rights on a path.
     ///
     /// # Errors
-    /// `NotFound` if the cluster has users, and one of the names means none of them.
+    /// `NotFound` if the cluster has users, and one of the names is unknown.
     pub async fn check_names(&self, path: &str, names: Vec<AclTag>) -> Result<(), Error> {
         self.operate_access(AccessOperation::CheckNames(parse_path(path)?.into_string(), names)).await.map(drop)
     }

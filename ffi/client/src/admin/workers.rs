@@ -16,8 +16,8 @@ impl AsyncClient {
         }
     }
 
-    /// Has the files that only this worker holds copied or persisted; it then stops by itself. Returns its status at once,
-    /// and can be repeated to watch it.
+    /// Starts to drain a worker: the files that only it holds are copied or persisted, and then it stops. Returns the
+    /// worker's status at once, so the call can be repeated to watch the progress.
     ///
     /// # Errors
     /// `PermissionDenied` with a client token; `Aborted` if the worker was restarted or removed since it was listed.
@@ -29,7 +29,7 @@ impl AsyncClient {
         }
     }
 
-    /// Declares a worker gone for good. Pending files with a block that only removed workers hold are lost.
+    /// Declares a worker permanently gone. A pending file is lost if only removed workers hold one of its blocks.
     ///
     /// # Errors
     /// `PermissionDenied` with a client token; `Conflict` if the worker runs.

@@ -3,7 +3,8 @@
 use super::{Client, Writer, wait};
 use crate::{Attributes, CreateOptions, Draft, Error, OpenMode, SpoolSpace};
 
-/// A [`Draft`] whose calls block, and can be interrupted as those of a [`Client`]. They have the same errors.
+/// A [`Draft`] whose calls block. They can be interrupted like the calls of a [`Client`], and return the draft's
+/// errors.
 pub struct BlockingDraft(Draft);
 
 impl BlockingDraft {
@@ -49,7 +50,8 @@ impl BlockingDraft {
     }
 
     fn change(&mut self, change: impl AsyncFnOnce(&mut Draft) -> Result<(), Error>) -> Result<(), Error> {
-        // The call may be interrupted before it has begun, and the file would lack this change.
+        // An interruption can cancel the change before the draft has seen it. Fail the draft, so that it is not
+        // published without the change.
         wait(change(&mut self.0)).inspect_err(|_| self.0.interrupt())?
     }
 }

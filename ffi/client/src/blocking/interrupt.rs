@@ -1,6 +1,6 @@
 //! Lets a program end the calls of a thread early, as Python does at Ctrl-C.
 //!
-//! An interruption cancels the future of the call, which leaves the client as usable.
+//! An interruption cancels the future of the call. The client stays usable.
 
 use citius_rpc::STOP_CHECK_INTERVAL;
 use core::cell::Cell;
@@ -9,7 +9,8 @@ use std::time::Instant;
 #[derive(Clone, Copy)]
 enum State {
     Uninterruptible,
-    /// `due` is the time of the next question. It is set at the first wait, so that warm reads do not look at the clock.
+    /// The thread can be interrupted. `due` is when `should_stop` is called next. It is not set until the first wait,
+    /// so that warm reads do not read the clock.
     Running {
         should_stop: fn() -> bool,
         due: Option<Instant>,
@@ -21,9 +22,9 @@ thread_local! {
     static STATE: Cell<State> = const { Cell::new(State::Uninterruptible) };
 }
 
-/// Runs `action`, and calls `should_stop` on this thread every 50 ms while a call of a client in it waits or transfers data.
-/// Once that returns true, the calls in `action` fail as if their time limits had passed: a change may still take effect, and
-/// a writer discards its file. Calls that take less than 50 ms are never interrupted.
+/// Runs `action`, and calls `should_stop` on this thread every 50 ms while a client call in `action` waits or transfers
+/// data. Once `should_stop` returns true, the calls in `action` fail as if their time limits had passed: a change may
+/// still take effect, and a writer discards its file. Calls that take less than 50 ms are never interrupted.
 pub fn interruptible<T>(should_stop: fn() -> bool, action: impl FnOnce() -> T) -> T {
     struct Restore(State);
     impl Drop for Restore {
@@ -35,8 +36,8 @@ pub fn interruptible<T>(should_stop: fn() -> bool, action: impl FnOnce() -> T) -
     action()
 }
 
-/// Whether the [`interruptible`] action of this thread is to stop. Asks the program if that is due, so the caller must not hold
-/// a lock that other calls need.
+/// Whether the [`interruptible`] action of this thread should stop. This may call the program's `should_stop` callback,
+/// so the caller must not hold a lock that other calls need.
 pub fn is_interrupted() -> bool {
     let State::Running { should_stop, due } = STATE.get() else { return was_interrupted() };
     let now = Instant::now();

@@ -1,4 +1,5 @@
-//! The blocking interface: each call runs the future of the async one on the calling thread, which reads its own socket.
+//! The blocking interface. Each call drives the future of the matching async call on the calling thread, and that
+//! thread reads the socket itself.
 
 mod client;
 mod draft;

@@ -4,7 +4,7 @@ use citius_rpc::{Address, Channel, Deadline, Dialer, Fault, System, block_on};
 use citius_wire::{Access, Credentials, FileKey, Handle, Prelude, Request};
 use core::ops::{Deref, DerefMut, Range};
 
-/// A [`Channel`] on a connection of its own, whose calls block until their deadline. They have the same errors.
+/// A [`Channel`] on a dedicated connection. Its calls block up to their deadline, and return the channel's errors.
 #[derive(Debug)]
 pub struct Connection(Channel);
 

@@ -47,9 +47,9 @@ type Completion<B> = (QueuedRead<B>, Result<usize, Error>);
 
 /// A thread of a queue.
 struct Reader<B> {
-    /// Bounded by the entries of the queue.
+    /// Sends reads to the thread. The queue's `entries_max` limits how many can wait here.
     reads: mpsc::UnboundedSender<QueuedRead<B>>,
-    /// Dropping it ends the thread.
+    /// Dropping this sender stops the thread.
     running: oneshot::Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -62,7 +62,7 @@ struct Shared<B> {
 }
 
 struct State<B> {
-    /// Reads from their submission until their completions are taken.
+    /// The number of submitted reads whose completions have not been taken yet.
     entries: usize,
     submitted: usize,
     completed: VecDeque<Completion<B>>,
@@ -107,8 +107,9 @@ impl<B: AsMut<[u8]> + Send + 'static> ReadQueue<B> {
         state.entries - before
     }
 
-    /// Takes up to `count` completed reads, each with its result as of [`File::read_at`], in the order in which they ended.
-    /// Waits for the first one, up to `timeout` if there is one. Returns none if the time is over or the queue is empty.
+    /// Takes up to `count` completed reads, each with its result as from [`File::read_at`], in the order in which they
+    /// ended. Waits for the first one, up to `timeout` if there is one. Returns none if the time is over or the queue
+    /// is empty.
     pub fn wait(&self, count: usize, timeout: Option<Duration>) -> Vec<Completion<B>> {
         let Shared { state, has_completed, eventfd } = &*self.shared;
         let mut state = state.lock();
@@ -121,7 +122,7 @@ impl<B: AsMut<[u8]> + Send + 'static> ReadQueue<B> {
             let _ = rustix::io::read(eventfd, &mut [0; 8]);
         }
         if state.entries == 0 {
-            // Others that wait would do so in vain.
+            // The queue is empty, so wake the other waiters: no completion will arrive for them.
             has_completed.notify_all();
         }
         taken
@@ -153,7 +154,7 @@ impl<B: AsMut<[u8]> + Send + 'static> Drop for ReadQueue<B> {
     fn drop(&mut self) {
         for Reader { running, thread, .. } in self.threads.drain(..) {
             drop(running);
-            // Panics of reads were caught.
+            // The result can be ignored, because `execute` catches the panics of reads.
             let _ = thread.join();
         }
     }

@@ -20,7 +20,8 @@ impl Writer {
 
     /// As [`AsyncWriter::append`], blocking. It has the same errors.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        // The call may be interrupted before it has begun, and the file would lack these bytes.
+        // An interruption can cancel the append before the writer has seen it. Fail the writer, so that the file is not
+        // published without these bytes.
         wait(self.0.append(bytes)).inspect_err(|_| self.0.mark_interrupted())?
     }
 
@@ -54,7 +55,7 @@ impl io::Write for Writer {
 }
 
 impl Drop for Writer {
-    /// Waits until the path is free, because the program may end now, or write it again.
+    /// Discards the file and waits until its path is released, because the program may exit or rewrite the path next.
     fn drop(&mut self) {
         if interrupt::was_interrupted() {
             block_on(Deadline::after(STOP_CHECK_INTERVAL).timeout(self.0.discard()));

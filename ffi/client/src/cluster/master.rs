@@ -12,12 +12,12 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The first format of the log whose masters know attributes and terms in a create, a close or a mkdir.
+/// The first log format whose masters support attributes and write terms in a create, a close or a mkdir.
 const TERMS_FORMAT: u32 = 2;
 
 impl ClientInner {
-    /// Refuses a master of an earlier release, which would ignore terms: a private file would be open. It takes no
-    /// request.
+    /// Fails if the master is too old to support write terms. It would ignore them, and a file meant to be private
+    /// would be readable by others. The check uses the connection's handshake and sends no request.
     pub(crate) async fn check_master_knows_terms(&self) -> Result<(), Error> {
         let mut retry = Retry::new(self.deadline(), self);
         while !self.master_knows_terms.load(Relaxed) {
@@ -63,15 +63,16 @@ impl ClientInner {
         }
     }
 
-    /// Executes one operation. Retries keep the serial, so the master executes a change only once. It is boxed, because nearly
-    /// every other future would contain it.
+    /// Executes one operation. Retries keep the serial, so the master executes a change only once. The future is boxed,
+    /// because nearly every other future would contain it.
     pub(crate) fn execute(&self, operation: Operation, deadline: Deadline) -> BoxFuture<'_, Result<Outcome, Error>> {
-        // Reads need no serial of their own, and would separate those of changes that could share a batch.
+        // Only mutations use up a serial. Otherwise reads would leave gaps between the serials of mutations, which
+        // could then not share a batch.
         let serial = self.reserve_serials(usize::from(operation.is_mutation()));
         Box::pin(self.execute_retrying(serial, operation, deadline, Status::is_retryable))
     }
 
-    /// As [`ClientInner::execute`], with a given serial. Repeats the operation only after some of its failures.
+    /// As [`ClientInner::execute`], with a given serial. Retries only the failures that `is_retried` accepts.
     pub(crate) async fn execute_retrying(
         &self,
         first: Serial,
@@ -82,8 +83,8 @@ impl ClientInner {
         self.execute_last(&Batch { first, operations: vec![operation] }, deadline, is_retried, |_| {}).await
     }
 
-    /// Repeats a batch until its last operation has a final result. The others must be reads; `on_others` gets their results of
-    /// each attempt.
+    /// Repeats a batch until its last operation has a final result. The other operations must be reads, and `on_others`
+    /// gets their results after each attempt.
     pub(crate) async fn execute_last(
         &self,
         batch: &Batch,
@@ -132,7 +133,7 @@ impl ClientInner {
         self.known_or_fetched(|| self.rings.newest().filter(|routes| routes.epoch() >= epoch), Epoch(0), deadline).await
     }
 
-    /// Of all calls that lack a ring, one asks the master.
+    /// Returns the ring that `known` finds, or fetches it. Concurrent callers wait, so that only one asks the master.
     async fn known_or_fetched(
         &self,
         known: impl Fn() -> Option<Arc<Routes>>,
@@ -157,13 +158,14 @@ impl ClientInner {
         }
     }
 
-    /// Whether the worker that is an owner by `routes` has left the ring since, or was restarted. If the master does not answer
-    /// by the deadline, it is taken to be there.
+    /// Whether `owner`, a worker in `routes`, has since left the ring or restarted. Returns false if the master does
+    /// not answer by the deadline.
     pub(crate) async fn has_left_ring(&self, routes: &Routes, owner: Owner, deadline: Deadline) -> bool {
         self.fetch_ring(Epoch(0), deadline).await.is_ok_and(|newest| newest.lacks(routes, owner))
     }
 
-    /// As [`ClientInner::has_left_ring`], for the many calls that may wait for a silent worker. They take turns to ask the master.
+    /// As [`ClientInner::has_left_ring`], but rate-limited, because many calls may be waiting for the same silent
+    /// worker. One call asks the master, and the others use the newest known ring.
     pub(crate) async fn has_left_ring_lately(&self, routes: &Routes, owner: Owner, deadline: Deadline) -> bool {
         if self.rings.take_turn_to_ask(self.config.runtime.now(), MEMBERSHIP_CHECK_INTERVAL / 2) {
             return self.has_left_ring(routes, owner, deadline).await;
@@ -192,8 +194,8 @@ pub(crate) struct FailedCall {
 }
 
 impl FailedCall {
-    /// Adds to the error of an operation that it may take effect nevertheless, if that is so. Without this, the error of an
-    /// earlier attempt would suggest that nothing has changed.
+    /// Adds a warning to `error` if a mutation got no reply and may still take effect. Without the warning, the error
+    /// of an earlier attempt would suggest that nothing has changed.
     pub(crate) fn add_doubt(&self, operation: &Operation, error: Error) -> Error {
         if self.is_unanswered && operation.is_mutation() {
             return error.with_remark("an attempt got no reply, so the change may still take effect");

@@ -1,4 +1,4 @@
-//! Gets a token for an ID token or a local account, and the next one before it ends.
+//! Exchanges an ID token or a local account for a Citius token, and renews that token before it expires.
 //!
 //! ```text
 //!  file with an ID token ── TLS, checked against the cluster's authority ──▶ leader
@@ -20,18 +20,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Instant;
 
-/// A client signs in again after this part of its token's time. Kubernetes replaces an ID token when a fifth is left.
+/// A client signs in again after a quarter of its token's lifetime. For comparison, Kubernetes replaces an ID token
+/// when a fifth of its lifetime is left.
 const RENEWAL_FRACTION: u32 = 4;
-/// Timers stand still while a machine is suspended, so the clock is read this often.
+/// How often to check whether a renewal is due. One long timer would not do, because timers stop while a machine is
+/// suspended.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The proof of a user who has no token of Citius.
+/// How a user without a Citius token proves their identity.
 #[derive(Clone, Debug)]
 pub enum Identity {
     /// An ID token of OpenID Connect, such as that of a service account of Kubernetes.
     IdToken {
-        /// It is read again for each renewal.
+        /// The file that contains the ID token. It is read again for each renewal.
         file: PathBuf,
         /// The output of `citius tls ca`. The ID token is sent only to servers of that cluster.
         ca_file: PathBuf,
@@ -48,18 +50,20 @@ pub(crate) struct Renewal {
 }
 
 impl Identity {
-    /// The identity that a token file stands for; `None` if it should have a token of Citius.
+    /// Returns the identity if `path` is a sign-in socket or contains an ID token. `None` means that the file should be
+    /// read as a Citius token.
     pub(crate) fn of_token_file(path: &Path) -> Result<Option<Self>, Error> {
         let (Ok(file), Ok(metadata)) = (std::path::absolute(path), path.metadata()) else { return Ok(None) };
         if metadata.file_type().is_socket() {
             return Ok(Some(Self::Socket(file)));
         }
-        // A pipe can be read only once.
+        // Inspect only regular files. A pipe can be read only once, and the caller still has to read it.
         if !metadata.is_file() || SignIn::with_id_token(&read_text(path)?).is_none() {
             return Ok(None);
         }
-        let ca_file =
-            std::env::var_os("CITIUS_CA_FILE").and_then(|it| std::path::absolute(it).ok()).ok_or_else(|| {
+        let ca_file = std::env::var_os("CITIUS_CA_FILE")
+            .and_then(|ca_path| std::path::absolute(ca_path).ok())
+            .ok_or_else(|| {
                 let advice = "set CITIUS_CA_FILE to a file with the output of `citius tls ca`";
                 let message =
                     format!("{} has an ID token, which is sent only to a known cluster: {advice}", path.display());
@@ -93,8 +97,8 @@ impl Identity {
 }
 
 impl Endpoint {
-    /// Signs in, and blocks meanwhile. Clients of the result renew their token for as long as the identity is valid. With a socket,
-    /// `master` may be empty.
+    /// Signs in, blocking until done. Clients that use the returned endpoint renew their token for as long as the
+    /// identity is valid. With a socket identity, `master` may be empty.
     ///
     /// # Errors
     /// `Unauthenticated` if the identity is not that of a user, or the server is not trusted; `Unavailable` or `TimedOut` if no leader
@@ -103,7 +107,7 @@ impl Endpoint {
         block_on(Box::pin(identity.sign_in(master, &Config { interface: "", ..Config::default() })))
     }
 
-    /// For servers, which have the cluster's token: signs in on behalf of one of their clients.
+    /// Signs in on behalf of a server's client. This endpoint must have the cluster's token.
     ///
     /// # Errors
     /// As [`Endpoint::sign_in`].
@@ -112,9 +116,10 @@ impl Endpoint {
         Box::pin(ask_leader(&dialer, &self.master, request, config.timeout)).await
     }
 
-    /// Signs in again if that is due. After a failure the old token stays: it may still be valid, and calls report it if not.
+    /// Signs in again if the renewal is due. After a failure the old token is kept, because it may still be valid. If
+    /// it has expired, later calls report the error.
     pub(crate) async fn renew(&mut self, config: &Config) {
-        if let Some(renewal) = self.renewal.as_mut().filter(|it| it.due <= System.lease_time()) {
+        if let Some(renewal) = self.renewal.as_mut().filter(|renewal| renewal.due <= System.lease_time()) {
             match Box::pin(renewal.identity.clone().sign_in(&self.master, config)).await {
                 Ok(renewed) => *self = renewed,
                 Err(_) => renewal.due = System.lease_time() + RETRY_INTERVAL,
@@ -123,11 +128,11 @@ impl Endpoint {
     }
 }
 
-/// The background task of a client that has signed in.
+/// Renews a client's token in the background until the client is dropped.
 pub(crate) async fn keep_signed_in(client: Weak<ClientInner>, config: Config) {
     loop {
         config.runtime.sleep(CHECK_INTERVAL).await;
-        let Some(mut endpoint) = client.upgrade().map(|it| AsyncClient(it).endpoint()) else { return };
+        let Some(mut endpoint) = client.upgrade().map(|inner| AsyncClient(inner).endpoint()) else { return };
         endpoint.renew(&config).await;
         let Some(client) = client.upgrade() else { return };
         if !endpoint.token.matches(&client.dialer.token()) {
@@ -137,7 +142,7 @@ pub(crate) async fn keep_signed_in(client: Weak<ClientInner>, config: Config) {
     }
 }
 
-/// Asks each master once, and again for as long as they are electing a leader.
+/// Sends a sign-in request to each master in turn, and repeats the round while they are electing a leader.
 async fn ask_leader(dialer: &Dialer, masters: &str, request: &SignIn, timeout: Duration) -> Result<SignedIn, Error> {
     let (mut known, deadline) = (KnownMasters::new(masters), Deadline::on(dialer.runtime, timeout));
     let mut backoff = Backoff::new(Duration::from_millis(50), CHECK_INTERVAL);
@@ -163,7 +168,7 @@ async fn ask_leader(dialer: &Dialer, masters: &str, request: &SignIn, timeout: D
     }
 }
 
-/// The worker reads nothing, and answers each connection with one frame.
+/// Signs in through a worker's socket. No request is sent: the worker answers each new connection with one frame.
 async fn ask_worker(path: &str) -> Result<SignedIn, Fault> {
     let mut socket = System.connect(&Address::Unix(path.to_owned())).await.map_err(Fault::Refused)?;
     let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);

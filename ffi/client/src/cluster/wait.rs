@@ -16,9 +16,10 @@ use std::time::Instant;
 
 /// How long a master or worker may be silent before it is asked why, and the interval between such questions.
 pub(crate) const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
-/// Time limit for the answer.
+/// How long a master or worker may take to answer why a request waits.
 const QUESTION_TIMEOUT: Duration = Duration::from_millis(500);
-/// Questions in flight. Each takes a connection, and thousands of calls may wait.
+/// The most concurrent queries for the reason of a wait. Each takes a connection, and thousands of calls may be
+/// waiting.
 const QUESTIONS_MAX: usize = 16;
 /// Shorter waits are not reported.
 const REPORTED_WAIT_MIN: Duration = Duration::from_secs(2);
@@ -32,11 +33,12 @@ type Callback = dyn Fn(&Error, Duration) -> bool + Send + Sync;
 pub struct WaitObserver(Arc<Callback>);
 
 impl WaitObserver {
-    /// Begins the lines of [`WaitObserver::reporting`].
+    /// The prefix of each line that [`WaitObserver::reporting`] reports.
     pub const PREFIX: &str = "waiting: ";
 
-    /// `callback` gets the reason of a wait and its duration so far, from the call that waits. The status of the reason is
-    /// `Busy` if the call waits for its turn. If `callback` returns false, the call fails with that reason.
+    /// Creates an observer. A waiting call invokes `callback` with the reason for the wait and its duration so far. The
+    /// reason has the status `Busy` if the call is waiting for its turn. If `callback` returns false, the call fails
+    /// with that reason.
     pub fn new(callback: impl Fn(&Error, Duration) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(callback))
     }
@@ -65,7 +67,8 @@ impl fmt::Debug for WaitObserver {
 }
 
 impl Config {
-    /// Tells [`Config::on_wait`] of a wait, and returns whether it may go on. For waits that are built on the client.
+    /// Reports a wait to [`Config::on_wait`], and returns whether to keep waiting. Code on top of the client can use
+    /// this for its own wait loops.
     pub fn may_wait(&self, reason: &Error, waited: Duration) -> bool {
         self.on_wait.as_ref().is_none_or(|observer| observer.0(reason, waited))
     }
@@ -75,11 +78,11 @@ impl Config {
 pub(crate) struct MasterWait<'a> {
     client: &'a ClientInner,
     request: Awaited<'a>,
-    /// Starts anew whenever the request makes progress.
+    /// The deadline of the request, which is renewed whenever the request makes progress.
     deadline: Deadline,
     /// When the master was first found silent.
     since: Option<Instant>,
-    /// The reason that it has given.
+    /// The reason for the wait that the master last gave.
     reason: Option<Error>,
     is_given_up: bool,
 }
@@ -93,14 +96,15 @@ pub(crate) enum Awaited<'a> {
 }
 
 impl Awaited<'_> {
-    /// A question for each operation, with its serial; `None` if the request names no path.
+    /// Builds a batch that asks why each operation waits, using the same serials. `None` if the request names no path.
     fn questions(self) -> Option<Batch> {
         let question = |path: &str| Operation::WaitReason { path: path.to_owned() };
         match self {
             Self::Listing(path) => Some(Batch { first: Serial(0), operations: vec![question(path)] }),
             Self::Batch(Batch { first, operations }) => {
                 let first_path = path_of(operations.first()?)?;
-                let operations = operations.iter().map(|it| question(path_of(it).unwrap_or(first_path))).collect();
+                let operations =
+                    operations.iter().map(|operation| question(path_of(operation).unwrap_or(first_path))).collect();
                 Some(Batch { first: *first, operations })
             }
         }
@@ -126,7 +130,7 @@ impl<'a> MasterWait<'a> {
         }
     }
 
-    /// Asks the silent leader for the reason, and returns whether to go on waiting.
+    /// Asks the leader why the request has not been answered, and returns whether to keep waiting.
     async fn ask(&mut self, leader: &Arc<Peer>) -> bool {
         let Some(questions) = self.request.questions() else { return true };
         let (client, runtime) = (self.client, self.client.config.runtime);
@@ -158,9 +162,12 @@ impl<'a> MasterWait<'a> {
     }
 }
 
-/// The reason why a worker takes no bytes, if that is its memory. Only its first shard knows.
+/// Returns an error that explains the wait if a worker's writers are waiting for memory. Only the worker's first shard
+/// has this information.
 pub(crate) async fn lack_of_memory(client: &ClientInner, first_shard: &Arc<Peer>, deadline: Deadline) -> Option<Error> {
-    let counters = ask(client, first_shard, &CountersRequest {}, deadline).await.filter(|it| it.waiting_writers > 0)?;
+    let counters = ask(client, first_shard, &CountersRequest {}, deadline)
+        .await
+        .filter(|counters| counters.waiting_writers > 0)?;
     let held_bytes = counters.memory_pinned_bytes.saturating_add(counters.memory_mapped_bytes);
     let message = format!(
         "the worker at {} has no memory for this write yet: unfinished, unpersisted, pinned or mapped files hold {} of its {} \
@@ -172,10 +179,11 @@ pub(crate) async fn lack_of_memory(client: &ClientInner, first_shard: &Arc<Peer>
     Some(Error::new(Status::Busy, message))
 }
 
-/// Each question in flight holds a clone, so that they can be counted.
+/// Counts the queries for wait reasons that are in flight: each holds a clone of this `Arc`.
 pub(crate) type Questions = Arc<()>;
 
-/// Asks on a connection of its own, because the peer may read no more from those whose requests wait.
+/// Sends a question on a separate connection, because the peer may have stopped reading from connections with waiting
+/// requests.
 async fn ask<R: Request>(client: &ClientInner, peer: &Arc<Peer>, question: &R, deadline: Deadline) -> Option<R::Reply> {
     let _turn = Some(Arc::clone(&client.questions)).filter(|turn| Arc::strong_count(turn) <= QUESTIONS_MAX + 1)?;
     let deadline = deadline.at_most(QUESTION_TIMEOUT);

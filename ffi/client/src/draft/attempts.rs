@@ -1,19 +1,20 @@
-//! Decides whether a draft starts again with another writer, after one has failed. No clock and no I/O.
+//! Decides whether a draft retries with a new writer after a writer has failed. This module reads no clock and does no
+//! I/O.
 
 use citius_wire::Status;
 use core::time::Duration;
 
-/// Writers that one call may lose, to restarts of workers and to renames by other clients.
+/// How many writers one call may lose to worker restarts, or to renames by other clients, before it fails.
 const LOST_WRITERS_MAX: u32 = 8;
-/// The pauses during an outage double from the first to the longest.
+/// The first pause between retries during an outage. Each further pause doubles, up to `PAUSE_MAX`.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// A failure that says nothing about the next writer.
+/// A transient failure, after which a new writer may succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Setback {
     LostWriter,
-    /// The under-store or the cluster throttles, fails or is away.
+    /// The under-store or the cluster is throttling, failing or unreachable.
     Outage,
 }
 
@@ -21,7 +22,7 @@ enum Setback {
 pub(super) struct Attempts {
     time_limit: Duration,
     lost_writers: u32,
-    /// The limit counts from here, because a long upload may have preceded the outage.
+    /// When the outage began. The time limit counts from then, because a long upload may have preceded the outage.
     outage_began: Option<Duration>,
     next_pause: Duration,
 }
@@ -56,7 +57,7 @@ impl Attempts {
         match status {
             Status::Aborted | Status::NotFound | Status::DataLost => Some(Setback::LostWriter),
             Status::UnderStore | Status::Unavailable => Some(Setback::Outage),
-            // Later on, it is the caller's own limit that has passed.
+            // A timeout counts as an outage only within the time limit. After that, the caller's own limit has expired.
             Status::TimedOut if now < self.time_limit => Some(Setback::Outage),
             _ => None,
         }

@@ -1,7 +1,7 @@
 //! The published version that an open file reads.
 //!
-//! Versions that only add bytes to their predecessors form a [`Series`]. Each names it in a property, so a reader can
-//! tell an append by another host from a replacement.
+//! Versions that only add bytes to their predecessors form a [`Series`]. Each version records its series in a property,
+//! so a reader can tell an append by another host from a replacement.
 
 use crate::read::version::is_same_content;
 use crate::{AsyncClient, AsyncFile, Error, FileKey, Status, none_if_missing};
@@ -11,17 +11,17 @@ use tokio::sync::OnceCell;
 
 const SERIES_PROPERTY: &str = "appended-to";
 
-/// The versions that have grown from one version, each from the one before.
+/// A chain of versions, each made by appending to the one before.
 #[derive(Clone, Copy)]
 pub(super) struct Series {
-    /// The key of that version. It comes back whenever an object store gets the same bytes again.
+    /// The key of the first version. It is not unique, because an object store yields the same key for the same bytes.
     root: FileKey,
-    /// A hash of the key of the write that has added the first bytes, which never comes back.
+    /// The unique id of the series: a hash of the key of the first write that appended.
     id: u64,
 }
 
 impl Series {
-    /// That of a write which adds bytes to `base`, open as `file`.
+    /// Returns the series of a write that appends to the version `base`, which is open as `file`.
     pub(super) fn after(base: FileVersion, file: &AsyncFile, write: FileKey) -> Self {
         Self { root: Self::of(file).map_or(base.key, |series| series.root), id: base.series_after(write) }
     }
@@ -40,9 +40,9 @@ impl Series {
 /// Identifies the content of a file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileVersion {
-    /// Its key.
+    /// The key of the version.
     pub key: FileKey,
-    /// Its length in bytes.
+    /// The length of the version in bytes.
     pub length: u64,
     /// The id of its series, if it was made by adding bytes to another version.
     pub series: Option<u64>,
@@ -66,7 +66,7 @@ impl FileVersion {
             _ if file.len() < self.length => false,
             _ if self.length == 0 => true,
             Some(Series { id, .. }) if self.series == Some(id) => true,
-            // This version may have got another key when it was persisted.
+            // Compare the content if the keys differ, because a version can get a new key when it is persisted.
             Some(Series { root, .. }) => {
                 root == self.key || Box::pin(is_same_content(client, self.key, root, client.deadline())).await
             }
@@ -74,7 +74,7 @@ impl FileVersion {
         }
     }
 
-    /// The id of the series of a write that adds bytes to it.
+    /// Returns the series id for a write that appends to this version.
     pub(super) fn series_after(self, write: FileKey) -> u64 {
         self.series.unwrap_or_else(|| stable_hash("", &write.0))
     }
@@ -82,7 +82,7 @@ impl FileVersion {
 
 pub(super) struct Base {
     pub(super) version: FileVersion,
-    /// Opened at the first read. Most files are closed right after their publication.
+    /// The version, opened lazily at the first read, because most files are closed right after they are published.
     file: OnceCell<AsyncFile>,
 }
 
@@ -104,7 +104,7 @@ impl Base {
     }
 }
 
-/// The metadata of a file that a changed version of it, or a copy, keeps.
+/// Returns the metadata that carries over from a file to an edited version or a copy.
 pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Error> {
     let mut metadata = Box::pin(file.metadata(TagLookup::IfCounted)).await?;
     metadata.retain(|(name, _)| name != SERIES_PROPERTY && name != PARTS_PROPERTY);
@@ -114,7 +114,7 @@ pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Err
 /// Opens a file; `None` if nothing is at its path.
 ///
 /// # Errors
-/// Otherwise as [`AsyncClient::open`].
+/// As [`AsyncClient::open`], except for a missing file.
 pub async fn open_if_there(client: &AsyncClient, path: &str) -> Result<Option<AsyncFile>, Error> {
     none_if_missing(Box::pin(client.open(path)).await)
 }

@@ -1,5 +1,5 @@
-//! A draft behind the descriptors of a mount. It outlives failures and deletes, switches to newer versions, and carries
-//! attributes. These calls have the errors of the draft's other calls.
+//! The draft operations that a mount needs for POSIX file descriptors: surviving failures and deletes, switching to
+//! newer versions, and setting attributes. They return the same errors as other draft operations.
 
 use super::base::{Base, FileVersion};
 use super::spool::Need;
@@ -9,7 +9,7 @@ use crate::{AsyncFile, Attributes, CopyTarget, CreateOptions, Error, FileKey, Wr
 use citius_wire::ClientId;
 
 impl Draft {
-    /// A draft without changes, which asks the cluster nothing yet. `holder` names the mount through all its restarts.
+    /// Creates an unchanged draft without contacting the cluster. `holder` identifies the mount across its restarts.
     pub fn of_mount(file: TrackedFile, write_type: WriteType, space: SpoolSpace, holder: ClientId) -> Self {
         Self::new(file, CreateOptions { write_type, ..CreateOptions::default() }, space, Owner::Mount(holder))
     }
@@ -19,7 +19,7 @@ impl Draft {
         self.spool.switch_space(space);
     }
 
-    /// Creates a file that must not exist. No other client can create it, whatever fails before it is published.
+    /// Creates a file that must not exist. Its name stays reserved until the file is published, even if a writer fails.
     pub async fn create_exclusively(&mut self) -> Result<(), Error> {
         self.take_path(false).await
     }
@@ -29,7 +29,7 @@ impl Draft {
         &self.file
     }
 
-    /// The same, to follow its renames.
+    /// Mutable access to the file in the cluster, so that the caller can follow its renames.
     pub fn file_mut(&mut self) -> &mut TrackedFile {
         &mut self.file
     }
@@ -39,24 +39,24 @@ impl Draft {
         self.file
     }
 
-    /// Whether only this process has some of its content.
+    /// Whether some of the draft's content exists only in this process.
     pub fn is_private(&self) -> bool {
         self.is_dirty() || self.state.is_unlinked()
     }
 
-    /// Whether the master has allowed it to write, and keeps other writers away.
+    /// Whether the draft has an open writer, for which the master keeps other writers off the path.
     pub fn holds_path(&self) -> bool {
         self.writer.is_some()
     }
 
-    /// Lets other clients publish the file, unless that would waste bytes or break an exclusive create.
+    /// Releases the path to other writers, unless bytes have already been streamed or the draft is an exclusive create.
     pub async fn yield_path(&mut self) {
         if self.streamed() == 0 && !self.state.is_exclusive() {
             self.abort_writer().await;
         }
     }
 
-    /// As [`TrackedFile::newer_version`], unless this draft has changes that are in the way.
+    /// As [`TrackedFile::newer_version`], but returns `None` if the draft's changes prevent switching versions.
     pub async fn newer_version(&mut self) -> Result<Option<AsyncFile>, Error> {
         if self.state.phase() > Phase::Appending || self.state.is_unlinked() || self.holds_path() {
             return Ok(None);
@@ -64,7 +64,7 @@ impl Draft {
         self.file.newer_version().await
     }
 
-    /// Goes on with a [newer version](Draft::newer_version).
+    /// Makes a [newer version](Draft::newer_version) the base of the draft.
     pub fn switch_to(&mut self, file: AsyncFile) -> Result<(), Error> {
         if !self.has_only_appended() {
             self.attributes = Attributes::default();
@@ -72,7 +72,7 @@ impl Draft {
         self.rebase(Some(file))
     }
 
-    /// Whether it has taken over another client's version since the last call.
+    /// Whether the draft has switched to another client's version since the last call of this method.
     pub fn take_rebased(&mut self) -> bool {
         core::mem::take(&mut self.is_rebased)
     }
@@ -85,7 +85,8 @@ impl Draft {
         self.attributes = Attributes::default();
     }
 
-    /// Sets attributes now, or with the next publication if they would not outlast it.
+    /// Sets attributes at once. Attributes of an unpublished file, and a modification time that the next publication
+    /// would overwrite, are kept for that publication instead.
     pub async fn set_attributes(&mut self, mut change: Attributes) -> Result<(), Error> {
         if self.file.version().is_none() || self.state.is_unlinked() {
             self.attributes = change.or(core::mem::take(&mut self.attributes));
@@ -97,7 +98,8 @@ impl Draft {
         self.store_attributes(change).await
     }
 
-    /// Names the rights that the file has. If another client takes it from its path, a publication there gets them too.
+    /// Remembers the file's access rights. If another client renames or deletes the file, the new file that this draft
+    /// publishes at the path gets the same rights.
     pub fn keep_rights(&mut self, rights: Attributes) {
         self.rights = rights;
     }
@@ -151,7 +153,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Makes it a file without a name, which lives in its spool.
+    /// Marks the file as deleted. From now on, its changes stay in the spool and are never published.
     pub async fn unlink(&mut self) {
         self.file.forget_path();
         if let Err(refusal) = self.state.unlink() {

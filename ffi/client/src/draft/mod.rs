@@ -6,9 +6,9 @@
 //!  writer  ───────────▶                  has the result up to its position
 //! ```
 //!
-//! Bytes that come in order go on to the cluster's writer. An under-store does not give the parts of an upload back, so
-//! the spool keeps a spare copy while it has room: a change of streamed bytes then starts a new writer. Without that
-//! copy, the file can still grow to any length.
+//! Sequential writes are streamed to the cluster's writer. Uploaded parts cannot be read back from an under-store, so
+//! the spool keeps a spare copy while it has room. If streamed bytes are overwritten, a new writer starts again from
+//! that copy. Without the copy, the file can still grow to any length.
 //!
 //! | file | contents |
 //! |---|---|
@@ -23,14 +23,14 @@
 //!
 //! Invariants:
 //! - After a change has failed or was cancelled, nothing is published.
-//! - A publication never drops what another client has published since the base, unless the draft was emptied first.
-//!   Appended bytes go after the other's version, also if that has renamed the file; any other change fails with
-//!   `Conflict`. Only [`Draft::publish_output`] makes an exception.
+//! - A publication never drops changes that another client has published since the base, unless the draft was emptied
+//!   first. Appends go after the other client's version, even if that client has renamed the file. Any other change
+//!   fails with `Conflict`. The only exception is [`Draft::publish_output`].
 //! - A draft with a stable id never changes, or switches to, another file that has taken its path.
 //!
-//! Budget: a new file costs what it costs the client. A further publication costs about what has changed, if the bucket
-//! copies the rest or the base is pending; otherwise the whole file. One that only adds bytes costs a log entry for its
-//! series.
+//! Budget: a new file costs as much as a plain write by the client. A later publication transfers about the changed
+//! bytes if the bucket can copy the rest or the base is pending, and otherwise the whole file. A publication that only
+//! appends also costs a log entry for its series.
 
 mod attempts;
 mod base;
@@ -60,13 +60,14 @@ use state::{Phase, Progress, Refusal, Resize, Route, State, Step};
 
 /// Bytes that are copied at once.
 const CHUNK_BYTES: u64 = 4 << 20;
-/// A longer file goes to its bucket while it is written, whatever its name.
+/// The longest file whose upload is delayed because it has a temporary name. Longer files are uploaded as they are
+/// written.
 const HELD_BACK_BYTES_MAX: u64 = 1 << 30;
 
-/// The first content of a draft.
+/// The content with which a draft starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// Nothing. [`CreateOptions::overwrite`] says whether the file may exist.
+    /// The draft starts empty. [`CreateOptions::overwrite`] says whether the file may exist.
     Create,
     /// The content of the file, which must exist.
     Existing,
@@ -77,36 +78,37 @@ pub enum OpenMode {
 #[derive(Clone, Copy)]
 enum Owner {
     Program,
-    /// Its descriptors can write whatever mode the file has got since their open, and its exclusive creates reserve
-    /// their names for this holder.
+    /// A mount owns the draft. Its open descriptors can still write after a chmod, and its exclusive creates reserve
+    /// their names under this id.
     Mount(ClientId),
 }
 
 /// An open file with changes that only its owner sees, until [`Draft::publish`]. Dropping it discards them.
 ///
-/// The first failure of a change is final, and so is cancelling one: all later calls fail.
+/// If a change fails or is cancelled, all later calls fail too.
 pub struct Draft {
     state: State,
     file: TrackedFile,
     spool: Spool,
-    /// It keeps other writers away from the path.
+    /// The write in progress. While it exists, other clients cannot write the path.
     writer: Option<Box<AsyncWriter>>,
-    /// To be set with the next publication.
+    /// The attributes to set with the next publication.
     attributes: Attributes,
-    /// Those of [`Draft::create`], which each writer has from its start.
+    /// The attributes passed to [`Draft::create`]. Each writer of the new file is created with them.
     created_with: Attributes,
     /// See [`Draft::keep_rights`].
     rights: Attributes,
     /// The metadata of the base, which the writer has been given.
     metadata: Properties,
-    /// The state says whether a write may overwrite.
+    /// The options for new writers. Their `overwrite` field is ignored, because `state` decides that.
     options: CreateOptions,
     owner: Owner,
     /// See [`Draft::hold_back_temporary`].
     may_hold_back: bool,
-    /// False after a writer has failed that had reused bytes of the base, until there is another base.
+    /// Whether a writer may reuse unchanged bytes of the base. After such a writer fails, this is false until the next
+    /// base.
     may_reuse: bool,
-    /// The write of the last [`Draft::try_to_publish`], if that may have succeeded in spite of its error.
+    /// The key of the last write by [`Draft::try_to_publish`], if the write returned an error but may have succeeded.
     unanswered: Option<FileKey>,
     /// See [`Draft::take_rebased`].
     is_rebased: bool,
@@ -191,8 +193,8 @@ impl Draft {
 
     /// Makes the content the new version of the file, as durable as its write type says. The draft stays open.
     ///
-    /// While the spool has all changes, an under-store that throttles, fails or is away only delays this, for
-    /// [`Config::timeout`](crate::Config::timeout) from the first failure on.
+    /// If the under-store throttles, fails or is unreachable, this retries for
+    /// [`Config::timeout`](crate::Config::timeout) from the first failure, provided that the spool has all changes.
     ///
     /// # Errors
     /// `Conflict` if another client has changed the file, unless the draft only appends or has emptied it. `FileBusy`
@@ -201,7 +203,8 @@ impl Draft {
         self.publish_with(|_, _| {}).await
     }
 
-    /// As [`Draft::publish`]. `before_close` gets the key and the length of each write before that can take effect.
+    /// As [`Draft::publish`]. `before_close` gets the key and the length of each write before the write can take
+    /// effect.
     pub async fn publish_with(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin(Step::Publishing)?;
         let has_appended = self.has_only_appended();
@@ -211,7 +214,8 @@ impl Draft {
     }
 
     /// From now on, a `cache-through` draft is published as `async-through` while it has a [temporary
-    /// name](AsyncClient::can_hold_back). Whoever renames it must [wait](AsyncClient::wait_for_uploads) for its upload.
+    /// name](AsyncClient::can_hold_back). The caller that renames the file must [wait](AsyncClient::wait_for_uploads)
+    /// for its upload.
     pub fn hold_back_temporary(&mut self) {
         self.may_hold_back = self.options.write_type == WriteType::CacheThrough;
     }
@@ -221,24 +225,25 @@ impl Draft {
         self.state.is_dirty()
     }
 
-    /// Whether it has changes, and they can go on top of any version.
+    /// Whether the draft has changes and all of them are appends, which can be applied to any version.
     pub fn has_only_appended(&self) -> bool {
         self.state.phase() == Phase::Appending
     }
 
-    /// Returns the failure that has ended it, if any.
+    /// Returns the error if the draft has failed.
     pub fn check(&self) -> Result<(), Error> {
         self.state.check().map_err(|error| error.with_path(&self.file.path))
     }
 
-    /// Ends it, so that its changes are never published. Returns the error with the path of the file.
+    /// Marks the draft as failed, so that its changes are never published. Returns the error with the file's path
+    /// added.
     pub fn fail(&mut self, error: Error) -> Error {
         let error = error.with_path(&self.file.path);
         self.state.fail(error.clone());
         error
     }
 
-    /// Counts a change as cancelled, which may never have begun.
+    /// Fails the draft as if a change had been cancelled, even if that change never started.
     pub(crate) fn interrupt(&mut self) {
         drop(self.state.begin(Step::Changing));
     }
@@ -270,12 +275,12 @@ impl Draft {
         self.state.begin(step).map_err(|error| error.with_path(&self.file.path))
     }
 
-    /// Ends a call. Its failure is final.
+    /// Records the result of a call. An error fails the draft permanently.
     fn end(&mut self, result: Result<(), Error>) -> Result<(), Error> {
         result.map(|()| self.state.finish()).map_err(|error| self.fail(error))
     }
 
-    /// Drops all changes, and goes on with a version.
+    /// Drops all changes, and continues with `base` as the base version.
     fn reset(&mut self, base: Option<Base>) {
         self.state.reset(base.as_ref().map(|base| base.version.length));
         self.file.base = base;
@@ -284,8 +289,8 @@ impl Draft {
         self.spool.clear();
     }
 
-    /// Moves appended bytes to the end of another version, or to a new file. The spool has them all, because no writer
-    /// has kept the path.
+    /// Moves the appended bytes to the end of another version, or to a new file. All of them are still in the spool:
+    /// had a writer streamed them, it would have kept other clients from changing the file.
     fn rebase(&mut self, file: Option<AsyncFile>) -> Result<(), Error> {
         let appended = self.state.rebase(file.as_ref().map(AsyncFile::len));
         let old_spool = self.spool.take();
@@ -296,7 +301,7 @@ impl Draft {
             let target = self.state.kept() + (offset - appended.start);
             let moved =
                 old_spool.overlay(offset, &mut chunk).and_then(|()| self.spool.write(target, &chunk, Need::Moved));
-            // Another attempt would publish the file without the rest.
+            // Fail the draft, because a retry would publish the file without the bytes that were not moved.
             moved.map_err(|error| self.fail(error))?;
         }
         Ok(())
@@ -306,7 +311,7 @@ impl Draft {
         if !self.state.is_spooled() && offset < self.streamed() {
             return Err(self.spool.full());
         }
-        // One read of the base, however many written pieces lie in it.
+        // Read all gaps from the base in one request, and then copy the written ranges over the result.
         let gaps = self.spool.gaps(offset..offset + buffer.len() as u64);
         if let Some((first, last)) = gaps.first().zip(gaps.last()) {
             let span = &mut buffer[(first.start - offset) as usize..(last.end - offset) as usize];
@@ -340,7 +345,8 @@ impl Draft {
                 }
                 start = self.stream_until_done(bytes, offset).await?;
                 if self.state.is_spooled() && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
-                    // Without a spare copy, a full journal would end it, and so would a store that refuses to copy.
+                    // Without a spare copy, the draft cannot restart after a full journal or a refused server-side
+                    // copy. So switch now to a writer that depends on neither.
                     if self.restart_if_held_back().await || self.restart_if_reusing().await {
                         start = self.stream_until_done(bytes, offset).await?;
                     }

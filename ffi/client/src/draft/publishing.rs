@@ -1,5 +1,5 @@
-//! The writer of a draft: it takes the path, gets the bytes in order, and publishes them. If it fails, another one
-//! starts again from the spool.
+//! Manages the writer of a draft, which takes the path, receives the bytes in order and publishes them. If a writer
+//! fails, a new one starts again from the spool.
 
 use super::attempts::Attempts;
 use super::base::{Base, FileVersion, Series, lasting_metadata};
@@ -11,7 +11,7 @@ use citius_rpc::Runtime;
 use citius_wire::{ClientId, Expected};
 use std::time::{Duration, Instant};
 
-/// The attempts of one call, with its clock.
+/// The retry state of one call, and the clock that it is measured by.
 pub(super) struct Retries {
     attempts: Attempts,
     runtime: &'static dyn Runtime,
@@ -48,8 +48,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Lets appended bytes follow the file through renames. If it has just left its path, they go to the next file
-    /// there.
+    /// Gets a stable id, so that appends follow the file through renames. If the file has just left its path, the
+    /// appends go to the next file at that path.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -65,7 +65,7 @@ impl Draft {
         self.writer.as_ref().map_or(0, |writer| writer.position())
     }
 
-    /// Starts a new writer, because this one has bytes that are no longer right.
+    /// Starts a new writer, because bytes that the current writer has received are being changed.
     pub(super) async fn rewind(&mut self) -> Result<(), Error> {
         self.abort_writer_for_restart().await;
         self.writer().await.map(drop)
@@ -100,7 +100,7 @@ impl Draft {
         created.map(Box::new)
     }
 
-    /// Gives the writer bytes, and all content before them. Returns their offset.
+    /// Streams `bytes` and all content before them to the writer, with retries. Returns the offset of `bytes`.
     pub(super) async fn stream_until_done(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<u64, Error> {
         let mut retries = self.retries();
         loop {
@@ -119,8 +119,9 @@ impl Draft {
         Ok(())
     }
 
-    /// Shows others the content so far. No program has asked for this, so it must not hurt one: it is `async-through`
-    /// instead of waiting for the under-store, and then the draft stays dirty for its own write type. It tries once.
+    /// Publishes the content so far, so that other clients can see it. The program has not asked for this, so it should
+    /// not be delayed: the call tries once, and uses `async-through` instead of waiting for the under-store. If the
+    /// draft's own write type is more durable, the draft stays dirty.
     ///
     /// # Errors
     /// As [`Draft::publish`]. The draft keeps its changes, unless the spool lacks some, or the masters are away and
@@ -147,16 +148,16 @@ impl Draft {
         self.prepare_appends().await
     }
 
-    /// As [`Draft::publish_interim`], for a standard output that is written at offsets. What other clients then do to its
-    /// content causes no conflict: its next bytes go over theirs, as on a disk.
+    /// As [`Draft::publish_interim`], for a redirected standard output that is written at offsets. Later changes by
+    /// other clients cause no conflict: the draft's next writes overwrite their bytes, as on a local disk.
     ///
     /// # Errors
-    /// The same.
+    /// As `publish_interim`.
     pub async fn publish_output(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.publish_interim(before_close).await.map(|()| self.state.make_output())
     }
 
-    /// That of the running call.
+    /// The write type for the running call. An interim publication does not wait for the under-store.
     fn write_type(&self) -> WriteType {
         match self.options.write_type {
             own if own.is_persisted_at_close() && self.state.is_interim() => WriteType::AsyncThrough,
@@ -164,8 +165,8 @@ impl Draft {
         }
     }
 
-    /// Ends a writer that is `async-through` only because of its name, and returns whether there was one. The next one
-    /// has the draft's own write type.
+    /// Aborts the writer if it is `async-through` only because the file has a temporary name, and returns whether it
+    /// did. The next writer uses the draft's own write type.
     pub(super) async fn restart_if_held_back(&mut self) -> bool {
         let is_held_back = self.end_holding_back();
         if is_held_back {
@@ -179,8 +180,9 @@ impl Draft {
         is_held_back && core::mem::take(&mut self.may_hold_back)
     }
 
-    /// Some failures cost only the writer. A file that the journals have no room for can still go straight to its
-    /// bucket, appended bytes can follow those that another program has just written, and reused ones can be sent.
+    /// Turns an error into the retryable `Aborted` if a new writer can avoid it. A file that does not fit into the
+    /// journals can go straight to its bucket. Appends can follow the bytes that another program has just written.
+    /// Bytes that could not be reused from the base can be sent instead.
     fn soften(&mut self, error: Error) -> Error {
         let can_go_on = match error.status() {
             status if status != Status::TimedOut && self.end_reusing() => true,
@@ -197,12 +199,12 @@ impl Draft {
         is_spooled && !self.state.has_failed() && self.is_dirty()
     }
 
-    /// The version that a write of its content has become, under this key and length.
+    /// Returns the draft's new base after `write` was published with this key and length.
     pub(super) fn published_as(&self, write: FileKey, key: FileKey, length: u64) -> Base {
         Base::new(FileVersion { key, length, series: self.extended_version().map(|base| base.series_after(write)) })
     }
 
-    /// The holder for which its name is reserved, if it is.
+    /// The id under which the file's name is reserved, if the draft is an exclusive create on a mount.
     fn holder(&self) -> Option<ClientId> {
         match self.owner {
             Owner::Mount(holder) if self.state.is_exclusive() => Some(holder),
@@ -220,7 +222,7 @@ impl Draft {
         Retries { attempts: Attempts::new(config.timeout), runtime: config.runtime, began: config.runtime.now() }
     }
 
-    /// Prepares for another writer, if that may succeed. Otherwise returns the error.
+    /// Aborts the writer and pauses before a retry, or returns `error` if a retry cannot succeed.
     async fn start_over(&mut self, error: Error, retries: &mut Retries) -> Result<(), Error> {
         if !self.can_start_over() {
             return Err(error);
@@ -243,7 +245,8 @@ impl Draft {
         Ok(self.writer.insert(writer))
     }
 
-    /// The master checks the terms when it gives the writer its path. No other file can take that without ending it.
+    /// Starts a writer, following the file if it has moved. The master checks the write terms when it grants the path.
+    /// After that, another file can take the path only by aborting the writer.
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
         while self.file.path().is_some() {
             let terms = self.terms();
@@ -275,8 +278,8 @@ impl Draft {
         }
     }
 
-    /// Follows the file, after the master has refused these terms. It may have another path, or its content another
-    /// key.
+    /// Updates the draft after the master has refused its write terms: the file may have been renamed, or its content
+    /// may have a new key. Returns `Ok` if a retry is worthwhile.
     async fn catch_up(&mut self, refused: &WriteTerms, refusal: Error) -> Result<(), Error> {
         if !matches!(refusal.status(), Status::NotFound | Status::VersionChanged) {
             return Err(refusal);
@@ -309,7 +312,8 @@ impl Draft {
         }
         let Some(file) = self.file.content().await? else { return Ok(()) };
         self.metadata = match lasting_metadata(file).await {
-            // It has just left the path. That ends this write or makes it conflict, and the next one looks again.
+            // The version has just left the path. This write will be aborted or conflict, and the next writer checks
+            // again.
             Err(error) if error.status() == Status::VersionChanged => return Ok(()),
             metadata => metadata?,
         };
@@ -317,7 +321,7 @@ impl Draft {
             return Ok(());
         }
         match writer.set_properties(self.metadata.clone()).await {
-            // The content matters more.
+            // If there is no room for the metadata, publish the content without it.
             Err(error) if error.status() == Status::NoSpace => Ok(()),
             set => set,
         }
@@ -356,7 +360,7 @@ impl Draft {
     }
 
     async fn stream(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<u64, Error> {
-        // The end of the file moves if another client has appended.
+        // Start the writer before computing the offset, because it may find that another client has appended.
         self.writer().await?;
         let start = offset.unwrap_or(self.length());
         self.stream_until(End::Before(start)).await?;
@@ -368,7 +372,7 @@ impl Draft {
         before_close: impl Fn(FileKey, u64),
         retries: &Retries,
     ) -> Result<(), Error> {
-        // Another client may have changed the file.
+        // Start the writer first: if another client has changed the file, there may be nothing left to publish.
         self.writer().await?;
         if self.is_dirty() {
             self.stream_until(End::OfFile).await?;
@@ -380,13 +384,13 @@ impl Draft {
             self.attributes = Attributes::default();
             return Ok(());
         }
-        // Another client has created the file too, and this one has added nothing.
+        // Another client has created the file too, and this draft has no bytes to add, so only its time is stored.
         self.abort_writer().await;
         let modified = core::mem::take(&mut self.attributes).modified;
         self.store_attributes(Attributes { modified, ..Attributes::default() }).await
     }
 
-    /// Tells readers of the base that they can follow this write. If that fails, they take it for a replacement.
+    /// Marks the write as an append, so that readers of the base can follow it. If that fails, they see a replacement.
     async fn name_series(&mut self, write: FileKey) {
         let Some(base) = self.extended_version() else { return };
         let Ok(Some(file)) = self.file.content().await else { return };
@@ -396,8 +400,8 @@ impl Draft {
         }
     }
 
-    /// Returns the key of the new version. The file may have been published in spite of an error, as by a worker just
-    /// before it died, so the master has the last word.
+    /// Closes the writer and returns the key of the new version. After a transient error it asks the master for the
+    /// outcome, because a worker may have published the file just before it died.
     async fn close_writer(&mut self, write: FileKey, retries: &Retries) -> Result<FileKey, Error> {
         let rights = if self.writer().await?.is_new_file() { self.rights.clone() } else { Attributes::default() };
         let attributes = self.attributes.clone().or(rights);

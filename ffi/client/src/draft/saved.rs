@@ -1,5 +1,5 @@
-//! A draft as the next process of a mount finds it. Its writer has died, so it streams its content again, from the
-//! spool.
+//! Saves a draft so that the next process of a mount can restore it. The writer dies with the old process, so a
+//! restored draft streams its content again from the spool.
 
 use super::spool::Spool;
 use super::state::State;
@@ -8,7 +8,8 @@ use crate::{Attributes, Error, FileKey, WriteTerms};
 use citius_wire::{Layout, append_archive, read_archive};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Precedes a header that has a table. No other begins so: its first bytes are a name, or the mode in a note.
+/// Marks a header that is encoded with `Layout::WithTable`. A plain header cannot start with these bytes, because it
+/// starts with a name or with the file mode in the owner's note.
 const TABLE_MARK: [u8; 4] = [0xff; 4];
 
 /// A draft without its bytes, and without its [`TrackedFile`](super::TrackedFile), which its owner keeps.
@@ -45,13 +46,13 @@ pub struct SavedDraft {
 }
 
 impl SavedDraft {
-    /// `None` if its file is missing or damaged.
+    /// Loads the saved draft with this number. Returns `None` if its file is missing or damaged.
     pub fn load(space: &SpoolSpace, number: u64) -> Option<Self> {
         let (spool, header) = Spool::load(space, number)?;
         Some(Self { header: Header::decode(&header)?, spool })
     }
 
-    /// The bytes that its owner has saved with it.
+    /// The note that the draft's owner passed to `Draft::save`.
     pub fn note(&self) -> &[u8] {
         &self.header.note
     }
@@ -61,18 +62,18 @@ impl SavedDraft {
         self.header.state.length()
     }
 
-    /// Whether it has kept other writers away.
+    /// Whether the draft was keeping other writers off its path when it was saved.
     pub fn held_path(&self) -> bool {
         self.header.holds_path
     }
 }
 
 impl Draft {
-    /// Saves its changes with a note of its owner, and returns the number of their file. `None` if it has none, if
-    /// there is no note, or if the spool lacks some of them.
+    /// Saves the draft's changes together with a note from its owner, and returns the number of the saved file. Returns
+    /// `None` if there are no changes, if there is no note, or if the spool lacks some of the changes.
     ///
-    /// The number changes with each new base. The owner removes the file with the previous one, after it has stored
-    /// both.
+    /// The number changes with each new base. The owner first records the new number and base, and then removes the old
+    /// file.
     pub fn save(&mut self, note: impl FnOnce() -> Option<Vec<u8>>) -> Option<u64> {
         let is_needed = self.is_private() || self.spool.bytes() > 0;
         let has_lost_base = self.state.is_unlinked() && !self.spool.gaps(0..self.state.kept()).is_empty();
@@ -87,7 +88,7 @@ impl Draft {
         self.spool.save(header.map(|header| header.encode()).as_deref())
     }
 
-    /// Gives a new draft the saved changes of its base.
+    /// Restores saved changes into a new draft, which must have the same base as the saved draft.
     pub fn restore(&mut self, SavedDraft { header, spool }: SavedDraft) {
         self.state = header.state;
         self.attributes = header.attributes;
@@ -98,7 +99,7 @@ impl Draft {
         }
     }
 
-    /// Goes on after a publication that the earlier process has completed, but not reported.
+    /// Updates the draft for a publication that the previous process completed but did not record.
     ///
     /// # Errors
     /// As [`Draft::prepare_appends`]. The content is safe.
@@ -110,8 +111,8 @@ impl Draft {
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }
 
-    /// Takes the path of a new file again. That of an exclusive create has stayed reserved. If another host has taken
-    /// any other meanwhile, the publication decides.
+    /// Takes the path of a new file again after a restart. The path of an exclusive create has stayed reserved. Any
+    /// other path may have been taken by another host, which is resolved when the draft is published.
     ///
     /// # Errors
     /// As [`AsyncClient::create`](crate::AsyncClient::create). The draft goes on.

@@ -12,12 +12,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A spool moves to disk with its first byte beyond this offset.
+/// A spool moves from memory to disk when a byte beyond this offset is written.
 const IN_MEMORY_BYTES_MAX: u64 = 1 << 20;
-/// Memory of all spools of a space.
+/// The most memory that all spools of one `SpoolSpace` use together.
 const MEMORY_BYTES_MAX: u64 = 128 << 20;
 
-/// The room that the spools of some drafts share. Cloning is cheap.
+/// The disk space and memory that the spools of several drafts share. Cloning is cheap.
 #[derive(Clone)]
 pub struct SpoolSpace {
     shared: Arc<Space>,
@@ -29,9 +29,9 @@ struct Space {
     folder: PathBuf,
     bytes_max: u64,
     bytes: Mutex<Usage>,
-    /// The spools with a file, each of which takes a descriptor.
+    /// Counts the spools that have a file, because each takes a descriptor.
     files: Mutex<Usage>,
-    /// Memory needs no shares, because a spool that gets none uses a file.
+    /// The memory that all spools use. It is not limited per user, because a spool that gets no memory uses a file.
     memory_bytes: AtomicU64,
 }
 
@@ -48,16 +48,16 @@ impl Space {
 /// Why bytes are spooled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
-    /// They are nowhere else.
+    /// The spool holds the only copy of the bytes.
     OnlyCopy,
-    /// They can be streamed to the cluster instead. Such bytes leave a quarter of the space to the others.
+    /// The bytes can be streamed to the cluster instead. Spare copies may fill only three quarters of the space.
     SpareCopy,
-    /// They had room at another offset, and keep it even if the share of their holder has shrunk since.
+    /// The bytes were already spooled at another offset. They are accepted even if their holder's share has shrunk.
     Moved,
 }
 
 impl SpoolSpace {
-    /// Space for files without names in `folder`. The default limit is half of what is free there now.
+    /// Creates a space that keeps unnamed files in `folder`. The default limit is half of the free disk space there.
     pub fn new(folder: PathBuf, bytes_max: Option<u64>) -> Self {
         let half_of_free = || rustix::fs::statvfs(&folder).map_or(0, |space| space.f_bavail * space.f_frsize / 2);
         let bytes_max = bytes_max.unwrap_or_else(half_of_free);
@@ -76,7 +76,8 @@ impl SpoolSpace {
         Self::new(PathBuf::new(), Some(0))
     }
 
-    /// The same room for one mount, which saves its drafts in a folder of its own. Its next process goes on with them.
+    /// Returns a handle to the same space that saves drafts in `folder`, where the mount's next process can restore
+    /// them.
     ///
     /// # Errors
     /// If the folder is missing and cannot be created, or belongs to another user.
@@ -85,13 +86,13 @@ impl SpoolSpace {
         Ok(Self { saved: Some(Arc::new(DraftFolder::open(folder).map_err(named)?)), ..self.clone() })
     }
 
-    /// The share of one user of a mount. Root has all the room of the mount.
+    /// Returns a handle that charges drafts to one user of a mount. Root may use all of the mount's space.
     #[must_use]
     pub fn for_user(&self, uid: u32) -> Self {
         if uid == 0 { self.clone() } else { Self { holder: Holder::User(uid), ..self.clone() } }
     }
 
-    /// The share of one volume of a node. All mounts of the same path have it in common.
+    /// Returns a handle that charges drafts to one volume of a node. All mounts of the same path use the same share.
     #[must_use]
     pub fn for_volume(&self, path: &str) -> Self {
         Self { holder: Holder::Volume(path.into()), ..self.clone() }
@@ -102,7 +103,7 @@ impl SpoolSpace {
         self.has_room(bytes, Need::SpareCopy)
     }
 
-    /// The uids that hold most of the space, or the volume that this is the share of.
+    /// Returns the usage of the largest users. On the handle of a volume, returns only the usage of that volume.
     pub(crate) fn largest_uses(&self) -> Vec<LimitUse> {
         let is_own = |holder: &Holder| match self.holder {
             Holder::Volume(_) => *holder == self.holder,
@@ -129,7 +130,7 @@ impl SpoolSpace {
         self.shared.bytes.lock().remove(&self.holder, bytes);
     }
 
-    /// Refuses a further file to a user or a volume that has its share of the descriptors.
+    /// Fails if the user or volume has used up its share of the file descriptors.
     fn check_descriptors(&self) -> io::Result<()> {
         if self.holder == Holder::Administrator {
             return Ok(());
@@ -148,9 +149,9 @@ impl SpoolSpace {
 pub(super) struct Spool {
     space: SpoolSpace,
     ranges: RangeSet<u64>,
-    /// The length of `ranges`, which is taken from the space.
+    /// The total length of `ranges`, which is charged to the space.
     bytes: u64,
-    /// Empty once there is a file.
+    /// The content while the spool is in memory. Empty after the spool has moved to a file.
     memory: Vec<u8>,
     file: Option<SpoolFile>,
 }
@@ -160,7 +161,8 @@ impl Spool {
         Self { space, ranges: RangeSet::new(), bytes: 0, memory: Vec::new(), file: None }
     }
 
-    /// One that an earlier process has saved, with the state of its draft. It gets its room even if that passes the limit.
+    /// Loads a spool that an earlier process saved, and the state of its draft. The spool is accepted even if it
+    /// exceeds the limit.
     pub(super) fn load(space: &SpoolSpace, number: u64) -> Option<(Self, Vec<u8>)> {
         let Loaded { file, ranges, state } = SpoolFile::load(space.saved.as_ref()?, number).ok()?;
         let bytes = total(&ranges);
@@ -169,7 +171,7 @@ impl Spool {
         Some((spool, state))
     }
 
-    /// Moves to another share of the same room, even if that passes its limit.
+    /// Charges the spool to another holder of the same space, even if that exceeds the holder's share.
     pub(super) fn switch_space(&mut self, space: SpoolSpace) {
         assert!(Arc::ptr_eq(&self.space.shared, &space.shared), "a spool stays in its folder");
         self.count_with(Usage::remove);
@@ -177,7 +179,8 @@ impl Spool {
         self.count_with(Usage::add);
     }
 
-    /// Stores the state of its draft, and returns the number of its file. Once that fails, or without a state, this file is never saved again.
+    /// Writes the draft's state to the spool file, and returns the file's number. After a failure, or a call without a
+    /// state, the file is never saved again.
     pub(super) fn save(&mut self, state: Option<&[u8]>) -> Option<u64> {
         let Some(state) = state else {
             self.file.iter_mut().for_each(SpoolFile::drop_name);
@@ -198,12 +201,12 @@ impl Spool {
         self.space.has_room(bytes, Need::OnlyCopy)
     }
 
-    /// The parts of a range that it lacks.
+    /// The parts of `range` that are not in the spool.
     pub(super) fn gaps(&self, range: Range<u64>) -> Vec<Range<u64>> {
         if range.is_empty() { Vec::new() } else { self.ranges.gaps(&range).collect() }
     }
 
-    /// The parts of a range that it has.
+    /// The parts of `range` that are in the spool.
     pub(super) fn written(&self, range: Range<u64>) -> Vec<Range<u64>> {
         let gaps = self.gaps(range.clone());
         let starts = [range.start].into_iter().chain(gaps.iter().map(|gap| gap.end));
@@ -211,7 +214,7 @@ impl Spool {
         starts.zip(ends).map(|(start, end)| start..end).filter(|part| !part.is_empty()).collect()
     }
 
-    /// After a failure, the range of `bytes` has unspecified content.
+    /// Stores `bytes` at `offset`. After a failure, the content of that range is unspecified.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8], need: Need) -> Result<(), Error> {
         let range = offset..offset + bytes.len() as u64;
         if range.is_empty() {
@@ -234,7 +237,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Copies what it has of a range over `buffer`.
+    /// Copies the spooled parts of the range at `offset` into `buffer`, and leaves the rest of `buffer` unchanged.
     pub(super) fn overlay(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
         let wanted = offset..offset + buffer.len() as u64;
         for range in self.ranges.overlapping(&wanted) {
@@ -263,7 +266,7 @@ impl Spool {
         drop(self.take());
     }
 
-    /// Becomes empty. The result can still be read, but no longer counts against the limit.
+    /// Empties the spool and returns its old content, which can still be read but no longer counts against the limit.
     pub(super) fn take(&mut self) -> Self {
         self.space.release_bytes(core::mem::take(&mut self.bytes));
         core::mem::replace(self, Self::new(self.space.clone()))
@@ -281,7 +284,7 @@ impl Spool {
         Error::new(Status::NoSpace, text)
     }
 
-    /// Adds its bytes and its file to the usage of its holder, or removes them.
+    /// Applies `change` to add the spool's bytes and file to its holder's usage, or to remove them.
     fn count_with(&self, change: fn(&mut Usage, &Holder, u64)) {
         let SpoolSpace { shared, holder, .. } = &self.space;
         change(&mut shared.bytes.lock(), holder, self.bytes);
@@ -353,7 +356,8 @@ mod tests {
         assert_eq!((&read, spool.gaps(0..5), spool.file.is_some()), (b".ab..", vec![0..1, 3..5], true));
     }
 
-    /// Every sequence of three writes and truncations within four bytes, against an array. After each step the process ends, or not.
+    /// Compares the spool with an array for every sequence of three writes and truncations within four bytes, with and
+    /// without a restart after each step.
     #[test]
     fn the_next_process_finds_what_was_saved_last() {
         let folder = tempfile::tempdir().unwrap();

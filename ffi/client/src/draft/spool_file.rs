@@ -1,4 +1,5 @@
-//! The file of a spool. One with a name also has the state of its draft, so that the next process of a mount can go on with it.
+//! The file behind a spool. A named spool file also stores the draft's state, so that the next process of a mount can
+//! restore the draft.
 //!
 //! ```text
 //!  0                                              4 KiB                     64 MiB
@@ -6,8 +7,9 @@
 //!  entry:  | start u64 | end u64 |    a range that was written; an end of 2^64 - 1 truncates at the start
 //! ```
 //!
-//! The first page is written last, and a process that is killed has written all of it or nothing. It counts the entries of the log that are
-//! valid, and has the newest one itself, so writes in order add none. Nothing is synced: a mount does not outlive its machine.
+//! The first page is written last, and a killed process has written either all of the page or none of it. The page
+//! holds the number of valid log entries and the newest entry, so sequential writes do not grow the log. Nothing is
+//! synced, because a mount does not survive a reboot.
 //!
 //! Budget: a create and an unlink for each draft; for each change a write of the first page.
 
@@ -27,7 +29,7 @@ const PAGE_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 16;
 const STATE_START: usize = 8 + ENTRY_BYTES + 2;
 const CONTENT_START: u64 = 64 << 20;
-/// About four million. A draft with more separate writes is no longer saved.
+/// The capacity of the log, about four million entries. A draft with more separate writes is no longer saved.
 const ENTRIES_MAX: u64 = (CONTENT_START - PAGE_BYTES as u64) / ENTRY_BYTES as u64;
 const TRUNCATION: u64 = u64::MAX;
 
@@ -38,7 +40,7 @@ pub(super) struct DraftFolder {
 }
 
 impl DraftFolder {
-    /// Creates it if it is missing.
+    /// Opens the folder, and creates it if it is missing.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         match rustix::fs::mkdir(path, Mode::RWXU) {
             Ok(()) | Err(rustix::io::Errno::EXIST) => {}
@@ -58,7 +60,8 @@ impl DraftFolder {
         Ok(entries.iter().filter_map(|entry| entry.file_name().to_str().ok()?.parse().ok()).collect())
     }
 
-    /// A file that stays is harmless: only the table of nodes says which ones are valid.
+    /// Removes a saved draft. Errors are ignored: a leftover file is harmless, because only the files that the mount's
+    /// node table names are restored.
     pub(super) fn remove(&self, number: u64) {
         let _ = rustix::fs::unlinkat(&self.dir, number.to_string(), AtFlags::empty());
     }
@@ -74,14 +77,14 @@ pub(super) struct SpoolFile {
     name: Option<Name>,
 }
 
-/// Dropping it removes the file, unless that has been saved.
+/// The name and log state of a named spool file. Dropping it removes the file unless the file has been saved.
 struct Name {
     folder: Arc<DraftFolder>,
     number: u64,
     is_saved: bool,
-    /// Whether it was truncated since.
+    /// Whether the content was truncated since the last save.
     is_cut: bool,
-    /// The number of entries in the log, and those that follow them.
+    /// The number of entries in the log on disk. `unlogged` holds the entries after them.
     logged: u64,
     unlogged: Vec<Range<u64>>,
 }
@@ -98,7 +101,9 @@ impl SpoolFile {
         Ok(Self { file: tempfile::tempfile_in(dir)?, name: None })
     }
 
-    /// Leaves half of the descriptors to connections. The kernel always gives out the lowest one, so that tells how many are in use.
+    /// Creates a named spool file. Fails if half of the process's descriptors are in use, to leave the rest for
+    /// connections. The kernel assigns the lowest free descriptor, so the new descriptor's number shows how many are in
+    /// use.
     pub(super) fn named(folder: &Arc<DraftFolder>) -> io::Result<Self> {
         let number = folder.number_next.fetch_add(1, Relaxed);
         let file = folder.file(number, OFlags::CREATE | OFlags::EXCL)?;
@@ -161,7 +166,8 @@ impl SpoolFile {
         }
     }
 
-    /// Cuts off content that it has. The state that was saved last still needs these bytes, so they stay until the next.
+    /// Truncates the content. A named file keeps the bytes until the next save, because the last saved state needs
+    /// them.
     pub(super) fn truncate(&mut self, length: u64) -> io::Result<()> {
         let Some(name) = &mut self.name else { return self.file.set_len(CONTENT_START + length) };
         name.unlogged.push(length..TRUNCATION);
@@ -184,7 +190,7 @@ impl SpoolFile {
             .write_all_at(&[&name.logged.to_le_bytes()[..], &encode(newest.clone()), &length, state].concat(), 0)
             .ok()?;
         if core::mem::take(&mut name.is_cut) {
-            // It only frees space.
+            // A failure is harmless, because this truncation only frees disk space.
             drop(self.file.set_len(CONTENT_START + content_end));
         }
         name.unlogged.push(newest);
@@ -192,7 +198,7 @@ impl SpoolFile {
         Some(self.name.insert(name).number)
     }
 
-    /// Ends its saving.
+    /// Stops saving this file for the next process.
     pub(super) fn drop_name(&mut self) {
         self.name = None;
     }

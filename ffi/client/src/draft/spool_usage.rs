@@ -1,6 +1,6 @@
 //! How the users of a mount, or the volumes of a node, share a limit of their spool.
 //!
-//! The rule is that of [`citius_wire::FairShare`], for holders who need not be users of the cluster.
+//! Shares follow the rule of [`citius_wire::FairShare`], but their holders need not be users of the cluster.
 
 use citius_wire::LimitUse;
 use core::cmp::Reverse;
@@ -34,12 +34,13 @@ impl fmt::Display for Holder {
 #[derive(Default)]
 pub(super) struct Usage {
     total: u64,
-    /// No amount is zero.
+    /// The amount that each holder uses. Holders that use nothing have no entry.
     by_holder: BTreeMap<Holder, u64>,
 }
 
 impl Usage {
-    /// Whether a holder may add an amount. A holder whose share has shrunk can still overwrite its bytes.
+    /// Whether `amount` more fits into a holder's share. Zero always fits, so a holder above its share can still
+    /// overwrite bytes.
     pub(super) fn has_room(&self, holder: &Holder, amount: u64, limit: u64) -> bool {
         amount <= self.share(holder, limit).saturating_sub(self.held_by(holder))
     }
@@ -69,7 +70,7 @@ impl Usage {
         }
     }
 
-    /// Tells the use and the share of a holder, and the use of the largest other holders.
+    /// Describes a holder's usage and share, and the usage of the largest other holders, for an error message.
     pub(super) fn describe(&self, holder: &Holder, limit: u64) -> String {
         let own = format!("{holder} uses {} and may use {}", self.held_by(holder), self.share(holder, limit));
         let others = self
@@ -79,7 +80,7 @@ impl Usage {
         [own].into_iter().chain(others).collect()
     }
 
-    /// The uses of the largest among the chosen holders.
+    /// Returns the usage of the largest holders that `is_chosen` accepts.
     pub(super) fn largest_uses(&self, is_chosen: impl Fn(&Holder) -> bool, limit: u64) -> Vec<LimitUse> {
         let mut chosen: Vec<_> = self.by_holder.iter().filter(|(holder, _)| is_chosen(holder)).collect();
         chosen.sort_by_key(|(_, amount)| Reverse(**amount));

@@ -20,49 +20,52 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The longest file: 16 TiB, which a spool on ext4 can hold.
 pub const FILE_BYTES_MAX: u64 = 1 << 44;
-/// Bytes that are written in order before they are streamed. Many formats go back to their header early.
+/// How many sequentially written bytes are spooled before streaming starts. Many file formats rewrite their header
+/// early, which would restart the stream.
 const UNSTREAMED_BYTES_MAX: u64 = 4 << 20;
 
 /// How a draft differs from its base. A change never leads to an earlier phase.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Clean,
-    /// It was cut to nothing while it was empty. That is no change, but the next one replaces the file.
+    /// The file was truncated to zero while already empty. There is nothing to publish, but the next change replaces
+    /// the file.
     Emptied,
-    /// Its changes can go on top of any version.
+    /// The draft has only appended, so its changes can be applied to any version.
     Appending,
-    /// Its changes need the base.
+    /// The draft has written at offsets or changed the length, so its changes are valid only on top of its base.
     Editing,
-    /// The base no longer matters.
+    /// The draft replaces the whole file, so the base no longer matters.
     Replacing,
 }
 
 /// The relation of a draft to the file at its path.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// It has no base, and no other client may create the file.
+    /// The draft has no base, and no other client may create the file.
     Exclusive,
-    /// It has no base. Another client may create the file too.
+    /// The draft has no base. Another client may create the file too.
     New,
-    /// It has a base, but stands for the name: if the base leaves the path, appended bytes make a new file.
+    /// The draft has a base, but follows the path and not the file. If the base is renamed or deleted, the appended
+    /// bytes become a new file at the path.
     Joined,
-    /// It is a later version of its base.
+    /// The draft will be the next version of its base.
     Existing,
-    /// The same, but its program has not asked to show that base to others. So it is not hurt by what they do: as on a
-    /// disk, its writes go to their offsets in whatever version is there.
+    /// Like `Existing`, but the base was published without the program asking for it. Changes by other clients
+    /// therefore cause no conflict: as on a local disk, writes go to their offsets in the current version.
     Output,
 }
 
 /// How the written bytes reach the cluster.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
-    /// No write has gone back, so they can be streamed. The last one has ended at `end`.
+    /// All writes had ascending offsets, so they can be streamed. The last write ended at `end`.
     Ascending { end: u64 },
-    /// The same, but the spool had no room for them, so only the writer has them.
+    /// Like `Ascending`, but the spool ran out of room, so only the writer has the streamed bytes.
     Unspooled { end: u64 },
-    /// They wait in the spool for the publication.
+    /// The written bytes wait in the spool until the draft is published.
     Scattered,
-    /// The file was deleted, so they stay in the spool.
+    /// The file was deleted, so the written bytes stay in the spool.
     Unlinked,
 }
 
@@ -90,15 +93,15 @@ pub(super) struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Spool,
-    /// To the spool. The writer has bytes that they replace, so it must start again.
+    /// The bytes go to the spool. They overwrite bytes that were already streamed, so the writer must start again.
     RewindAndSpool,
-    /// To the spool if that has room.
+    /// The bytes go to the spool if it has room, and to the writer otherwise.
     SpoolOrStream,
-    /// To the writer, with a spare copy in the spool.
+    /// The bytes go to the writer, with a spare copy in the spool.
     Stream,
 }
 
-/// The work for a new length.
+/// The work that a draft must do to change its length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resize {
     Nothing,
@@ -110,11 +113,11 @@ pub(super) enum Resize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     TooLong,
-    /// It needs bytes that the spool had no room for.
+    /// The change needs bytes that the spool had no room for.
     NotSpooled,
 }
 
-/// The file at the path when a writer has taken it.
+/// The file that a new writer finds at the draft's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,
@@ -122,7 +125,7 @@ pub(super) enum Found {
     OtherVersion { length: u64 },
 }
 
-/// How a draft goes on with that file.
+/// How a draft proceeds with the file that its writer has found at the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Proceed,
@@ -138,18 +141,18 @@ pub(super) struct State {
     phase: Phase,
     origin: Origin,
     order: Order,
-    /// The bytes at the start of the base that no change has touched.
+    /// The number of bytes at the start of the base that no change has touched.
     intact: u64,
-    /// The bytes of the base that no truncation has cut off.
+    /// The number of bytes of the base that no truncation has cut off.
     kept: u64,
     length: u64,
-    /// Only an idle draft is saved.
+    /// The running call. It is not serialized, because only idle drafts are saved.
     #[rkyv(with = rkyv::with::Skip)]
     step: Step,
 }
 
 impl State {
-    /// A draft without changes, of a version with this length or of no file.
+    /// The state of an unchanged draft. `base_length` is `None` if the file does not exist yet.
     pub(super) fn clean(base_length: Option<u64>) -> Self {
         let length = base_length.unwrap_or(0);
         Self {
@@ -199,12 +202,12 @@ impl State {
         !self.is_unlinked() && (!self.has_base() || self.phase > Phase::Emptied)
     }
 
-    /// Whether its content begins with all of a base of this length, which is not empty.
+    /// Whether the base is not empty, and the draft still begins with all `base_length` bytes of it.
     pub(super) fn extends(&self, base_length: u64) -> bool {
         base_length > 0 && self.intact == base_length
     }
 
-    /// Returns the failure that has ended it, if any.
+    /// Returns an error if the draft has failed or an earlier call was cancelled.
     pub(super) fn check(&self) -> Result<(), Error> {
         let text = match &self.step {
             Step::Idle => return Ok(()),
@@ -225,12 +228,12 @@ impl State {
         matches!(self.step, Step::PublishingInterim)
     }
 
-    /// Its base is not as durable as it must be, so it is published again even if nothing is added.
+    /// Keeps the draft dirty after a publication that was not durable enough, so that it is published again.
     pub(super) fn stay_dirty(&mut self) {
         self.advance(Phase::Appending);
     }
 
-    /// Begins a call, unless the draft has ended.
+    /// Begins a call, unless the draft has failed.
     pub(super) fn begin(&mut self, step: Step) -> Result<(), Error> {
         self.check().map(|()| self.step = step)
     }
@@ -246,12 +249,12 @@ impl State {
         self.validate();
     }
 
-    /// Ends a call whose failure is not final.
+    /// Ends a failed call without failing the draft.
     pub(super) fn survive(&mut self) {
         self.step = Step::Idle;
     }
 
-    /// A draft without a base becomes that of an exclusive create.
+    /// Turns a draft without a base into an exclusive create.
     pub(super) fn make_exclusive(&mut self) {
         assert!(!self.has_base(), "it would no longer replace its base");
         self.phase = Phase::Replacing;
@@ -290,7 +293,7 @@ impl State {
         self.length = self.length.max(range.end);
     }
 
-    /// The spool had no room for bytes that were streamed.
+    /// Records that the spool had no room for a copy of the streamed bytes.
     pub(super) fn lose_spare_copy(&mut self) {
         if let Order::Ascending { end } = self.order {
             self.order = Order::Unspooled { end };
@@ -331,13 +334,14 @@ impl State {
         Ok(if must_rewind { Resize::RewindAndCutSpool } else { Resize::CutSpool })
     }
 
-    /// Whether its changes are right only on top of its base. That is then the condition of its write.
+    /// Whether the changes are valid only on top of the base. If so, the write is conditional on the base version.
     pub(super) fn needs_base(&self) -> bool {
         self.phase == Phase::Editing && self.kept > 0
     }
 
-    /// Decides whether the draft may replace what its writer has found. A publication must never drop another client's
-    /// changes, unless the draft was emptied first, or is an output that has written at the same offsets.
+    /// Decides whether the draft may replace the file that its writer has found. A publication must never drop another
+    /// client's changes. The exceptions are a draft that was emptied first, and an `Origin::Output` that writes at the
+    /// same offsets.
     pub(super) fn meet(&self, found: Found, has_stable_id: bool) -> Verdict {
         let can_move = self.phase <= Phase::Appending;
         match found {
@@ -347,13 +351,13 @@ impl State {
             Found::Nothing if can_move && self.origin == Origin::Joined && !has_stable_id => Verdict::Rebase,
             Found::OtherVersion { .. } if can_move => Verdict::Rebase,
             Found::OtherVersion { .. } if self.origin == Origin::Output => Verdict::Overlay,
-            // Several hosts have created it.
+            // Several hosts have created the file at once. The other version is empty, so replacing it loses nothing.
             Found::OtherVersion { length: 0 } if self.kept == 0 => Verdict::Proceed,
             Found::Nothing | Found::OtherVersion { .. } => Verdict::Conflict,
         }
     }
 
-    /// Goes on with another base, or with none. Returns where the appended bytes were; they now follow that base.
+    /// Switches to another base, or to none, and moves the appended bytes to its end. Returns their old range.
     pub(super) fn rebase(&mut self, base_length: Option<u64>) -> Range<u64> {
         assert!(self.phase <= Phase::Appending, "other changes depend on their base");
         let appended = self.kept..self.length;
@@ -369,33 +373,33 @@ impl State {
         appended
     }
 
-    /// Goes on with another base under the written bytes.
+    /// Switches to another base, and keeps the written bytes at their offsets.
     pub(super) fn overlay(&mut self, base_length: u64) {
         self.intact = self.intact.min(base_length);
         self.kept = base_length;
         self.length = self.length.max(base_length);
     }
 
-    /// See [`Origin::Output`]. It lasts until the next publication, or a new length.
+    /// Marks the draft as an [`Origin::Output`] until the next publication or change of length.
     pub(super) fn make_output(&mut self) {
         if self.has_base() {
             self.origin = Origin::Output;
         }
     }
 
-    /// Lets appended bytes go to whatever has the path at their publication.
+    /// Makes appends follow the path: they go to the file that is at the path when they are published.
     pub(super) fn stand_for_name(&mut self) {
         if self.origin == Origin::Existing {
             self.origin = Origin::Joined;
         }
     }
 
-    /// A publication may have succeeded unnoticed, so its bytes must not be appended a second time.
+    /// Records that a publication may have succeeded unnoticed, so that its bytes are not appended a second time.
     pub(super) fn doubt_publication(&mut self) {
         self.phase = self.phase.max(Phase::Editing);
     }
 
-    /// Drops all changes, and goes on with a base of this length or with none. The running call goes on.
+    /// Drops all changes and switches to a base of this length, or to no base. The running call is not affected.
     pub(super) fn reset(&mut self, base_length: Option<u64>) {
         let order = if self.is_unlinked() { Order::Unlinked } else { Order::Ascending { end: 0 } };
         *self = Self { order, step: core::mem::take(&mut self.step), ..Self::clean(base_length) };
@@ -407,7 +411,7 @@ impl State {
         self.reset(base_length);
     }
 
-    /// The file is deleted, and lives on in the spool.
+    /// Records that the file was deleted and now exists only in the spool. Fails if the spool lacks written bytes.
     pub(super) fn unlink(&mut self) -> Result<(), Refusal> {
         let was_spooled = self.is_spooled();
         self.order = Order::Unlinked;
@@ -465,7 +469,7 @@ mod tests {
         state.finish();
     }
 
-    /// Every sequence of three changes of a file of two bytes.
+    /// Tries every sequence of three changes to a file of two bytes.
     #[test]
     fn another_version_is_dropped_only_by_a_draft_that_was_emptied() {
         let writes = [None, Some(0), Some(1), Some(2), Some(3)].map(Change::Write);

@@ -5,15 +5,16 @@ use crate::{AsyncFile, Error};
 use citius_wire::{PATCH_BYTES_MAX, PATCH_RANGES_MAX};
 use core::ops::Range;
 
-/// The usual part of an upload. A copied range that begins elsewhere would be read up to the next one.
+/// The usual part size of a multipart upload. Copied ranges start at a multiple of it, because the bytes up to the next
+/// part boundary would otherwise have to be read.
 const PART_BYTES: u64 = 8 << 20;
-/// Bytes that are searched for the next change at once.
+/// How far ahead one search for the next changed byte looks.
 const SEARCH_BYTES_MAX: u64 = 1 << 30;
 
 /// How far the content is streamed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
-    /// More follows from this offset on.
+    /// Stream up to this offset. More content will follow.
     Before(u64),
     OfFile,
 }
@@ -34,7 +35,8 @@ impl Draft {
         self.writer().await?.flush_patches().await
     }
 
-    /// Makes the next writer get all bytes. Returns whether the present one has not.
+    /// Turns off the reuse of base bytes for later writers if the current writer has reused any. Returns whether it
+    /// did.
     pub(super) fn end_reusing(&mut self) -> bool {
         self.writer.as_ref().is_some_and(|writer| writer.has_reused()) && core::mem::take(&mut self.may_reuse)
     }
@@ -55,7 +57,8 @@ impl Draft {
         }
     }
 
-    /// Returns whether the writer has advanced.
+    /// Tries to patch or copy the next bytes from the base instead of sending them. Returns whether the writer has
+    /// advanced.
     async fn reuse_base(&mut self, end: End) -> Result<bool, Error> {
         let Some(base) = self.file.content().await?.filter(|_| self.can_start_over()).cloned() else {
             return Ok(false);
@@ -72,17 +75,17 @@ impl Draft {
         writer.append_copy(&base, range).await.map(|()| true)
     }
 
-    /// The bytes of the base from the writer's position to the next change, if they make a part.
+    /// The bytes of the base from the writer's position to the next change, if they fill at least one upload part.
     fn unchanged_parts(&self, end: u64) -> Option<Range<u64>> {
         let start = self.streamed();
         let gaps = self.spool.gaps(start..end.min(self.state.kept()).min(start + SEARCH_BYTES_MAX));
         let gap = gaps.into_iter().next().filter(|gap| gap.start == start && start.is_multiple_of(PART_BYTES))?;
-        // No copy follows the end of the base, so the parts behind it may begin anywhere.
+        // Round down to a part boundary, so that the next copy is aligned. At the end of the base, no copy follows.
         let end = if gap.end == self.state.kept() { gap.end } else { gap.end - gap.end % PART_BYTES };
         (end - start >= PART_BYTES).then_some(start..end)
     }
 
-    /// Returns false if too much of the block has changed.
+    /// Writes a block as a patch of the base's block. Returns false if too much of the block has changed.
     async fn patch_block(&mut self, base: &AsyncFile, block: Range<u64>) -> Result<bool, Error> {
         let changed = self.spool.written(block.clone());
         let count = changed.iter().map(|range| range.end - range.start).sum::<u64>() as usize;

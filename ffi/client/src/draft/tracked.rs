@@ -1,4 +1,4 @@
-//! An open file as the cluster knows it: its version, and where it is after renames. A reader needs no more than this.
+//! Tracks the version of an open file, and its path after renames. A file that is only read needs this but no draft.
 
 use super::base::{Base, FileVersion, open_if_there};
 use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, none_if_missing};
@@ -6,22 +6,23 @@ use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, none_if_miss
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {
     AtPath,
-    /// It was deleted. Whatever has its path now is another file.
+    /// The file was deleted. Any file that is now at its path is a different file.
     Gone,
 }
 
-/// A file that stays the same file when it is renamed, once it is [identified](TrackedFile::identify). Until then it
-/// stands for its path. Its calls have the errors of the client's calls.
+/// An open file that can be followed through renames once it is [identified](TrackedFile::identify). Until then it
+/// refers to any file at its path. Its methods return the errors of the underlying client calls.
 pub struct TrackedFile {
     pub(super) client: AsyncClient,
     pub(super) path: String,
     presence: Presence,
     stable_id: Option<StableId>,
-    /// `None` until a new file is published.
+    /// The version that is read. `None` until a new file is published.
     pub(super) base: Option<Base>,
     /// See [`TrackedFile::take_moved`].
     has_moved: bool,
-    /// Whether it was last written as `must-cache`, as all files of scratch directories are.
+    /// Whether the file may be evicted because it was last written as `must-cache`, like all files in scratch
+    /// directories.
     pub(super) may_be_evicted: bool,
 }
 
@@ -54,56 +55,58 @@ impl TrackedFile {
         }
     }
 
-    /// The client whose rights it has.
+    /// The client whose permissions are used to access the file.
     pub fn client(&self) -> &AsyncClient {
         &self.client
     }
 
-    /// Its path, unless it was deleted.
+    /// The path of the file, or `None` if the file was deleted.
     pub fn path(&self) -> Option<&str> {
         (self.presence == Presence::AtPath).then_some(&self.path)
     }
 
-    /// The version that it reads.
+    /// The version of the file that is being read.
     pub fn version(&self) -> Option<FileVersion> {
         self.base.as_ref().map(|base| base.version)
     }
 
-    /// The id by which it follows renames.
+    /// The id by which the file is found after a rename.
     pub fn stable_id(&self) -> Option<StableId> {
         self.stable_id
     }
 
-    /// That version, open for reading.
+    /// Returns the tracked version open for reading, or `None` if the file has not been published yet.
     pub async fn content(&self) -> Result<Option<&AsyncFile>, Error> {
         let Some(base) = &self.base else { return Ok(None) };
         base.file(&self.client, &self.path).await.map(Some)
     }
 
-    /// Goes on with the rights of another client.
+    /// Uses another client, and its permissions, from now on.
     pub fn switch_client(&mut self, client: &AsyncClient) {
         self.client = client.clone();
     }
 
-    /// Reads another open of the file from now on. Under a draft, that must have the same content as before.
+    /// Reads from `file` from now on. If a draft is based on this file, `file` must have the same content as before.
     pub fn read_through(&mut self, file: AsyncFile) {
         self.base = Some(Base::of(file));
     }
 
-    /// Notes that it was deleted.
+    /// Records that the file was deleted.
     pub fn forget_path(&mut self) {
         self.presence = Presence::Gone;
     }
 
-    /// Whether another client has moved or deleted it since the last call.
+    /// Whether another client has moved or deleted the file since the last call.
     pub fn take_moved(&mut self) -> bool {
         core::mem::take(&mut self.has_moved)
     }
 
-    /// Prepares for renames by other clients, as when they rotate a log. A file that has left its path gets no id.
+    /// Gets a stable id, so that the file can be followed when another client renames it, as in log rotation. A file
+    /// that has already left its path gets no id.
     pub async fn identify(&mut self) -> Result<(), Error> {
         if self.may_be_evicted {
-            // Only a file that is open for reading is safe from eviction. The next read or write reports a failure.
+            // Open the file for reading, which protects it from eviction. If that fails, the next read or write reports
+            // it.
             drop(Box::pin(self.content()).await);
         }
         if self.stable_id.is_none() && self.base.is_some() && self.presence == Presence::AtPath {
@@ -112,7 +115,7 @@ impl TrackedFile {
         Ok(())
     }
 
-    /// Goes to the path that the file has now. Returns whether that is another one, or none.
+    /// Looks up the file's current path by its stable id. Returns whether the file was moved or deleted.
     pub async fn follow_stable_id(&mut self) -> Result<bool, Error> {
         let Some(id) = self.stable_id.filter(|_| self.presence == Presence::AtPath) else { return Ok(false) };
         match Box::pin(self.client.locate(id)).await? {
@@ -125,8 +128,9 @@ impl TrackedFile {
         Ok(true)
     }
 
-    /// Follows a rename by its owner. The path is part of a version's key, so the file is opened again if it
-    /// `was_current`. Otherwise, or if that fails, reads that miss the cache report the file as changed.
+    /// Updates the path after the caller has renamed the file. A version's key depends on the path, so the file is
+    /// reopened if the tracked version `was_current`. If it is not reopened, reads that miss the cache report the file
+    /// as changed.
     pub async fn follow_rename(&mut self, path: String, was_current: bool) {
         self.path = path;
         if was_current
@@ -137,7 +141,8 @@ impl TrackedFile {
         }
     }
 
-    /// The version at the path, if that has other content. Fails with `NotFound` if its own has left the path.
+    /// Opens the version at the path if its content differs from the tracked version. Fails with `NotFound` if the file
+    /// was published but the path no longer exists.
     pub async fn newer_version(&mut self) -> Result<Option<AsyncFile>, Error> {
         let Some(version) = self.version() else { return open_if_there(&self.client, &self.path).await };
         let file = Box::pin(self.client.open(&self.path)).await?;
@@ -154,7 +159,7 @@ impl TrackedFile {
         none_if_missing(Box::pin(self.client.identify(&self.path)).await)
     }
 
-    /// Takes a new id if `ended` may have ended by its age, and the path still has the same version.
+    /// Gets a new stable id if the old id, `ended`, may simply have expired and the path still has the same version.
     async fn renew_stable_id(&mut self, ended: StableId) -> Result<bool, Error> {
         let newer = self.id_at_path().await?.filter(|newer| ended.may_have_expired_by(*newer));
         if let (Some(_), Some(version)) = (newer, self.version())

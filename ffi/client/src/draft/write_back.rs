@@ -1,5 +1,5 @@
-//! A new `async-through` file that the cluster hears of only after its close. Its program cannot be told of a failure
-//! any more, so none of these calls loses the content.
+//! Write-back of a new `async-through` file, which is sent to the cluster only after it is closed. By then the program
+//! cannot be told of a failure, so all of these calls keep the content when they fail.
 
 use super::spool::Need;
 use super::state::{Progress, State, Step};
@@ -7,7 +7,8 @@ use super::streaming::End;
 use super::{Draft, Error, FileKey, Status, WriteType};
 
 impl Draft {
-    /// As [`Draft::create_exclusively`], for an owner who knows that the name is free, and keeps others from taking it.
+    /// As [`Draft::create_exclusively`], but without contacting the master. The caller must know that the name is free,
+    /// and keep other clients from taking it.
     pub fn create_unannounced(&mut self) {
         self.state = State::created(false);
     }
@@ -28,13 +29,13 @@ impl Draft {
         is_written
     }
 
-    /// Makes sure that its publication replaces no file.
+    /// Makes the publication of this draft fail instead of replacing an existing file.
     pub fn keep_from_replacing(&mut self) {
         self.state.make_exclusive();
     }
 
-    /// Does all of a publication that nobody sees, so that many files can do so at once and still appear in order.
-    /// A failure is left to [`Draft::try_to_publish`].
+    /// Does every step of a publication except making the file visible, so that many files can be sent in parallel and
+    /// still appear in order. Errors are ignored here, because [`Draft::try_to_publish`] tries again.
     pub async fn prepare_publication(&mut self) {
         let prepare = async {
             self.writer().await?;
@@ -46,7 +47,7 @@ impl Draft {
         }
     }
 
-    /// Undoes that, and frees the room that it has taken.
+    /// Undoes `prepare_publication`, and frees the space that it took in the cluster.
     pub async fn withdraw_publication(&mut self) {
         self.abort_writer_for_restart().await;
     }
@@ -54,8 +55,8 @@ impl Draft {
     /// As [`Draft::publish_with`], but tries once, and keeps the changes after any failure.
     ///
     /// # Errors
-    /// `AlreadyExists` if another file has its path. That may be its own, if the master has forgotten an attempt
-    /// whose answer was lost.
+    /// `AlreadyExists` if a file is at the path. That file may be from an earlier attempt of this draft, if the reply
+    /// was lost and the master has since forgotten the attempt.
     pub async fn try_to_publish(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         if let Some(write) = self.unanswered {
             match Box::pin(self.file.client.outcome_of_write(write)).await {
@@ -79,10 +80,11 @@ impl Draft {
         result
     }
 
-    /// The same as `cache-through`, for a file that the journals have no room for.
+    /// As `try_to_publish`, but writes as `cache-through`, for a file that does not fit into the workers' journals.
     ///
     /// # Errors
-    /// Always `NoSpace`, because a refusal of the under-store is not one of its name.
+    /// Always `NoSpace`, so that the caller does not mistake an error of the under-store for a refusal of the file's
+    /// name.
     pub async fn try_to_store(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         let own = core::mem::replace(&mut self.options.write_type, WriteType::CacheThrough);
         let stored = self.try_to_publish(before_close).await;

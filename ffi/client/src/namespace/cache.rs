@@ -1,7 +1,7 @@
 //! The metadata that a client has cached under leases, as a pure state machine. `citius_wire` describes the protocol.
 //!
-//! Answers and recalls arrive on different connections, in any order. So an answer is cached only if nothing was recalled since
-//! its request began, which a [`Ticket`] tells.
+//! Answers and recalls arrive on different connections, in any order. So an answer is cached only if nothing was
+//! recalled since its request began, which is checked with a [`Ticket`].
 
 use super::watch::{Lease, Watches};
 use crate::error::Error;
@@ -15,13 +15,17 @@ use std::time::{Duration, Instant};
 
 /// How long a client asks for no lease on a directory after a refusal.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
-/// After this many opens in a directory have found their answers expired, each further one renews [`RENEWALS_MAX`] others.
+/// After this many opens in a directory have found their cached answers expired, each further such open also renews the
+/// answers for up to [`RENEWALS_MAX`] other files.
 const EXPIRED_OPENS_MIN: u32 = 8;
-/// A large directory needs more of them, because all its answers are searched.
+/// A large directory needs one expired open per this many cached answers before bulk renewal starts, because the
+/// renewal scans all of its answers.
 const ANSWERS_PER_EXPIRED_OPEN: usize = 256;
-/// With their leases, as many as a master answers without a change of thread.
+/// The most opens renewed in one batch. With their lease requests, they make the largest batch that a master answers
+/// without passing it to another thread.
 const RENEWALS_MAX: usize = 32;
-/// After this many stats in a row whose file was opened next, a stat in that directory opens its file too.
+/// After this many consecutive stats in a directory were each followed by an open, further stats there open the file
+/// too.
 const OPENED_STATS_MIN: u32 = 8;
 
 /// A read of metadata.
@@ -37,7 +41,7 @@ pub(crate) enum Query {
 pub(crate) enum Answer {
     Missing(Error),
     Info(Arc<FileInfo>),
-    /// It also answers a stat.
+    /// The result of an open, which can also answer a stat.
     Opened(Arc<Opened>),
     /// All entries of a directory.
     Listing(Arc<ListPage>),
@@ -47,13 +51,13 @@ pub(crate) enum Answer {
 #[derive(Debug)]
 pub(crate) enum Lookup {
     Hit(Answer),
-    /// Ask the master, with a lease.
+    /// The caller must ask the master, and request a lease so that the answer can be cached.
     Miss(Ticket),
-    /// Ask the master, without one.
+    /// The caller must ask the master, without requesting a lease.
     Uncacheable,
 }
 
-/// The moment before a request.
+/// The cache's generation and the time just before a request. They show later whether the reply may be cached.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticket {
     generation: u64,
@@ -64,17 +68,17 @@ pub(crate) struct Ticket {
 #[derive(Default)]
 pub(crate) struct MetadataCache {
     directories: HashMap<String, Directory>,
-    /// Directories, answers and listed names.
+    /// The total number of cached directories, answers and listed names.
     size: usize,
     size_max: usize,
     pub(super) watches: Watches,
-    /// Grows whenever something is dropped.
+    /// Incremented when cached answers are invalidated, so that replies to earlier requests are not cached.
     generation: u64,
     session: Option<Session>,
-    /// Whether lookups have found their answers more often than polls are sent, at some time since the last poll. Otherwise a
-    /// renewal would cost the master more requests than it saves.
+    /// Whether, since the last poll, cache hits have come faster than polls are sent. If not, renewing the session
+    /// would cost the master more requests than it saves.
     was_useful: bool,
-    /// When a lookup has last found its answer.
+    /// The time of the last cache hit.
     found_at: Option<Instant>,
     is_polling: bool,
 }
@@ -83,25 +87,26 @@ struct Session {
     id: SessionId,
     acknowledged: u64,
     live_until: Instant,
-    /// Until then the master may wait for this client, so it must listen.
+    /// Until this time the master may wait for the client to acknowledge recalls, so the client must keep polling.
     awaited_until: Instant,
 }
 
 #[derive(Default)]
 struct Directory {
-    /// With the end of their validity, by [`key`].
+    /// The cached answers and their expiry times, indexed by the name that [`key`] returns.
     answers: HashMap<String, (Answer, Instant)>,
     refused_until: Option<Instant>,
     expired_opens: u32,
-    /// The last stats in a row that have missed, and whose file was opened next.
+    /// The number of consecutive stats that missed the cache and were followed by an open of the same file.
     opened_stats: u32,
-    /// The name of the last stat that has missed, until it is opened.
+    /// The file name in the last stat that missed the cache. It is cleared when that file is opened.
     unopened_stat: Option<String>,
-    /// Names of files that are still to be renewed.
+    /// The names of files whose cached opens have expired and are waiting to be renewed.
     expired: Vec<String>,
 }
 
-/// The directory whose lease covers a query, and its key there. No entry is named `.` or has an empty name.
+/// Returns the directory whose lease covers a query, and the query's key within that directory. Listings use the key
+/// `.` and the root uses the empty key, which cannot collide with the name of an entry.
 fn key(query: Query, path: &NamespacePath) -> (&str, &str) {
     match query {
         Query::List => (path.as_str(), "."),
@@ -138,7 +143,9 @@ impl MetadataCache {
             directory.opened_stats = directory.opened_stats.saturating_add(follows_stat.into());
         }
         let directory = directory.as_deref();
-        if self.size_max == 0 || directory.and_then(|it| it.refused_until).is_some_and(|until| now < until) {
+        if self.size_max == 0
+            || directory.and_then(|directory| directory.refused_until).is_some_and(|until| now < until)
+        {
             return Lookup::Uncacheable;
         }
         if let Some((answer, until)) = directory.and_then(|directory| directory.answers.get(name))
@@ -153,7 +160,8 @@ impl MetadataCache {
         Lookup::Miss(Ticket { generation: self.generation, asked_at: now })
     }
 
-    /// After a stat has missed: whether an open of the file will probably follow, as it does on a POSIX mount.
+    /// Records a stat that missed the cache, and predicts whether an open of the file will follow, as it often does on
+    /// a mount.
     pub(super) fn expects_open(&mut self, path: &NamespacePath) -> bool {
         let (parent, name) = key(Query::Stat, path);
         let Some(directory) = self.directories.get_mut(parent) else { return false };
@@ -163,7 +171,8 @@ impl MetadataCache {
         directory.opened_stats >= OPENED_STATS_MIN
     }
 
-    /// After an open has missed: other files of its directory that are worth opening again, because their reader seems to be back.
+    /// Called when an open misses the cache. If the program seems to be rereading the directory, returns other files in
+    /// it whose expired opens are worth renewing.
     pub(super) fn take_expired_siblings(&mut self, path: &NamespacePath, ticket: Ticket) -> Option<Vec<NamespacePath>> {
         let (parent, name) = key(Query::Open, path);
         let Directory { answers, expired_opens, expired, .. } = self.directories.get_mut(parent)?;
@@ -178,12 +187,12 @@ impl MetadataCache {
         }
         let (parent, names) = (path.parent()?, core::iter::from_fn(|| expired.pop()));
         let paths: Vec<_> = names
-            .filter(|it| it != name && is_expired(it))
+            .filter(|sibling| sibling != name && is_expired(sibling))
             .take(RENEWALS_MAX)
-            .flat_map(|it| parent.join(&it))
+            .flat_map(|sibling| parent.join(&sibling))
             .collect();
-        // Names that the reader has renewed by itself must not be left over for its next return.
-        while expired.pop_if(|it| it == name || !is_expired(it)).is_some() {}
+        // Drop the names that the program has already reopened, so that they do not stay queued until its next pass.
+        while expired.pop_if(|sibling| sibling == name || !is_expired(sibling)).is_some() {}
         (!paths.is_empty()).then_some(paths)
     }
 
@@ -210,14 +219,14 @@ impl MetadataCache {
         self.size = self.size + size - replaced.map_or(0, |(answer, _)| answer.size());
     }
 
-    /// Hands out the lease of a cached entry, if that is still `info`.
+    /// Returns a lease on a cached entry, if the entry still equals `info`.
     pub(super) fn watch_entry(&mut self, path: &NamespacePath, info: &FileInfo) -> Option<Lease> {
         let (directory, name) = key(Query::Stat, path);
         let (answer, until) = self.directories.get(directory)?.answers.get(name)?;
         (answer.entries().first() == Some(info)).then(|| self.watches.add(directory, *until))
     }
 
-    /// Hands out a new lease, unless its recall may have overtaken it.
+    /// Turns a grant into a lease on a directory, unless a recall may have arrived before the grant did.
     pub(super) fn watch_directory(&mut self, path: &NamespacePath, ticket: Ticket, grant: LeaseGrant) -> Option<Lease> {
         (ticket.generation == self.generation).then(|| {
             self.enter_session(grant.session, ticket.asked_at);
@@ -234,7 +243,8 @@ impl MetadataCache {
         self.session.as_ref().is_some_and(|session| now < session.live_until)
     }
 
-    /// The master no longer waits for a session that has lapsed, so the leases that were handed out must end.
+    /// Recalls all leases that were handed out if the session has expired, because the master then no longer honours
+    /// them.
     pub(super) fn on_failed_poll(&mut self, now: Instant) {
         if !self.is_live(now) {
             self.watches.recall_all();
@@ -248,7 +258,8 @@ impl MetadataCache {
         self.size -= removed.map_or(0, |(answer, _)| answer.size());
     }
 
-    /// Whether the caller must start to poll. It goes on until [`MetadataCache::next_poll`] returns `None`.
+    /// Whether the caller must start polling for recalls. Polling continues until [`MetadataCache::next_poll`] returns
+    /// `None`.
     pub(crate) fn start_polling(&mut self) -> bool {
         self.was_useful && !core::mem::replace(&mut self.is_polling, true)
     }
@@ -265,7 +276,7 @@ impl MetadataCache {
         })
     }
 
-    /// Carries out the reply to a poll; `None` if the master does not know the session.
+    /// Applies the reply to a poll. `recalls` is `None` if the master does not know the session.
     pub(crate) fn on_recalls(
         &mut self,
         poll: RecallPoll,
@@ -292,7 +303,8 @@ impl MetadataCache {
         }
     }
 
-    /// A full cache starts anew. Its answers last only for a sync interval, so an order of eviction would gain little.
+    /// Returns a directory's cache entry, and first clears the whole cache if `size` more items would not fit. Answers
+    /// last only for a sync interval, so an eviction order would gain little.
     fn directory_with_room(&mut self, path: &str, size: usize) -> &mut Directory {
         if self.size + size >= self.size_max {
             self.clear();
@@ -310,7 +322,8 @@ impl MetadataCache {
         self.session.get_or_insert(Session { id, acknowledged: 0, live_until: asked_at, awaited_until: asked_at });
     }
 
-    /// The answers expire instead of being dropped: their names tell what to renew when an idle reader returns.
+    /// Ends the session. Cached answers are marked as expired but kept, because their names show which files to renew
+    /// when an idle reader returns.
     fn end_session(&mut self, now: Instant) {
         self.watches.recall_all();
         self.session = None;
@@ -436,7 +449,7 @@ mod tests {
         assert_eq!([read(0, 337), read(60, 337), read(60, 5)], [(337, 0), (17, 320), (5, 0)]);
     }
 
-    /// Regression: the master forgets the session of an idle client, which then forgot what it had opened.
+    /// Regression: when the master dropped an idle client's session, the client forgot which files it had opened.
     #[test]
     fn opens_are_renewed_after_the_session_has_ended() {
         let mut rig = Rig::new();

@@ -1,4 +1,4 @@
-//! Reads metadata through the cache, and keeps the session of its leases.
+//! Reads metadata through the cache, and keeps the lease session with the master alive.
 //!
 //! Budget: a hit costs no system call. A miss costs one round trip, in which the request for the lease precedes the read; a
 //! listing costs one more. While there are hits, a background task sends about three polls a second.
@@ -38,7 +38,8 @@ impl ClientInner {
         }
     }
 
-    /// Without the task the session is never live, and every call asks the master.
+    /// Starts the task that polls for recalls. If it cannot start, the session never becomes live and every call asks
+    /// the master.
     fn spawn_poller(&self) {
         let runtime = self.config.runtime;
         let poll = poll_recalls(Arc::clone(&self.metadata), Arc::clone(&self.masters), runtime);
@@ -101,7 +102,8 @@ impl ClientInner {
         result
     }
 
-    /// Opens files again for the cache, as far as the master need not ask their store. Failures are left to their readers.
+    /// Refreshes the cached opens of those `paths` that the master can open without asking the under-store. Errors are
+    /// ignored, and show up when a program opens the file.
     async fn renew_opens(&self, paths: &[NamespacePath], ticket: Ticket) -> Option<()> {
         let pair = |path: &NamespacePath| {
             [Operation::Lease { path: path.to_string(), is_listing: false }, Operation::OpenIfCached(path.to_string())]
@@ -138,7 +140,8 @@ impl ClientInner {
     }
 }
 
-/// Outlives its client for as long as the master may wait for an answer.
+/// Polls the master for lease recalls. The task outlives its client for as long as the master may wait for an
+/// acknowledgement.
 async fn poll_recalls(cache: Arc<Mutex<MetadataCache>>, masters: Arc<Masters>, runtime: &'static dyn Runtime) {
     let mut backoff = POLL_BACKOFF;
     loop {

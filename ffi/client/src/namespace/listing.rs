@@ -10,7 +10,7 @@ use citius_wire::{FileInfo, Flags, LeaseGrant, List, ListPage, NamespacePath};
 use futures::{Stream, stream};
 use std::sync::Arc;
 
-/// Entries of the longest listing that is cached.
+/// The most entries that a cached listing may have.
 const CACHED_ENTRIES_MAX: usize = 10_000;
 
 /// The entries of a directory, in the order of their names. In each entry, `path` is only the name.
@@ -32,7 +32,7 @@ pub struct AsyncListing {
 }
 
 enum PageStream {
-    /// All entries are wanted, so the cache is asked first.
+    /// The listing has not started. It is for the whole directory, so the cache may have it.
     Cacheable,
     /// The next page was not requested yet, or its connection was lost.
     NotRequested,
@@ -141,7 +141,7 @@ impl AsyncListing {
         }
     }
 
-    /// Keeps the page that has just arrived, and caches the listing with its last one.
+    /// Collects the page that has just arrived. After the last page, stores the whole listing in the cache.
     fn cache_page(&mut self, has_more: bool) {
         let Some((ticket, grant, mut entries)) = self.leased.take() else { return };
         entries.extend_from_slice(self.page.as_slice());
@@ -169,7 +169,7 @@ impl AsyncListing {
         Ok(Box::new(leader))
     }
 
-    /// Returns whether more pages follow.
+    /// Receives one page, and returns whether more pages follow.
     async fn receive_page(&mut self, leader: &mut Checkout, wait: &mut MasterWait<'_>) -> Result<bool, Fault> {
         let peer = Arc::clone(leader.peer());
         let prelude = race(self.client.masters.receive(leader), wait.watch(&peer)).await?;

@@ -1,4 +1,4 @@
-//! The calls of object protocols besides those on files. [`ObjectOperation`] describes each.
+//! The calls that object protocols such as S3 need in addition to file calls. [`ObjectOperation`] describes each.
 
 use crate::AsyncFile;
 use crate::client::AsyncClient;
@@ -10,13 +10,13 @@ use citius_wire::{
 use std::sync::Arc;
 
 impl AsyncFile {
-    /// Whether its version is an object of a bucket, which has metadata of its own.
+    /// Whether this version of the file is stored as an object in a bucket, where it has metadata of its own.
     pub fn is_in_bucket(&self) -> bool {
         self.0.pinned().is_in_bucket
     }
 
-    /// Its [properties](AsyncFile::properties) and the metadata that its bucket has, such as the content type. That
-    /// costs a request to the bucket, unless the master has just looked at the object.
+    /// Returns the file's [properties](AsyncFile::properties), merged with the object's metadata in the bucket, such as
+    /// the content type. This costs a request to the bucket, unless the master has just looked at the object.
     ///
     /// # Errors
     /// `VersionChanged` if the file has been replaced, or another status that the master returns.
@@ -29,8 +29,8 @@ impl AsyncFile {
         let Some(ObjectOutcome::Properties(mut metadata)) = client.on_objects(query).await? else {
             return Err(client.unexpected_outcome());
         };
-        // The masters have what the bucket could not hold exactly. But other programs change tags without a new
-        // version.
+        // The masters' value wins, because the bucket cannot store every value exactly. For tags the bucket wins,
+        // because other programs can change them without creating a new version.
         for (name, value) in self.properties() {
             match metadata.iter_mut().find(|(stored, _)| stored == name) {
                 Some(_) if name == TAGS_PROPERTY => {}
@@ -51,10 +51,11 @@ impl AsyncClient {
         self.on_objects(ObjectOperation::Change(change)).await.map(drop)
     }
 
-    /// Deletes a file, [in turn](AsyncClient::in_turn) with its writers.
+    /// Deletes a file, after [waiting](AsyncClient::in_turn) for any writer of its path.
     ///
     /// # Errors
-    /// `NotFound`, `IsADirectory`, `VersionChanged` unless it is as `expected`, or another status that the master returns.
+    /// `NotFound`, `IsADirectory`, `VersionChanged` unless the file is as `expected`, or another status that the master
+    /// returns.
     pub async fn delete_file(&self, path: &str, expected: Expected) -> Result<(), Error> {
         self.in_turn(|| self.on_objects(ObjectOperation::DeleteFile(path.to_owned(), expected))).await.map(drop)
     }
@@ -67,7 +68,7 @@ impl AsyncClient {
         self.on_objects(ObjectOperation::DeleteDirectory(path.to_owned())).await.map(drop)
     }
 
-    /// Deletes an empty directory that only puts through S3 have implied, and on which nobody has set anything.
+    /// Deletes an empty directory if it was created only implicitly by S3 puts and nothing has been set on it.
     ///
     /// # Errors
     /// As [`AsyncClient::delete_directory`].
@@ -97,7 +98,7 @@ impl AsyncClient {
         }
     }
 
-    /// The next open uploads whose paths begin with `prefix`; none at the end.
+    /// Returns the next page of open uploads whose paths begin with `prefix`. An empty page marks the end.
     ///
     /// # Errors
     /// Any status that the master returns.

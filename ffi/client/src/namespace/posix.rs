@@ -1,4 +1,5 @@
-//! The calls of a POSIX mount besides those on files: extended attributes, stable ids, advisory locks, and a clean start after a crash.
+//! The calls that a POSIX mount needs in addition to file calls: extended attributes, stable ids, advisory locks, and a
+//! clean start after a crash.
 
 use super::parse_path;
 use crate::client::{AsyncClient, connect_patiently};
@@ -37,7 +38,8 @@ impl AsyncClient {
     /// Sets an extended attribute, or removes it if `value` is `None`. It is kept like owner and mode.
     ///
     /// # Errors
-    /// `NoSpace` if the path would have more than 64 KiB of them. Otherwise as [`AsyncClient::set_attributes`].
+    /// `NoSpace` if the path would have more than 64 KiB of extended attributes. Otherwise as
+    /// [`AsyncClient::set_attributes`].
     pub async fn set_extended_attribute(&self, path: &str, name: &str, value: Option<&[u8]>) -> Result<(), Error> {
         let path = parse_path(path)?;
         if name.len() + value.map_or(0, <[u8]>::len) > EXTENDED_BYTES_MAX {
@@ -48,7 +50,7 @@ impl AsyncClient {
         self.execute_expecting_done(Operation::SetExtendedAttribute(Box::new(change)), &path).await
     }
 
-    /// Gives a path the extended attributes of another.
+    /// Copies the extended attributes of `from` to `to`.
     ///
     /// # Errors
     /// As [`AsyncClient::set_extended_attribute`].
@@ -71,7 +73,8 @@ impl AsyncClient {
         }
     }
 
-    /// The id of a file or directory, which stays through renames and new versions. The first call for it costs a log entry.
+    /// Returns the stable id of a file or directory, which survives renames and new versions. The first call for each
+    /// file costs a log entry.
     ///
     /// # Errors
     /// `NotFound`, also for a new file that is still being written; or another status that the master returns.
@@ -83,8 +86,8 @@ impl AsyncClient {
         }
     }
 
-    /// The path that has an id now. `None` if its file was deleted or replaced by a rename, or a million newer ids exist. Renames
-    /// that bypass Citius are not followed.
+    /// Returns the current path of the file with a stable id. `None` if the file was deleted or replaced by a rename,
+    /// or a million newer ids exist. Renames that bypass Citius are not followed.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -119,8 +122,8 @@ impl AsyncClient {
         self.execute_expecting_done(Operation::SetLocks(Box::new(change)), &path).await
     }
 
-    /// Has other clients wait with their opens of a file for [`CLOSE_NOTICE`], or lets them go on. Gives up when that
-    /// time has passed twice.
+    /// Tells the master that a file is being closed, so that other clients' opens wait for up to [`CLOSE_NOTICE`]. If
+    /// `is_closing` is false, releases those opens. The call times out after twice `CLOSE_NOTICE`.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -142,10 +145,10 @@ impl AsyncClient {
         (self.id(), self.0.reserve_serials(1))
     }
 
-    /// Makes a change under an id that the caller has stored. If that is of a dead client of the same user, this repeats its change: the master
-    /// executes it only once, and returns the first result.
+    /// Makes a change exactly once, under an id that the caller has stored. The id may come from a dead client of the
+    /// same user. If the master has already executed that client's change, it returns the original result.
     ///
-    /// With `async-through`, a bucket may get the change only later, as it gets such a file.
+    /// With `async-through`, the change may be applied to the bucket in the background, like the upload of a file.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -161,7 +164,7 @@ impl AsyncClient {
             |change| Box::pin(sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable));
         let outcome = match DeferrableChange::of(&change).filter(|_| write_type == WriteType::AsyncThrough) {
             Some(deferrable) => match send(Operation::Deferrable(Box::new(deferrable))).await {
-                // The master is of an earlier release.
+                // Older masters do not support deferred changes, so send the ordinary change instead.
                 Err(error) if error.status() == Status::Unsupported => send(change).await,
                 outcome => outcome,
             },
@@ -173,7 +176,7 @@ impl AsyncClient {
         }
     }
 
-    /// Takes a step of a write lease, and returns its standing.
+    /// Sends one step of the write lease protocol to the master, and returns the state of the lease.
     ///
     /// # Errors
     /// As [`WriteLeaseStep`] says, or another status that the master returns.
@@ -188,7 +191,8 @@ impl AsyncClient {
     /// Sends a delete that was made under a write lease. `seen` is the version of the file, or `None` for a directory.
     ///
     /// # Errors
-    /// `VersionChanged` if the lease has ended, and the path has something else. Otherwise as [`AsyncClient::delete`].
+    /// `VersionChanged` if the lease has ended, and the path now has another file or version. Otherwise as
+    /// [`AsyncClient::delete`].
     pub async fn send_queued_delete(&self, path: &str, seen: Option<FileKey>) -> Result<(), Error> {
         let delete = Operation::Deferrable(Box::new(DeferrableChange::QueuedDelete(path.to_owned(), seen)));
         self.execute_expecting_done(delete, &parse_path(path)?).await
@@ -218,11 +222,13 @@ impl AsyncClient {
         })
     }
 
-    /// The version that a write has become, by the [key](crate::AsyncWriter::key) of its writer; `None` if it was aborted. Waits until it has ended.
+    /// Waits for the write with this [key](crate::AsyncWriter::key) to end. Returns the version that it created, or
+    /// `None` if it was aborted.
     ///
     /// # Errors
-    /// `FileBusy` if it goes on for [`Config::timeout`](crate::Config::timeout). `NotFound` if the master no longer knows: many files were written
-    /// since, or this one was replaced before it was persisted, and the leader has changed.
+    /// `FileBusy` if the write is still running after [`Config::timeout`](crate::Config::timeout). `NotFound` if the
+    /// master no longer knows the write. That happens after many later writes, or after a change of leader if the file
+    /// was replaced before it was persisted.
     pub async fn outcome_of_write(&self, write: FileKey) -> Result<Option<FileKey>, Error> {
         match self.in_turn(|| self.0.execute(Operation::PersistedKey { file: write }, self.0.deadline())).await {
             Ok(Outcome::Persisted { file }) => Ok(Some(file)),

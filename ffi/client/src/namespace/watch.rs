@@ -16,18 +16,18 @@ use std::time::Instant;
 /// A lease on the entries of one directory. It does not cover files that are not persisted.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// Shared by all leases on the directory since its last recall.
+    /// A flag that is shared by all leases granted on the directory since its last recall.
     is_recalled: Arc<AtomicBool>,
     until: Instant,
 }
 
 impl Lease {
-    /// Its end, by [`Runtime::lease_time`](citius_rpc::Runtime::lease_time).
+    /// When the lease expires, on the clock of [`Runtime::lease_time`](citius_rpc::Runtime::lease_time).
     pub fn until(&self) -> Instant {
         self.until
     }
 
-    /// Whether it has ended early: the directory may have changed, or the master cannot be reached.
+    /// Whether the lease has ended early: the directory may have changed, or the master cannot be reached.
     pub fn is_recalled(&self) -> bool {
         self.is_recalled.load(Ordering::Acquire)
     }
@@ -38,7 +38,7 @@ impl Lease {
 pub(super) struct Watches {
     by_directory: HashMap<String, Weak<AtomicBool>>,
     prune_at: usize,
-    /// The end of the last one.
+    /// When the last of the leases expires.
     until: Option<Instant>,
     has_new_recalls: bool,
     waker: Option<Waker>,
@@ -87,8 +87,9 @@ impl AsyncClient {
         Some(lease)
     }
 
-    /// Asks for a lease that covers a listing which begins afterwards, and which has a limit so that it bypasses the client's cache.
-    /// There is none while the directory changes, or if its mount has a sync interval of 0.
+    /// Requests a lease that covers a later listing of the directory. That listing must have a limit, so that it
+    /// bypasses the client's cache. No lease is granted while the directory is changing, or if its mount has a sync
+    /// interval of 0.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -100,13 +101,13 @@ impl AsyncClient {
         Ok(lease.inspect(|_| self.0.poll_for_watches()))
     }
 
-    /// Whether it is certain that nothing under a lease has changed. Otherwise its recall may be on its way.
+    /// Whether the entries under a lease are certainly unchanged. If this is false, a recall may be on its way.
     pub fn is_current(&self, lease: &Lease) -> bool {
         let now = self.0.config.runtime.lease_time();
         self.0.metadata.lock().is_live(now) && now < lease.until && !lease.is_recalled()
     }
 
-    /// Waits until a [`Lease`] was recalled since this has last returned. Only one task may wait.
+    /// Waits until a [`Lease`] has been recalled since the previous call returned. Only one task may wait at a time.
     pub async fn next_recall(&self) {
         core::future::poll_fn(|context| {
             let watches = &mut self.0.metadata.lock().watches;

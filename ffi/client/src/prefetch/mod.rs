@@ -1,8 +1,8 @@
-//! Has the workers fetch other small files of a directory while a reader still waits for its own. `siblings` decides
-//! which. Failures are left to the reads.
+//! Prefetches other small files of a directory when a reader has to wait for the under-store. The `siblings` module
+//! chooses the files. Errors are ignored, and show up when a file is read.
 //!
-//! Budget: a cached read looks at the clock twice, and a whole small file into one table. Only reads that have waited cause requests
-//! for other files.
+//! Budget: a cached read reads the clock twice, and each small file costs one table lookup. Prefetching starts only
+//! after reads have had to wait.
 
 mod siblings;
 
@@ -20,17 +20,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A read that takes this long has waited for an under-store that is worth fetching ahead from.
+/// A read that takes at least this long counts as a wait for a slow under-store, where prefetching pays off.
 const SLOW_READ_MIN: Duration = Duration::from_millis(4);
-/// Directories that are followed, and files that are known in all of them.
+/// The most directories that are tracked. `SIBLINGS_MAX` limits the file names kept for all of them together.
 const DIRECTORIES_MAX: usize = 4096;
 const SIBLINGS_MAX: usize = 1 << 20;
 /// A directory is forgotten when it was not read for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Files in flight for all directories. The reader's own misses queue behind them.
+/// The most files being prefetched across all directories. It is low because the reader's own misses queue behind them.
 const FILES_IN_FLIGHT_MAX: usize = 64;
 
-/// The directories in which a client has had to wait, with the time of their last read.
+/// The directories in which reads were slow, each with its prefetch state and the time of its last read.
 #[derive(Default)]
 pub(crate) struct Prefetcher {
     directories: BTreeMap<String, (Siblings, Instant)>,
@@ -74,7 +74,8 @@ impl Prefetcher {
 }
 
 impl FileState {
-    /// Records a read that has just succeeded. A file counts once half of it is read, so readers of headers fetch no others.
+    /// Reports a successful read to the prefetcher. A file counts only once half of it has been read, so that programs
+    /// that read only headers cause no prefetching.
     pub(crate) fn record_read(&self, bytes: usize, began: Instant) {
         let (version, runtime) = (self.current(), self.client.config.runtime);
         if !version.may_prefetch || version.read_type == ReadType::NoCache || version.info.length > FILE_BYTES_MAX {
@@ -117,7 +118,8 @@ impl ClientInner {
         }
         let (memory_bytes, mut prefetcher) = (self.memory_bytes(), self.prefetcher.lock());
         files.truncate(
-            SIBLINGS_MAX.saturating_sub(prefetcher.directories.values().map(|(it, _)| it.known_files()).sum()),
+            SIBLINGS_MAX
+                .saturating_sub(prefetcher.directories.values().map(|(siblings, _)| siblings.known_files()).sum()),
         );
         if let Some(siblings) = prefetcher.siblings(directory) {
             siblings.on_listed(Listed { files, is_complete: entries < limit, memory_bytes });

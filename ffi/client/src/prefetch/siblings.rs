@@ -1,27 +1,28 @@
-//! Decides which files of one directory to fetch before their reader asks. Pure.
+//! Decides which files of one directory to prefetch. This module does no I/O.
 //!
-//! | the reader has | so it gets |
+//! | access pattern | prefetched files |
 //! |---|---|
-//! | waited for five files in ascending order, and goes on without a gap | the next files, as many as it has read since |
-//! | waited for 24 files, and for one in 256 of the directory | any others, a few more with each further wait |
+//! | five slow reads in ascending name order, continued without gaps | the next files, as many as were read since |
+//! | at least 24 slow reads, and one per 256 files of the directory | the other files, more with each slow read |
 //!
 //! Only a read causes an action, so the fetching stops with its reader.
 
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, LoadReason};
 use std::collections::VecDeque;
 
-/// Larger files take longer than the distance of their store, and are read ahead by themselves.
+/// The largest file that is prefetched. For larger files the transfer time outweighs the store's latency, and
+/// read-ahead within the file applies.
 pub(super) const FILE_BYTES_MAX: u64 = 4 << 20;
 const ASCENDING_WAITS_MIN: usize = 5;
 const SHUFFLED_WAITS_MIN: usize = 24;
 const FILES_PER_WAIT_MAX: usize = 256;
-/// The largest directory that is fetched for a shuffled reader.
+/// The most files that a directory may have to be prefetched for a reader that reads in random order.
 const SHUFFLED_FILES_MAX: usize = 200_000;
-/// Files ahead of a reader, and files for each wait of a shuffled one.
+/// The most files prefetched ahead of an ordered reader, or after each slow read of a random-order reader.
 const WINDOW_FILES_MAX: usize = 64;
-/// They take at most one of this many parts of the workers' memory, or the cache would evict them unread.
+/// The prefetch window is limited to the workers' memory divided by this number, so that files are not evicted unread.
 const MEMORY_PARTS: u64 = 64;
-/// Files that a reader may skip or repeat, and still count as going in order.
+/// How many files a reader may skip or repeat and still count as reading in order.
 const STRAYS_MAX: usize = 8;
 
 pub(super) struct Sibling {
@@ -31,7 +32,7 @@ pub(super) struct Sibling {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// The caller owes a [`Siblings::on_listed`].
+    /// List the directory. The caller must pass the result to [`Siblings::on_listed`].
     List {
         after: String,
         limit: usize,
@@ -49,15 +50,17 @@ pub(super) struct Listed {
 #[derive(Default)]
 pub(super) struct Siblings {
     pattern: Pattern,
-    /// The files that the pattern leads to.
+    /// The files that the reader is expected to read next.
     files: VecDeque<Sibling>,
     is_listing: bool,
     window_bytes: u64,
     last_name: String,
-    /// Reads that have waited while there was no pattern: all, and the last ones in ascending order.
+    /// The number of slow reads while no pattern was known. `ascending_waits` counts the latest ones in ascending name
+    /// order.
     waits: usize,
     ascending_waits: usize,
-    /// Listings that have led nowhere. Each makes the next harder to earn.
+    /// How often each pattern turned out wrong. Each failure doubles the number of slow reads needed to try that
+    /// pattern again.
     ordered_failures: usize,
     shuffled_failures: u32,
 }
@@ -74,10 +77,10 @@ enum Pattern {
 
 #[derive(Default)]
 struct Order {
-    /// Files that were read, less those that were skipped.
+    /// The number of files read in order, minus the number skipped. The prefetch window grows with it.
     score: usize,
     strays: usize,
-    /// This many of the first files are requested.
+    /// How many files at the front of `Siblings::files` have already been requested.
     requested: usize,
     has_more: bool,
 }
@@ -119,11 +122,12 @@ impl Siblings {
                 order.has_more = !is_complete && !files.is_empty();
                 self.files.extend(files.drain(passed..));
             }
-            // Otherwise its files would displace each other before they are read.
+            // Prefetch the directory only if it fits into memory. Otherwise its files would evict each other before
+            // they are read.
             Pattern::Shuffled { .. }
                 if is_complete && files.iter().map(|file| file.bytes).sum::<u64>() <= memory_bytes =>
             {
-                // Several readers begin at different files.
+                // Start after the file that was read last, so that concurrent readers prefetch different files.
                 files.rotate_left(passed);
                 self.files = files.into();
             }
@@ -131,7 +135,7 @@ impl Siblings {
         }
     }
 
-    /// A worker has no room, or has failed.
+    /// Stops prefetching after a worker has failed or run out of room.
     pub(super) fn on_refused(&mut self) {
         self.end_pattern();
     }
@@ -172,7 +176,7 @@ impl Siblings {
         }
         let size = if passed == 1 { window(&self.files, order.score, self.window_bytes) } else { 0 };
         let next = order.requested..size.min(order.requested + room);
-        // Files share their call to the master.
+        // Wait until several files are due, so that they share one call to the master.
         (next.len() > size / 8 || !next.is_empty() && next.end == self.files.len()).then(|| {
             order.requested = next.end;
             Action::Load(self.files.range(next).map(|file| file.name.clone()).collect(), LoadReason::Upcoming)
@@ -190,7 +194,7 @@ impl Siblings {
     }
 }
 
-/// How many of the first files are within both limits.
+/// How many files from the front of `files` fit within `files_max` and `bytes_max`.
 fn window(files: &VecDeque<Sibling>, files_max: usize, bytes_max: u64) -> usize {
     let starts = files.iter().scan(0, |sum, file| Some(core::mem::replace(sum, *sum + file.bytes)));
     starts.take(files_max.min(WINDOW_FILES_MAX)).take_while(|start| *start < bytes_max).count()

@@ -20,9 +20,10 @@ use citius_wire::{Access, Epoch, Failure, Handle, Owner, Persistence, Ring, Stat
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
-/// A single request whose reply has up to this many bytes may share a connection by choice, which costs a copy of them.
+/// A single request may use a shared connection if its reply is at most this long. Sharing costs a copy of the reply.
 const SMALL_REPLY_BYTES_MAX: usize = 128 << 10;
-/// An extra copy, which may wait for its whole block, gets one part in this many of the time. The rest is the owner's.
+/// A request for an extra copy gets the remaining time divided by this number, because it may wait for the whole block.
+/// The rest of the time is kept for falling back to the owner.
 const COPY_TIME_PART: u32 = 2;
 
 /// Which shard handles a request.
@@ -30,14 +31,15 @@ const COPY_TIME_PART: u32 = 2;
 pub(crate) enum Target {
     /// The owner of this block.
     Block(u32),
-    /// This shard. The request is dropped if its worker left the ring.
+    /// A specific shard of a worker. The request is dropped if its worker left the ring.
     Shard(WorkerId, u16),
-    /// This worker, for an extra copy of this block. It gets one attempt, whose failure is no error.
+    /// A worker that is asked for an extra copy of the block. The request is tried once, and its failure does not fail
+    /// the call.
     Copy(WorkerId, u32),
 }
 
 impl Target {
-    /// `None` if the ring lacks it.
+    /// Finds the target's shard in the ring. Returns `None` if the ring has no such shard.
     pub(crate) fn shard(self, routes: &Routes, version: &Version) -> Option<Owner> {
         match self {
             Self::Block(index) => routes.owner(version.place(), index),
@@ -61,7 +63,7 @@ pub(crate) trait ShardRequest: Send {
         true
     }
 
-    /// Called before each attempt.
+    /// Lets the request choose its target before each attempt.
     fn choose_target(&mut self, _: &Routes, _: &Version) {}
 
     fn target(&self) -> Target;
@@ -99,7 +101,7 @@ pub(crate) trait ShardRequest: Send {
 pub(crate) struct Tracked<R> {
     request: R,
     owner: Owner,
-    /// Whether this attempt is the one that a [`Target::Copy`] gets.
+    /// Whether the current attempt goes to a [`Target::Copy`], which is tried only once.
     is_at_copy: bool,
     is_in_flight: bool,
     is_done: bool,
@@ -131,7 +133,7 @@ pub(crate) fn dispatch<'a, R: ShardRequest + 'a>(
     Box::pin(dispatch_retrying(client, version, requests, Retry::new(deadline, client)))
 }
 
-/// As [`dispatch`], with the deadline and the patience of `retry`.
+/// As [`dispatch`], with the deadline and the retry policy of `retry`.
 pub(crate) async fn dispatch_retrying<R: ShardRequest>(
     client: &ClientInner,
     version: &Version,
@@ -174,7 +176,7 @@ fn assign<R: ShardRequest>(routes: &Routes, version: &Version, requests: &mut [T
     for tracked in requests.iter_mut().filter(|tracked| !tracked.is_done) {
         tracked.is_in_flight = false;
         tracked.request.choose_target(routes, version);
-        // Either its copy has failed it, or its worker has left.
+        // Fall back to the owner if the attempt at an extra copy has failed, or the copy's worker has left the ring.
         let has_no_copy = |target: Target| target.is_copy() && target.shard(routes, version).is_none();
         if tracked.is_at_copy || has_no_copy(tracked.request.target()) {
             tracked.is_done = !tracked.request.turn_to_owner(version);
@@ -203,7 +205,7 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     async fn run<R: ShardRequest>(&self, requests: &mut [Tracked<R>]) {
-        // The usual case needs no allocation.
+        // Handle the usual case, a single request, without allocating.
         if requests.len() == 1 {
             return self.run_pipeline(requests).await;
         }
@@ -219,7 +221,7 @@ impl Attempt<'_> {
     /// Sends the requests to one owner, and records their errors.
     async fn run_pipeline<R: ShardRequest>(&self, requests: &mut [Tracked<R>]) {
         let mut deadline = self.deadline;
-        // A map has a limit of its own, after which its reader goes on without it.
+        // Leave time for falling back to the owner. Map requests are exempt, because they have their own time limit.
         if requests[0].is_at_copy && !R::LOCAL_ONLY {
             deadline = self.client.deadline_after(deadline.remaining().unwrap_or_default() / COPY_TIME_PART);
         }
@@ -246,8 +248,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Keeps a window of requests in flight until all are answered. Their ids are consecutive, so an id gives the index of its
-    /// request.
+    /// Keeps a window of requests in flight until all are answered. Request ids are consecutive, so an id gives the
+    /// index of its request.
     async fn exchange<R: ShardRequest>(
         &self,
         channel: &mut Checkout,
@@ -257,7 +259,7 @@ impl Attempt<'_> {
         let capability = &self.access.capability;
         let mut handle = Handle(0);
         if requests.iter().any(|tracked| tracked.request.needs_handle()) {
-            // A worker answers this at once, unless it hangs.
+            // Use a short timeout: a worker answers an attach at once unless it hangs.
             let at_once = deadline.at_most(self.client.config.connect_timeout);
             handle = at_once.limit(channel.attach(self.version.handle_key(), Access::Read, capability)).await?;
         }
@@ -272,7 +274,7 @@ impl Attempt<'_> {
                 }
                 deadline.limit(channel.flush()).await?;
             } else {
-                // Bytes may keep arriving for long.
+                // Let other tasks run, because this loop never waits while replies keep arriving.
                 yield_now().await;
             }
             while !requests[oldest_in_flight].is_in_flight {
@@ -369,7 +371,7 @@ impl Attempt<'_> {
         }
         if let Some(error) = outcome.retryable {
             match error.status() {
-                // The peer is reachable.
+                // A busy peer has answered, so it does not count as unreachable.
                 Status::Busy => retry.wait(error).await?,
                 _ => retry.wait_unreachable(error).await?,
             }
@@ -394,17 +396,17 @@ impl Attempt<'_> {
 struct Outcome {
     /// Set when a request has completed.
     renewed_deadline: Option<Deadline>,
-    /// Fail the call.
+    /// An error that fails the whole call.
     fatal: Option<Error>,
-    /// Use this newer ring.
+    /// A newer ring that a worker has sent, to be used for the next attempt.
     newer_ring: Option<Box<Ring>>,
-    /// Open the file again to renew the capability.
+    /// Set if the file must be opened again to renew its capability.
     capability_expired: Option<Error>,
-    /// Wait, then retry.
+    /// An error that is retried after a pause.
     retryable: Option<Error>,
     /// Set with `retryable` if a peer could not be reached: its worker may have left the ring.
     is_peer_unreachable: bool,
-    /// Retry with a new connection.
+    /// The error of an idle connection that turned out to be broken. It is retried on a new connection.
     broken_idle: Option<Error>,
 }
 

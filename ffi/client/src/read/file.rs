@@ -59,7 +59,7 @@ pub(crate) struct FileState {
 /// A block in the cache of a worker, completely or in part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockResidence {
-    /// The worker that holds it.
+    /// The worker that holds the block.
     pub worker: WorkerId,
     /// The shard of that worker.
     pub shard: u16,
@@ -88,7 +88,7 @@ pub(crate) struct BlockSpan<'a> {
     /// Offset in the file, in bytes.
     pub(crate) offset: u64,
     pub(crate) buffer: &'a mut [u8],
-    /// The length of the sequence that it continues, or 0.
+    /// The length of the sequential run that this read continues, or 0 if there is none.
     pub(crate) sequence_bytes: u64,
 }
 
@@ -144,8 +144,8 @@ impl AsyncFile {
         self.0.pinned().info.clone()
     }
 
-    /// The properties that the masters keep of its version; see also [`AsyncFile::metadata`]. Like [`AsyncFile::len`],
-    /// this fixes the version.
+    /// The properties that the masters store for this version of the file; see also [`AsyncFile::metadata`]. Like
+    /// [`AsyncFile::len`], this fixes the version.
     pub fn properties(&self) -> &[(String, String)] {
         &self.0.pinned().properties
     }
@@ -180,8 +180,9 @@ impl AsyncFile {
         self.readv(&mut [(offset, buffer)]).await
     }
 
-    /// Like [`AsyncFile::read_at`], but returns `None` instead of waiting: unless all requested bytes are mapped into this
-    /// process, and an earlier read returned data of the file. The content of `buffer` is unspecified then.
+    /// Like [`AsyncFile::read_at`], but never waits. It succeeds only if all requested bytes are mapped into this
+    /// process and an earlier read has returned data of the file. Otherwise it returns `None`, and the content of
+    /// `buffer` is unspecified.
     pub fn read_mapped(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
         self.0.read_warm(buffer, offset, || false)
     }
@@ -210,7 +211,7 @@ impl AsyncFile {
     pub async fn readv(&self, ranges: &mut [(u64, &mut [u8])]) -> Result<usize, Error> {
         let mut total = 0;
         for (offset, buffer) in ranges.iter_mut() {
-            // A long copy would hold up the executor. The other path yields between blocks.
+            // Leave long copies to `read_cold`, which yields between blocks, so that they do not hold up the executor.
             match self.0.read_warm(buffer, *offset, || true) {
                 Some(count) => total += count,
                 None => return self.0.read_cold(ranges).await,
@@ -382,7 +383,7 @@ impl FileState {
     /// Finds the version with which to repeat an action that has failed on `version`.
     ///
     /// # Errors
-    /// If there is none.
+    /// If no other version can be read instead.
     fn recover<'a>(
         &'a self,
         version: &'a Version,
@@ -407,7 +408,8 @@ impl FileState {
                 _ if self.follow(version, &error, retry).await => Ok(()),
                 Status::VersionChanged => self.reopen(version, error, retry).await,
                 Status::DataLost => self.replace_lost_version(version, error, deadline).await,
-                // The ring of an unpersisted file ends with that file, which may only have been replaced.
+                // The master drops the ring of an unpersisted file together with the file, so `NotFound` may mean that
+                // it was replaced.
                 Status::NotFound if version.is_in_memory_only() => {
                     self.replace_lost_version(version, error, deadline).await
                 }
@@ -439,7 +441,8 @@ impl FileState {
         is_current
     }
 
-    /// Makes `next` the successor of `version`, unless that has one. Returns `false` if it is pinned and `next` has other bytes.
+    /// Makes `next` the successor of `version`, unless there already is one. Returns `false` if `version` is pinned and
+    /// `next` has different content.
     fn replace(&self, version: &Version, mut next: Version, has_same_bytes: bool) -> bool {
         let _version_lock = self.version_lock.lock();
         let is_pinned = version.is_pinned.load(Ordering::Acquire);
@@ -464,7 +467,8 @@ impl FileState {
             return self.replace(version, next, true);
         }
         match version.open_moved(&self.client, retry.deadline()).await {
-            // The read may have shared the fetch of a reader that still had the old path. The store must confirm that.
+            // The file has not moved again, so the read may have failed by joining a fetch that used the old path.
+            // Retry if the under-store confirms that the version is unchanged.
             Some(next) if (next.handle_key(), &next.path) == (version.handle_key(), &version.path) => {
                 self.client.stale_versions.insert(&version.path, version.key());
                 let stored = Version::open(&self.client, &version.path, retry.deadline()).await;
@@ -496,8 +500,8 @@ impl FileState {
         if self.replace(version, next, false) { Ok(()) } else { Err(error) }
     }
 
-    /// Handles the loss of an unpersisted file's blocks. If the file was replaced or removed, the blocks were dropped
-    /// for that reason, and that is what the caller learns.
+    /// Handles the loss of an unpersisted file's blocks. If they were dropped because the file was replaced or removed,
+    /// reports that instead of data loss.
     async fn replace_lost_version(&self, version: &Version, error: Error, deadline: Deadline) -> Result<(), Error> {
         if version.replacement.get().is_some() {
             return Ok(());
@@ -557,7 +561,7 @@ impl FileState {
         self: &'a Arc<Self>,
         ranges: &'a mut [(u64, &mut [u8])],
     ) -> BoxFuture<'a, Result<usize, Error>> {
-        // As `with_version`, whose action cannot borrow the buffers.
+        // This repeats the loop of `with_version`, because the closure that it takes could not borrow the buffers.
         Box::pin(async move {
             let (mut retry, began) =
                 (Retry::new(self.client.deadline(), &self.client), self.client.config.runtime.now());
@@ -598,7 +602,7 @@ impl FileState {
                 let queued_before = requests.len();
                 self.read_span(version, span, &mut requests, &mut budget).await?;
                 if requests.len() == queued_before {
-                    // The span was read from mapped memory, and mapping its block may have taken long.
+                    // Restart the time budget, because mapping the block for this span may have taken long.
                     budget.restart();
                     yield_now().await;
                 }
@@ -636,7 +640,7 @@ impl FileState {
     }
 }
 
-/// The end of the ranges that follow `end` without a gap.
+/// Extends `end` over the following ranges for as long as they are contiguous.
 fn end_of_run(mut end: u64, ranges: &[(u64, &mut [u8])]) -> u64 {
     for (offset, buffer) in ranges {
         if *offset != end {

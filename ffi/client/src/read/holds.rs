@@ -1,6 +1,7 @@
 //! Tells the master which files of scratch directories are open, so that it does not evict them.
 //!
-//! No call waits for this. One background task sends the news of all files, and ends after the last is closed.
+//! No client call waits for these reports. One background task sends the updates for all files, and ends after the last
+//! file is closed.
 //!
 //! Budget: at most one request for each [`REPORT_INTERVAL`].
 
@@ -12,12 +13,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// A closed file cannot be evicted for about this long.
+/// How often updates are sent. A closed file stays protected from eviction for about this long.
 const REPORT_INTERVAL: Duration = Duration::from_millis(20);
 const RENEWALS_PER_TIMEOUT: u32 = 6;
 const UPDATES_PER_REQUEST_MAX: usize = 10_000;
 
-/// The holds of one client.
+/// The holds of one client. A hold protects an open scratch file from eviction.
 pub(crate) struct Holds {
     client: Weak<ClientInner>,
     state: Mutex<State>,
@@ -30,7 +31,7 @@ struct State {
     is_running: bool,
 }
 
-/// Keeps a file from being evicted, until it is dropped.
+/// Protects a scratch file from eviction for as long as this value exists.
 pub(crate) struct Hold {
     holds: Arc<Holds>,
     id: HoldId,
@@ -41,7 +42,8 @@ impl Holds {
         Arc::new(Self { client, state: Mutex::default() })
     }
 
-    /// Takes charge of a hold that came with an open. If no task can be started, the next open tries again.
+    /// Starts to renew a hold that the master granted with an open. If the background task cannot start, the next open
+    /// tries again.
     pub(crate) fn adopt(self: &Arc<Self>, id: HoldId, runtime: &'static dyn Runtime) -> Hold {
         let mut state = self.state.lock();
         state.open.insert(id);
@@ -60,7 +62,7 @@ impl Holds {
             }
             let Some(client) = self.client.upgrade() else { return };
             for part in updates.chunks(UPDATES_PER_REQUEST_MAX) {
-                // A hold whose release is lost ends by its timeout.
+                // Errors are ignored: if a release is lost, the hold expires by itself.
                 drop(client.execute(Operation::UpdateHolds(part.to_vec()), client.deadline()).await);
             }
         }

@@ -1,4 +1,4 @@
-//! Open files, and their requests to the owners of blocks. `dispatch` is the one pipeline that all of them take.
+//! Open files, and their requests to the owners of blocks. `dispatch` is the one pipeline that all requests go through.
 
 pub(crate) mod ahead;
 pub(crate) mod dispatch;

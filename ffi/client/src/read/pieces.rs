@@ -1,5 +1,5 @@
-//! Reads that never wait for more than their own bytes, for servers whose clients give up after seconds of silence. Other reads
-//! wait for a whole block once they have seen that it is needed.
+//! Reads that wait only for the requested bytes. They are for servers whose clients time out after a few seconds of
+//! silence. Ordinary reads may wait for a whole block to be fetched.
 
 use crate::config::READ_PIECE_BYTES;
 use crate::error::Error;
@@ -13,7 +13,8 @@ use citius_wire::units::SECTOR_BYTES;
 use core::ops::Range;
 
 impl AsyncFile {
-    /// Up to `length` bytes of one block, if that is mapped, or if a worker on this host has all of it and mapping pays.
+    /// Returns a view of up to `length` bytes of one block, if the block is mapped, or is fully cached on this host and
+    /// worth mapping.
     pub async fn view_if_cached(&self, offset: u64, length: usize) -> Option<View> {
         let version = self.0.pinned();
         let length = version.block_end(offset).checked_sub(offset)?.min(length as u64) as usize;
@@ -25,8 +26,8 @@ impl AsyncFile {
         self.view_without_read_ahead(offset, length).map(|(view, _)| view)
     }
 
-    /// Reads the start of a range with one request: up to `length` bytes, 1 MiB, and the end of the block. Workers
-    /// fetch ahead within the range. Fixes the version, as [`AsyncFile::len`] does.
+    /// Reads the start of a range with one request. Returns at most `length` bytes and at most 1 MiB, and stops at the
+    /// end of the block. Workers fetch ahead within the range. Fixes the version, as [`AsyncFile::len`] does.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].

@@ -1,4 +1,4 @@
-//! The calls of a POSIX mount on an open file: a descriptor to pass through to, and replies without a copy.
+//! Zero-copy reads for a POSIX mount: a descriptor for FUSE passthrough, and views of mapped blocks.
 
 use crate::client::AsyncClient;
 use crate::error::Error;
@@ -30,13 +30,13 @@ impl AsyncClient {
 }
 
 impl AsyncFile {
-    /// A read-only descriptor of a sealed file with exactly the bytes of this one, verified. It is the memory of the worker on this
-    /// host, which cannot reuse it while it is open or mapped.
+    /// Returns a read-only descriptor of a sealed memory file with this file's verified content. The memory belongs to
+    /// the worker on this host, which cannot reuse it while the descriptor is open or mapped.
     ///
     /// # Errors
-    /// `NotFound` unless that worker has [joined](AsyncClient::join_local_files) the file; if it has all blocks, it
-    /// then begins to. `NoSpace` if writers would have no room. `Unsupported` without such a worker, or if it uses the
-    /// hugepage pool. Read the file then.
+    /// `NotFound` unless that worker has [joined](AsyncClient::join_local_files) the file; if the worker has all
+    /// blocks, this call starts the join. `NoSpace` if writers would have no room. `Unsupported` without such a worker,
+    /// or if it uses the hugepage pool. Read the file then.
     pub async fn descriptor(&self) -> Result<OwnedFd, Error> {
         let (client, version) = (&*self.0.client, self.0.pinned());
         let routes = version.routes(client, client.deadline()).await?;

@@ -1,4 +1,5 @@
-//! The workers that a read tries in turn. Whatever goes wrong at a copy, the owner is asked next, without a pause.
+//! The workers that a read tries in turn. After any failure at an extra copy, the read goes to the block's owner at
+//! once.
 //!
 //! ```text
 //!  OwnHost ──fails──▶ Owner ──redirects──▶ Holder ──fails──▶ OwnerAfterAll
@@ -12,7 +13,7 @@ pub(crate) enum Route {
     /// The worker of this host, which may have an extra copy.
     OwnHost(WorkerId),
     Owner,
-    /// A worker that is to copy the block, because its owner has many readers.
+    /// The worker to which a busy owner has redirected the read. It makes an extra copy of the block.
     Holder(WorkerId),
     OwnerAfterAll,
 }
@@ -25,14 +26,15 @@ impl Route {
         }
     }
 
-    /// The mode to send for a read that the owner would get in `mode`.
+    /// Adapts the caller's read mode to the worker that this route leads to.
     pub(crate) fn mode(self, mode: ReadMode) -> ReadMode {
         match (self, mode) {
-            // A worker drops its corrupt copy for this, and then refuses the read.
+            // A refetch is sent unchanged. A worker with a corrupt extra copy drops the copy, and then refuses the
+            // read.
             (_, ReadMode::Refetch) => mode,
             (Self::OwnHost(_), _) => ReadMode::IfCopied,
             (Self::Holder(_), _) => ReadMode::Copy,
-            // This mode is not redirected, and a block with many readers belongs in memory anyway.
+            // The owner never redirects a `Promote` read, and a block with many readers belongs in memory anyway.
             (Self::OwnerAfterAll, _) => ReadMode::Promote,
             (Self::Owner, _) => mode,
         }

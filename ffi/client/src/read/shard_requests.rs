@@ -25,7 +25,7 @@ pub(crate) struct ReadRequest<'a> {
     buffer: &'a mut [u8],
     mode: ReadMode,
     is_whole_file: bool,
-    /// `None` until the first attempt.
+    /// The worker that the request is sent to. `None` until the first attempt.
     route: Option<Route>,
     has_reply: bool,
 }
@@ -58,7 +58,7 @@ impl<'a> ReadRequest<'a> {
         self.route.unwrap_or(Route::Owner)
     }
 
-    /// Later reads of the block take this route too.
+    /// Sets the route of this request, and remembers it for later reads of the same block.
     fn keep_route(&mut self, version: &Version, route: Route) {
         self.route = Some(route);
         version.redirections.lock().insert(self.index, route);
@@ -138,7 +138,8 @@ pub(crate) struct MapRequest {
     pub(crate) index: u32,
     pub(crate) mode: MapMode,
     pub(crate) target: Target,
-    /// A `Busy` worker is left to the caller, who may prefer to read through the socket.
+    /// The worker's reply. `Busy` is returned instead of retried, because the caller may prefer to read through the
+    /// socket.
     pub(crate) mapped: Result<Option<(OwnedFd, Mapped)>, Failure>,
 }
 

@@ -25,18 +25,18 @@ pub(crate) struct Version {
     pub(crate) path: NamespacePath,
     pub(crate) info: FileInfo,
     pub(crate) properties: Properties,
-    /// The read type of the open, or else of the client, or else of the mount.
+    /// The read type given at open. It defaults to the client's read type, and then to the mount's.
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
     pub(crate) is_in_bucket: bool,
-    /// Only a file of a scratch directory has one.
+    /// Protects the file from eviction while it is open. Only files in scratch directories have a hold.
     pub(crate) hold: Option<Hold>,
     pub(crate) slots: SlotTable,
     /// Whether bytes of this version were returned. From then on, reads return this version or fail.
     pub(crate) is_pinned: AtomicBool,
     /// The newer version that readers switched to.
     pub(crate) replacement: OnceLock<Box<Version>>,
-    /// By block: where reads go since its owner has redirected one, or a copy has not answered.
+    /// The routes of blocks whose owner has redirected a read or whose extra copy has not answered, by block index.
     pub(crate) redirections: Mutex<BTreeMap<u32, Route>>,
     place: Place,
     access: Mutex<ReadAccess>,
@@ -81,7 +81,7 @@ impl Version {
         paths.into_iter().map(|path| open(path?)).collect()
     }
 
-    /// The version that the master opened.
+    /// Builds a version from the master's reply to an open.
     fn from_opened(client: &ClientInner, path: &NamespacePath, opened: Opened) -> Result<Self, Error> {
         let (length, block_bytes) = (opened.info.length, opened.info.block_bytes);
         if opened.info.kind != EntryKind::File {
@@ -113,7 +113,8 @@ impl Version {
         self.info.version
     }
 
-    /// Names its capability on a connection. A renamed file changes its place when the master forgets the rename.
+    /// The key under which a connection caches the handle for this version's capability. It includes the placement,
+    /// which changes for a renamed file when the master forgets the rename.
     pub(crate) fn handle_key(&self) -> FileKey {
         FileKey((u128::from_le_bytes(self.key().0) ^ u128::from(self.place.0)).to_le_bytes())
     }
@@ -135,8 +136,8 @@ impl Version {
         self.slots.get(index).is_some_and(|slot| slot.is_mapped())
     }
 
-    /// Whether mapping it would cost its worker too much, after this many reads. Scratch files are too many to have a
-    /// memfd each.
+    /// Whether the file should stay in a shared slab after this many reads, because mapping it would cost the worker
+    /// too much. Packed scratch files always stay, because there are too many to give each a memfd.
     pub(crate) fn should_stay_packed(&self, reads: u32) -> bool {
         let first_block_bytes = self.block_length(0);
         wastes_memory(first_block_bytes, reads) || self.hold.is_some() && is_packed(first_block_bytes as usize)
@@ -161,12 +162,12 @@ impl Version {
         !matches!(self.access.lock().persistence, Persistence::Persisted | Persistence::Pending)
     }
 
-    /// Whether reading it may make extra copies.
+    /// Whether reads of this version may make extra copies on workers that do not own its blocks.
     pub(crate) fn may_be_copied(&self) -> bool {
         self.info.persistence == Persistence::Persisted && self.read_type != ReadType::NoCache
     }
 
-    /// As [`Routes::local_copier`], if it may be copied.
+    /// As [`Routes::local_copier`], but `None` if this version may not have extra copies.
     pub(crate) fn local_copier(&self, routes: &Routes, index: u32) -> Option<WorkerId> {
         self.may_be_copied().then(|| routes.local_copier(self.place, index))?
     }
@@ -184,7 +185,8 @@ impl Version {
         routes.map_err(|error| error.with_path(&self.path))
     }
 
-    /// The shards that may hold blocks of it. A file in memory keeps the ring of its write, whose other workers may be gone.
+    /// The live shards that may hold blocks of this version. A memory-only file keeps the ring that it was written
+    /// with, so workers that have left since are filtered out.
     pub(crate) async fn live_shards(
         &self,
         client: &ClientInner,
@@ -203,7 +205,8 @@ impl Version {
         if self.info.persistence == Persistence::Persisted {
             return None;
         }
-        // First, because this waits for a recomputation. The recomputed file may then be persisted at any moment.
+        // Open before comparing keys: the open waits for a recomputation, and the recomputed file may be persisted at
+        // any moment afterwards.
         let next = Self::open(client, &self.path, deadline).await.ok()?;
         if next.key() == self.key() {
             return (self.info.persistence == Persistence::MemoryOnly && !next.is_in_memory_only()).then_some(next);
@@ -211,7 +214,7 @@ impl Version {
         is_same_content(client, self.key(), next.key(), deadline).await.then_some(next)
     }
 
-    /// Opens this file where a rename has put it.
+    /// Opens this file at its new path after a rename.
     pub(crate) async fn open_moved(&self, client: &ClientInner, deadline: Deadline) -> Option<Self> {
         let open = OpenVersion { path: self.path.to_string(), version: self.key(), place: self.place };
         let Ok(Outcome::Opened(opened)) = client.execute(Operation::OpenMoved(Box::new(open)), deadline).await else {
@@ -220,7 +223,7 @@ impl Version {
         Self::from_opened(client, &NamespacePath::parse(&opened.info.path).ok()?, *opened).ok()
     }
 
-    /// Opens the path again to replace `used`, unless another reader has done so.
+    /// Renews the capability `used` by opening the path again, unless another reader has already done so.
     ///
     /// # Errors
     /// `VersionChanged` if the file was replaced, or any error of opening it.
@@ -239,7 +242,7 @@ impl Version {
     }
 }
 
-/// Whether the master knows `later` as the file `earlier` after it was persisted or recomputed.
+/// Whether the master confirms that `later` is the persisted or recomputed form of `earlier`.
 pub(crate) async fn is_same_content(
     client: &ClientInner,
     earlier: FileKey,

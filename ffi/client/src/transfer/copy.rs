@@ -6,23 +6,23 @@ use crate::read::file::AsyncFile;
 use crate::write::writer::{AsyncWriter, CreateOptions, Written};
 use citius_wire::{Acl, AclChange, Attributes, FileKey, Permissions, Status, WriteTerms};
 
-/// Bytes of each read.
+/// How many bytes a copy reads at a time.
 const CHUNK_BYTES: u64 = 4 << 20;
 
-/// The file that a copy makes.
+/// The destination of a copy.
 #[derive(Clone, Copy)]
 pub struct CopyTarget<'a> {
     pub(crate) path: &'a str,
     pub(crate) options: CreateOptions,
     pub(crate) terms: &'a WriteTerms,
-    /// It gets this ACL before any content, so that nobody else can read it in between.
+    /// An ACL that is set before any content is written, so that the copy is never readable without it.
     pub acl: Option<&'a AclChange>,
-    /// Gets the key of each write before that has any content, for [`AsyncClient::outcome_of_write`].
+    /// Called with the key of each write before any content is sent, for [`AsyncClient::outcome_of_write`].
     pub on_create: &'a (dyn Fn(FileKey) + Sync),
 }
 
 impl<'a> CopyTarget<'a> {
-    /// A file without an ACL of its own.
+    /// Creates a target with no ACL and no callback.
     pub fn new(path: &'a str, options: CreateOptions, terms: &'a WriteTerms) -> Self {
         Self { path, options, terms, acl: None, on_create: &|_| {} }
     }
@@ -31,13 +31,13 @@ impl<'a> CopyTarget<'a> {
 impl AsyncClient {
     /// Copies a file: by [`AsyncClient::copy_in_store`] if its under-store can, and else by [`AsyncClient::copy_by_reading`].
     ///
-    /// The copy is open to nobody who cannot read the source.
+    /// Only users who can read the source can read the copy.
     ///
     /// `on_progress` is told the number of bytes so far, which stays 0 while the under-store copies. Returning `false` cancels
     /// the copy.
     ///
     /// # Errors
-    /// As these two.
+    /// As `copy_in_store` and `copy_by_reading`.
     pub async fn copy(
         &self,
         from: &AsyncFile,
@@ -48,10 +48,10 @@ impl AsyncClient {
         self.copy_with_attributes(from, to, options, &Attributes::default(), on_progress).await
     }
 
-    /// As [`AsyncClient::copy`], but the target gets attributes with its content, so nobody can read it without them.
+    /// As [`AsyncClient::copy`], but the target's attributes take effect atomically with its content.
     ///
     /// # Errors
-    /// Also as [`AsyncClient::set_attributes`].
+    /// As `copy` and [`AsyncClient::set_attributes`].
     pub async fn copy_with_attributes(
         &self,
         from: &AsyncFile,
@@ -64,8 +64,8 @@ impl AsyncClient {
             .await
     }
 
-    /// As [`AsyncClient::copy_to`], but the bytes and the metadata pass through this program. For a cached file that
-    /// needs no download, and the copy is cached too.
+    /// As [`AsyncClient::copy_to`], but the bytes and the metadata pass through this program. A cached source needs no
+    /// download, and the copy is cached too.
     ///
     /// # Errors
     /// As [`AsyncClient::copy_by_reading`].
@@ -74,10 +74,10 @@ impl AsyncClient {
         write_copy(self.create_target(CopyTarget { terms, ..target }).await?, from, |_| true).await
     }
 
-    /// As [`AsyncClient::copy`], with all that a target can have.
+    /// As [`AsyncClient::copy`], with all the options of a `CopyTarget`.
     ///
     /// # Errors
-    /// Also as [`AsyncClient::set_attributes`] and [`AsyncClient::change_acl`].
+    /// As `copy`, [`AsyncClient::set_attributes`] and [`AsyncClient::change_acl`].
     pub async fn copy_to(
         &self,
         from: &AsyncFile,
@@ -110,8 +110,8 @@ impl AsyncClient {
         write_copy(self.create_target(target).await?, from, on_progress).await
     }
 
-    /// The [sources](WriteTerms::sources) of a copy of a file: none if everybody may read it. Only a file with an ACL
-    /// takes a request.
+    /// Returns the permissions of `from`, as the [sources](WriteTerms::sources) that restrict a copy of it. The result
+    /// is empty if everybody may read the file. The master is asked only if the file has an ACL.
     ///
     /// # Errors
     /// As [`AsyncClient::permissions`].
@@ -127,7 +127,8 @@ impl AsyncClient {
         Ok(Vec::from_iter((!permissions.is_public()).then_some(permissions)))
     }
 
-    /// A caller who names a mode has decided who may read the copy.
+    /// Builds the write terms of a copy. The source's permissions restrict the copy unless the caller gives an explicit
+    /// mode.
     pub(crate) async fn terms_of_copy(&self, from: &AsyncFile, attributes: &Attributes) -> Result<WriteTerms, Error> {
         let sources = if attributes.mode.is_some() { Vec::new() } else { self.sources_of_copy(from).await? };
         Ok(WriteTerms { sources, ..attributes.clone().into() })
@@ -164,7 +165,8 @@ async fn append_file(
     from: &AsyncFile,
     on_progress: impl Fn(u64) -> bool,
 ) -> Result<(), Error> {
-    // `len` would fix a version that may have been replaced already, while the first read switches to the new one.
+    // Do not call `len`: it would pin a version that may already be replaced, whereas the first read can switch to the
+    // new one.
     let chunk_bytes = || from.0.current().info.length.saturating_add(1).min(CHUNK_BYTES) as usize;
     let mut buffer = vec![0; chunk_bytes()];
     loop {

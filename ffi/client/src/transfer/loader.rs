@@ -4,8 +4,8 @@
 //! paths ──many per call──► master: opened ──► blocks ──a bounded number at once──► their owners ──► each file is reported
 //! ```
 //!
-//! A file takes a share of one call to the master, and for each block one request and one reply. Memory use does not grow with
-//! the number of files.
+//! Files are opened in batches, and each block costs one request and one reply. Memory use does not grow with the
+//! number of files.
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::retry::Retry;
@@ -21,11 +21,11 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Files opened by one call to the master.
+/// The most files opened by one call to the master.
 const OPENS_MAX: usize = 128;
-/// Blocks requested at the same time, whatever the caller allows. More would only wait in the sockets.
+/// The most blocks requested at once, even if the caller allows more. Further requests would only wait in the sockets.
 const BLOCKS_IN_FLIGHT_MAX: usize = 1024;
-/// Blocks of one file that go to every host at the same time. Each takes a connection to every host.
+/// The most blocks of one file that are copied to every host at the same time. Each takes a connection to every host.
 const SPREADING_BLOCKS_MAX: usize = 4;
 
 /// The workers that a load fills.
@@ -33,7 +33,8 @@ const SPREADING_BLOCKS_MAX: usize = 4;
 pub enum LoadScope {
     /// The owner of each block.
     Owners,
-    /// Also one worker on every other host. A file that is not persisted fails with `Unsupported`.
+    /// The owner of each block, and one worker on every other host. A file that is not persisted fails with
+    /// `Unsupported`.
     Everywhere,
 }
 
@@ -84,7 +85,8 @@ struct Loader {
     spread_bytes: AtomicU64,
     /// Blocks loaded so far.
     loaded: AtomicU64,
-    /// Whether the last block has used up its retries. Then the next get none, or thousands of files would each wait as long.
+    /// Set if the last block used up its retries. Later blocks then get one attempt, so that thousands of files do not
+    /// each wait for the full timeout.
     is_cluster_down: AtomicBool,
 }
 
@@ -92,14 +94,14 @@ struct Loader {
 struct FileLoad<T> {
     loader: Arc<Loader>,
     file: Result<AsyncFile, Error>,
-    /// Taken by the last step, which reports the file.
+    /// The progress of the file. The last block to finish takes it and reports the result.
     progress: Mutex<Option<Progress<T>>>,
 }
 
 struct Progress<T> {
     item: T,
     steps_done: u32,
-    /// The first one. No more blocks are requested after it.
+    /// The first error. No more blocks are requested after it.
     failure: Option<Error>,
 }
 
@@ -129,7 +131,8 @@ impl Loader {
             )
             .await;
             let status = result.as_ref().err().map(Error::status);
-            // The block may have waited for its turn behind the others.
+            // Retry a timeout if other blocks were loaded meanwhile, because this block may only have been queued
+            // behind them.
             if status != Some(Status::TimedOut) || self.loaded.load(Ordering::Relaxed) == loaded_before {
                 self.loaded.fetch_add(result.is_ok().into(), Ordering::Relaxed);
                 self.is_cluster_down.store(status.is_some_and(Status::is_retryable), Ordering::Relaxed);
@@ -162,12 +165,12 @@ impl Loader {
 }
 
 impl<T> FileLoad<T> {
-    /// One for each block, and at least one.
+    /// The number of `load_block` calls for the file: one per block, and at least one so that every file is reported.
     fn steps(&self) -> u32 {
         self.file.as_ref().map_or(0, |file| file.0.current().block_count()).max(1)
     }
 
-    /// Returns the result of the file if this is its last step.
+    /// Loads one block. Returns the result for the whole file if this block is the last to finish.
     async fn load_block(self: Arc<Self>, index: u32) -> Option<(T, Result<u64, Error>)> {
         let has_failed = self.progress.lock().as_ref()?.failure.is_some();
         let loaded = match &self.file {
@@ -183,7 +186,7 @@ impl<T> FileLoad<T> {
         let is_replaced =
             |error: &Error| matches!(error.status(), Status::VersionChanged | Status::DataLost | Status::NotFound);
         let result = match (&self.file, failure) {
-            // This follows the file to its new version.
+            // The file was replaced during the load. `AsyncFile::load` switches to the new version.
             (Ok(file), Some(error)) if is_replaced(&error) => file.load().await.map(|()| file.len()),
             (_, Some(error)) => Err(error),
             (file, None) => file.as_ref().map(AsyncFile::len).map_err(Error::clone),

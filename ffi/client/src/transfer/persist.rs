@@ -6,23 +6,23 @@ use crate::namespace::parse_path;
 use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, is_at_or_below, is_temporary_path};
 use std::time::Duration;
 
-/// The master is asked for the files that are left after an eighth of the time so far, within these bounds.
+/// The bounds of the pause between polls of the backlog. Within them, the pause is an eighth of the time waited so far.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(4);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// The pending files that a call waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Uploads {
-    /// All but those that jobs still have in their staging directories.
+    /// All pending files, except those that are still in the staging directories of jobs.
     #[default]
     Committed,
-    /// Those too. Each is then copied when its job commits it.
+    /// All pending files. A file in a staging directory then has to be copied when its job commits it.
     All,
 }
 
 impl AsyncClient {
-    /// Has the `must-cache` files at and below a path written to their under-store in the background, and failed files
-    /// of the backlog there retried at once. Returns the backlog at and below the path, without waiting for it.
+    /// Starts to persist the `must-cache` files at and below a path, and retries failed uploads there at once. Returns
+    /// the backlog under the path without waiting for it.
     ///
     /// # Errors
     /// `Conflict` as [`AsyncClient::persist`], `NotFound`, or another status that the master returns.
@@ -39,9 +39,10 @@ impl AsyncClient {
     /// Waits without a time limit while nothing fails.
     ///
     /// # Errors
-    /// `DataLost` or `Corrupt` if a file cannot be read any more. The last failure, if attempts fail and no file is
-    /// persisted for [`Config::timeout`](crate::Config::timeout); the cluster goes on trying. `Conflict` if all are
-    /// persisted, but one under another name because another program wrote its path; until it is renamed or deleted.
+    /// `DataLost` or `Corrupt` if a file cannot be read any more. The last upload error if no file is persisted for
+    /// [`Config::timeout`](crate::Config::timeout), although the cluster keeps trying. `Conflict` if a file was
+    /// persisted under another name because another program wrote its path. That error repeats until the file is
+    /// renamed or deleted.
     pub async fn persist(&self, path: &str) -> Result<(), Error> {
         self.persist_with_progress(path, |_| Ok(())).await
     }
@@ -49,7 +50,7 @@ impl AsyncClient {
     /// As [`AsyncClient::persist`], and tells `on_progress` several times a second what is left.
     ///
     /// # Errors
-    /// Also the first error of `on_progress`, which ends the wait.
+    /// As `persist`, or the first error of `on_progress`, which ends the wait.
     pub async fn persist_with_progress(
         &self,
         path: &str,
@@ -71,7 +72,7 @@ impl AsyncClient {
     /// As [`AsyncClient::persist_with_progress`], but leaves `must-cache` files alone. The path need not exist.
     ///
     /// # Errors
-    /// As that call.
+    /// As `persist_with_progress`.
     pub async fn wait_for_uploads(
         &self,
         path: &str,
@@ -85,7 +86,7 @@ impl AsyncClient {
         self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, on_progress).await
     }
 
-    /// Whether a file at a path is best uploaded after its rename: its name is temporary, and it is in a bucket.
+    /// Whether the upload of a file should wait for its rename, because it has a temporary name and is in a bucket.
     ///
     /// # Errors
     /// Any status that the master returns.

@@ -13,27 +13,28 @@ use futures::{StreamExt as _, stream};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Files that are asked about at the same time.
+/// The most files that are queried at the same time.
 const FILES_MAX: usize = 16;
 /// Time limit for asking all shards about their evictions.
 const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The part of some files that is in the cache, in any tier.
+/// How much of a set of files is cached, in any tier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cached {
-    /// Files that are there completely.
+    /// The number of files that are completely cached.
     pub files: u64,
-    /// Bytes of all files.
+    /// The cached bytes, summed over all files.
     pub bytes: u64,
 }
 
-/// The ring, and the number of blocks that its workers have evicted. While it stays the same, no cached block is displaced or lost
-/// with a worker.
+/// The ring's epoch and the number of blocks that its workers have evicted. While the mark is unchanged, no cached
+/// block has been evicted or lost with a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EvictionMark(Epoch, u64);
 
 impl AsyncClient {
-    /// Asks all shards, because the figures of the master are a heartbeat old. `None` if one does not answer at once.
+    /// Takes an eviction mark by asking every shard, because the master's figures are a heartbeat old. Returns `None`
+    /// if a shard does not answer promptly.
     pub async fn eviction_mark(&self) -> Option<EvictionMark> {
         let deadline = self.0.deadline().at_most(MARK_TIMEOUT);
         let routes = self.0.fetch_ring(Epoch(0), deadline).await.ok()?;

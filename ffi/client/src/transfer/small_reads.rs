@@ -8,7 +8,7 @@ use crate::read::version::Version;
 use futures::future::join_all;
 use std::sync::Arc;
 
-/// Files that are read at the same time.
+/// The most files that are read at the same time.
 const FILES_MAX: usize = 256;
 
 impl AsyncClient {
@@ -43,7 +43,7 @@ impl AsyncClient {
 
 async fn read_whole(client: &Arc<ClientInner>, opened: Result<Version, Error>) -> Result<Vec<u8>, Error> {
     let version = opened?;
-    // One byte more than expected shows that this is the end.
+    // Ask for one byte more than expected, so that a short read proves the end of the file.
     let mut content = vec![0; version.info.length as usize + 1];
     let file = AsyncFile::from_version(client, version);
     let mut filled = 0;

@@ -5,9 +5,10 @@ use crate::error::Error;
 use crate::write::writer::{CreateOptions, Written};
 use futures::future::join_all;
 
-/// Files that are written at the same time.
+/// The most files that are written at the same time.
 const FILES_MAX: usize = 256;
-/// Their bytes, unless one file has more. A worker must publish them all before their staged writes expire, also over a slow link.
+/// The most bytes written at the same time, unless a single file is larger. A worker must be able to publish them
+/// before the staged writes expire, even over a slow link.
 const BYTES_MAX: usize = 4 << 20;
 
 impl AsyncClient {

@@ -1,8 +1,8 @@
 //! Writes one block of a file, through memory mapped from a local worker or over a socket.
 //!
-//! A worker drops an unfinished block when its connection ends, so a block keeps one connection from start to end. Normally
-//! that is its own. A program with thousands of open files has too few descriptors for that, and its worker too few
-//! connections: beyond [`OWN_CONNECTIONS_MAX`], blocks share them.
+//! A worker drops an unfinished block when its connection ends, so a block uses one connection from start to end.
+//! Normally each block has its own connection. Beyond [`OWN_CONNECTIONS_MAX`] blocks share connections, so that
+//! thousands of open files do not exhaust the program's descriptors or the worker's connections.
 
 use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
@@ -18,9 +18,9 @@ use core::future::pending;
 use core::time::Duration;
 use std::sync::Arc;
 
-/// Unfinished blocks, from which on further ones share their connections.
+/// With this many unfinished blocks, further blocks share connections.
 const OWN_CONNECTIONS_MAX: usize = 64;
-/// How often a writer that waits for a reply looks at its time limit for waiting.
+/// How often a writer that is waiting for a reply checks whether to give up.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A file that is being written, and the workers that get it.
@@ -88,22 +88,22 @@ impl Target<'_> {
     }
 }
 
-/// A block being written, from its start to its end. Dropping it before it is sealed closes its connection, as soon as no
-/// other block uses that.
+/// A block that is being written sequentially. If it is dropped unsealed, its connection is closed as soon as no other
+/// block uses the connection.
 pub(super) struct BlockWriter {
     channel: Checkout,
-    /// The shard that knows the memory of the worker.
+    /// The worker's first shard, which can tell whether the worker is out of memory.
     first_shard: Arc<Peer>,
     handle: Handle,
     index: u32,
     /// Offset of the block in the file.
     start: u64,
     filled: u32,
-    /// Without it, the bytes are sent in frames.
+    /// The block's memory, mapped from a local worker. If this is `None`, the bytes are sent over the socket.
     mapped: Option<WritableBlock>,
-    /// Write requests without a reply.
+    /// The number of write requests that have not been answered yet.
     outstanding: usize,
-    /// `None` once it is sealed.
+    /// Counts the block among the client's unfinished blocks. `None` once the block is sealed.
     unfinished: Option<Arc<()>>,
 }
 
@@ -198,15 +198,15 @@ impl BlockWriter {
     /// Seals the block and returns its length.
     pub(super) async fn seal(mut self, client: &ClientInner) -> Result<u32, Error> {
         self.flush(client, client.transfer_deadline()).await?;
-        // A block that the worker has spilled to disk waits for memory now.
+        // Allow more time for an unmapped block: the worker may have spilled it to disk, and must then wait for memory.
         let deadline = if self.is_mapped() { client.deadline() } else { client.transfer_deadline() };
-        // The worker does not seal a block that can still be written.
+        // Unmap first, because the worker does not seal a block that can still be written.
         self.mapped = None;
         let seal = Seal { handle: self.handle, index: self.index, length: self.filled };
         let mut retry = Retry::new(client.deadline(), client);
         while let Err(fault) = self.call(client, &seal, deadline).await {
             if !fault.is_answer() || !self.channel.is_quiet() {
-                // The worker drops the block when its connection closes.
+                // A retry would need a new connection, but the worker drops the block when this connection closes.
                 return Err(self.error(fault));
             }
             retry.wait_after(fault, self.channel.peer(), false).await?;
@@ -259,8 +259,8 @@ impl Drop for BlockWriter {
     }
 }
 
-/// Runs beside a request to a worker, which may have no memory for the write. Fails at the deadline, or if the worker lacks memory
-/// and the writer may wait no longer.
+/// Watches a pending write request for a lack of memory on the worker. Fails at the deadline, or earlier if the worker
+/// has no memory and the writer may not wait any longer.
 pub(super) async fn watch_memory<T>(
     client: &ClientInner,
     first_shard: &Arc<Peer>,
@@ -278,7 +278,7 @@ pub(super) async fn watch_memory<T>(
         let is_late = config.wait_timeout.is_some_and(|timeout| waited >= timeout)
             || deadline.remaining().is_none_or(|left| left <= 2 * STALL_CHECK_INTERVAL);
         if let Some(reason) = reason.as_ref().filter(|reason| is_late || !config.may_wait(reason, waited)) {
-            // Not `Busy`, which would be retried.
+            // Report `TimedOut`, because `Busy` would be retried.
             return Err(Failure::new(Status::TimedOut, format!("{reason} (given up after {waited:.0?})")).into());
         }
         deadline.remaining().ok_or(Fault::TimedOut(deadline.allowed()))?;

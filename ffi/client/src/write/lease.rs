@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-/// Renewals during the lifetime of a lease. Two in a row may fail without losing the lease.
+/// How many times a lease is renewed within its lifetime. Two in a row may fail without losing the lease.
 const RENEWALS_PER_LEASE: u32 = 3;
 /// Shortest time between two renewals, however short the leases are.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// The longest sleep of the task. A new lease may be due before the others.
+/// The longest that the renewal task sleeps, because a lease added meanwhile may be due before the known ones.
 const SLEEP_MAX: Duration = Duration::from_millis(250);
 
 /// Renews all leases of a client.

@@ -79,7 +79,8 @@ impl Publisher {
         copied: Vec<CopiedRange>,
     ) -> Result<(), Error> {
         self.staging.push_back(StagingBlock { index, length, copied, id: None });
-        // With many open files, none keeps a connection for this.
+        // When many files are open, wait for the staging to finish and release the connection, so that connections do
+        // not run out.
         let (is_crowded, mut attempts) = (target.is_crowded(), Attempts::new(target)?);
         let unstaged_max = if is_crowded { 0 } else { STAGES_OUTSTANDING_MAX };
         while let Err(failed) = self.receive_staged(&attempts, unstaged_max).await.map(drop) {
@@ -143,7 +144,8 @@ impl Publisher {
         self.channel.take().inspect(|(channel, _)| channel.retire());
         self.staging.iter_mut().for_each(|staging| staging.id = None);
         if attempts.deadline().remaining().is_none() && !matches!(failed.0, Fault::TimedOut(_)) {
-            // The store copied for longer than a call may take, and may still be copying.
+            // Renew the deadline: the store has been copying for longer than one call may take, and may still be at
+            // work.
             attempts.retry.record_progress(attempts.deadline().renewed());
         }
         attempts.target.before_retry(&mut attempts.retry, attempts.owner, failed).await
@@ -166,7 +168,8 @@ impl Publisher {
     }
 }
 
-/// The error of a publication. If an attempt got no reply, a worker that does not know the file any more may have published it.
+/// Adds to the error of a publication that the file may be complete, if an earlier attempt got no reply. The worker may
+/// have published the file and then restarted.
 pub(super) fn with_doubt(error: Error, is_interrupted: bool) -> Error {
     match error.status() {
         Status::InvalidArgument | Status::NotFound if is_interrupted => Error::new(

@@ -11,7 +11,8 @@ use crate::write::replication;
 use citius_rpc::{Deadline, Fault, Usage, race};
 use citius_wire::{Closing, Owner, Published, Put, WriteType};
 
-/// Puts a file where its write type requires it. The reply has a new key if it was published.
+/// Sends a small file to the workers that its write type requires. If the file was published, the reply has its new
+/// key.
 pub(super) async fn put(target: Target<'_>, content: Vec<u8>, closing: Closing) -> Result<Published, Error> {
     let Target { client, routes, created } = target;
     let owner = routes.owner(created.place, 0).ok_or_else(no_worker_for_file)?;

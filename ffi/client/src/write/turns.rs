@@ -1,4 +1,5 @@
-//! Writes that take turns. A path has one writer at a time, while programs expect concurrent writes to succeed.
+//! Makes concurrent writes to one path wait for each other. The master allows one writer per path, but programs expect
+//! all of their writes to succeed.
 
 use crate::client::AsyncClient;
 use crate::error::Error;
@@ -33,7 +34,7 @@ impl AsyncClient {
         }
     }
 
-    /// Frees the path of a new writer, and waits until its pending version is persisted. Giving up is no failure.
+    /// Aborts a new writer, and waits until the pending version at its path is persisted. A timeout is not an error.
     pub(super) async fn give_way_to_upload(&self, writer: AsyncWriter) {
         let (path, mut backoff) = (writer.path().clone(), BACKOFF);
         let deadline = self.0.deadline_after(UPLOAD_TIMEOUT.min(self.config().timeout / 2));

@@ -1,7 +1,7 @@
 //! A file that the master has created, and must discard unless it is closed.
 //!
-//! The master would do so by itself when the lease expires, but the path would be busy until then. So a background task tells it
-//! at once, also if the call that was to do so is cancelled.
+//! The master would discard the file when its lease expires, but the path would be busy until then. So the abort is
+//! sent at once, from a background task that runs even if the caller is cancelled.
 
 use crate::client::ClientInner;
 use crate::config::ABORT_TIMEOUT;
@@ -30,7 +30,7 @@ impl Unfinished {
         self.discard_by(|file| Operation::Abort { file }).await;
     }
 
-    /// The same with the operation that `abort` returns.
+    /// As `discard`, but sends the operation that `abort` returns.
     pub(super) async fn discard_by(&mut self, abort: fn(FileKey) -> Operation) {
         if let Some(done) = self.start_discarding(abort) {
             let _ = self.client.deadline_after(ABORT_TIMEOUT).timeout(done).await;
@@ -66,7 +66,8 @@ pub(super) async fn create(
     outcome
 }
 
-/// The master creates a file even if the call is cancelled. Dropping this repeats the request, to learn which file to discard.
+/// Cleans up after a cancelled create, which the master executes anyway. Dropping this guard repeats the request to
+/// learn the file's key, and then discards the file.
 struct UnansweredCreate<'a> {
     client: &'a Arc<ClientInner>,
     serial: Serial,

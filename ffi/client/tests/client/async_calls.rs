@@ -1,4 +1,4 @@
-//! The async client under an executor that knows nothing of it: many calls in flight, and cancellation.
+//! Tests the async client on a third-party executor, with many calls in flight and with cancellation.
 
 use crate::server::{InjectedFault, Server};
 use crate::{BLOCK, config, connect, pattern};
@@ -37,10 +37,17 @@ async fn cancel_when(client: &AsyncClient, call: impl Future, condition: impl Fn
 }
 
 fn aborts(server: &Server) -> usize {
-    server.state.mutations.lock().unwrap().iter().filter(|it| matches!(it, Operation::Abort { .. })).count()
+    server
+        .state
+        .mutations
+        .lock()
+        .unwrap()
+        .iter()
+        .filter(|operation| matches!(operation, Operation::Abort { .. }))
+        .count()
 }
 
-/// Also shows that the futures can move between threads.
+/// Exercises the basic calls, and shows that their futures can move between threads.
 #[test]
 fn writes_lists_loads_and_reads() {
     for local in [Local::Never, Local::Always] {
@@ -144,7 +151,7 @@ fn a_listing_goes_on_after_a_cancelled_call() {
     assert_eq!(names.concat(), "0123456");
 }
 
-/// Also if the shared request gets no reply: each call then repeats its own operation.
+/// Each change happens once even if the shared batch gets no reply, in which case each call repeats its own operation.
 #[test]
 fn concurrent_changes_share_a_batch_and_happen_once() {
     for (fault, batches) in

@@ -1,4 +1,4 @@
-//! Interrupted calls that wait for workers. The tests of the Python package freeze a whole server.
+//! Tests interrupting calls that wait for workers. The Python package's tests cover a completely frozen server.
 
 use crate::server::{InjectedFault, Server};
 use crate::{BLOCK, config, connect, pattern};

@@ -1,5 +1,5 @@
-//! The descriptors that a process has of a file. The kernel reports each close alike, also that of the duplicate which
-//! a shell makes for `>` or NumPy for `tofile`, so the answers come from `/proc`.
+//! Inspects `/proc` to find the descriptors that a process has for a file. FUSE reports all closes alike, so it cannot
+//! tell the last close from the close of a duplicate, such as a shell makes for `>` or NumPy for `tofile`.
 //!
 //! Budget: one hop to a blocking thread, one system call for each descriptor of the process, and three more for each
 //! that has a path.
@@ -11,14 +11,17 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// A process that closes files in `execve` may hold a lock that `/proc` needs, until this close is answered.
+/// The time limit for reading `/proc`. It prevents a deadlock: a process that closes files in `execve` may hold a lock
+/// that `/proc` needs until the close is answered.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// A search of more descriptors for a duplicate would cost more than most publications.
+/// The most descriptors that are searched for a duplicate. A longer search would usually cost more than publishing the
+/// file.
 const DESCRIPTORS_MAX: usize = 256;
 /// Standard output and standard error.
 const OUTPUTS: [&str; 2] = ["fdinfo/1", "fdinfo/2"];
 
-/// The process of a thread, which cannot be seen if it is in another namespace of processes, or is another user's.
+/// The `/proc` directory of a calling thread. It cannot be read if the thread is in another PID namespace or belongs to
+/// another user.
 struct Process(PathBuf);
 
 /// An entry of proc_pid_fdinfo(5).
@@ -37,7 +40,8 @@ pub(super) async fn classify_close(node: NodeId, question: CloseQuestion, closer
     inspect(classify).await.unwrap_or(Close::Unknown)
 }
 
-/// Whether a file is the standard output or the standard error of any of these threads. False in doubt.
+/// Whether a file is the standard output or the standard error of any of these threads. Returns false if `/proc` cannot
+/// tell.
 pub(super) async fn is_output(node: NodeId, threads: Vec<u32>, mount: Option<String>) -> bool {
     let has_output = move |process: Process| {
         let entries = OUTPUTS.map(|output| process.0.join(output));
@@ -55,7 +59,8 @@ impl Process {
         Self(Path::new("/proc").join(thread.to_string()))
     }
 
-    /// The entries of its descriptors, without sockets and pipes. `None` if it has more than `count_max` of any kind.
+    /// The `fdinfo` paths of the process's descriptors, except sockets and pipes. `None` if it has more than
+    /// `count_max` descriptors in total.
     fn entries(&self, count_max: usize) -> Option<Vec<PathBuf>> {
         let mut links = rustix::fs::Dir::new(File::open(self.0.join("fd")).ok()?).ok()?;
         let mut names = links.by_ref().flatten().flat_map(|link| link.file_name().to_str().ok()?.parse::<u32>().ok());
@@ -76,7 +81,7 @@ impl Process {
         if !self.0.join(format!("task/{opener}")).exists() {
             return Some(Close::InPassing);
         }
-        // Other threads may close descriptors meanwhile.
+        // Skip unreadable entries, because other threads may close descriptors meanwhile.
         for info in entries.iter().filter_map(|entry| read_head(entry)) {
             if Descriptor::parse(&info)?.writes_to(node) {
                 return Some(Close::InPassing);
@@ -85,12 +90,13 @@ impl Process {
         Some(Close::Last)
     }
 
-    /// False in doubt.
+    /// Whether the process has the file open for writing. Returns false if `/proc` cannot tell.
     fn writes_to(&self, node: NodeId, mount: &str) -> bool {
         self.entries(DESCRIPTORS_MAX).is_some_and(|entries| self.has_writer(&entries, node, mount))
     }
 
-    /// Two mounts give one path the same inode number, so that alone proves nothing.
+    /// Whether one of `entries` is a writable descriptor of the node. The mount is compared too, because two mounts
+    /// give the same path the same inode number.
     fn has_writer(&self, entries: &[PathBuf], node: NodeId, mount: &str) -> bool {
         let is_on_mount = |descriptor: &Descriptor| {
             let mounts = std::fs::read(self.0.join("mountinfo")).unwrap_or_default();
@@ -106,7 +112,7 @@ impl Descriptor {
         Self::parse(&read_head(entry)?)
     }
 
-    /// `None` before Linux 5.14, which shows no inode there.
+    /// Parses an `fdinfo` entry. Returns `None` before Linux 5.14, where the entry has no inode number.
     fn parse(info: &str) -> Option<Self> {
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let flags = OFlags::from_bits_retain(u32::from_str_radix(field("flags:")?, 8).ok()?);
@@ -122,7 +128,7 @@ impl Descriptor {
     }
 }
 
-/// The first lines of an entry, with one system call. They have all fields of a [`Descriptor`].
+/// Reads the first lines of an `fdinfo` entry in one read. They contain all fields of a [`Descriptor`].
 fn read_head(entry: &Path) -> Option<String> {
     let mut head = [0; 128];
     let count = File::open(entry).ok()?.read(&mut head).ok()?;

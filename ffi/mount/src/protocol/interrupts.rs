@@ -1,25 +1,28 @@
-//! Which signals end a call.
+//! Decides which signals interrupt a call on the mount.
 //!
-//! The kernel reports every signal, also the timers of profilers and `SIGCHLD`. Programs do not expect `EINTR` from a
-//! disk, and one that handles Ctrl-C may be finishing a checkpoint. So Ctrl-C ends only calls that change nothing, and
-//! other calls end only with their process. Either applies only to a call that goes on after the signal.
+//! The kernel reports every signal, including profiler timers and `SIGCHLD`. Programs do not expect `EINTR` from a
+//! disk, and a program that handles Ctrl-C may be finishing a checkpoint. So Ctrl-C interrupts only calls that change
+//! nothing, and other calls are interrupted only by a fatal signal. A call that finishes soon after the signal is never
+//! interrupted.
 
 use super::messages::{Opcode, Request};
 use core::time::Duration;
 use rustix::fs::OFlags;
 use rustix::process::Signal;
 
-/// The kernel reports only the first signal, so the caller is looked at again and again.
+/// How often the caller's pending signals are polled. The kernel reports only the first signal.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The fate of a call whose caller gets a signal.
+/// How a call is treated when its caller gets a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnSignal {
-    /// It is cancelled by Ctrl-C, and by a fatal signal.
+    /// The call is cancelled by Ctrl-C, and by a fatal signal.
     Cancel,
-    /// It is cancelled by a fatal signal. The kernel would never learn of the node or the handle that it makes.
+    /// Only a fatal signal cancels the call. It cannot be left to finish, because the kernel would never learn of the
+    /// node or handle that it creates.
     CancelIfFatal,
-    /// A fatal signal lets the caller go, but the call goes on: its draft may have the bytes of other processes.
+    /// A fatal signal releases the caller, but the call runs to its end, because its draft may hold the writes of other
+    /// processes.
     Finish,
 }
 
@@ -45,7 +48,8 @@ impl OnSignal {
         }
     }
 
-    /// Any fatal signal shows as a pending `SIGKILL`; see proc_pid_status(5).
+    /// Whether the signals pending in `status` should end the call. Any fatal signal shows as `SIGKILL`; see
+    /// proc_pid_status(5).
     fn wants_stop(self, status: &str) -> bool {
         let masks = status.lines().filter_map(|line| line.strip_prefix("SigPnd:").or(line.strip_prefix("ShdPnd:")));
         let pending = masks.flat_map(|mask| u64::from_str_radix(mask.trim(), 16)).fold(0, |all, mask| all | mask);

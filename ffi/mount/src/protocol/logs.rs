@@ -1,4 +1,4 @@
-//! Publishes the logs that stay open. `tree/logs` has the rules.
+//! Periodically publishes log files that programs keep open. The rules are in `tree/logs`.
 
 use super::descriptors::is_output;
 use super::server::Server;
@@ -6,7 +6,8 @@ use crate::tree::{LOG_CHECK_INTERVAL, LogKind, NodeId};
 use std::sync::Arc;
 
 impl Server {
-    /// Never returns. Each publication is a task of its own, because cancelling it would lose its draft.
+    /// Publishes due log files, and never returns. Each publication runs as its own task, because cancelling it would
+    /// lose its draft.
     pub(super) async fn publish_logs(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(LOG_CHECK_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! The bytes of FUSE, version 7.45, as `include/uapi/linux/fuse.h` of Linux defines them. Numbers have the host's byte order.
+//! The messages of FUSE, version 7.45, as `include/uapi/linux/fuse.h` of Linux defines them. Numbers have the host's
+//! byte order.
 //!
 //! ```text
 //!  request: | length u32 | opcode u32 | unique u64 | node u64 | uid u32 | gid u32 | thread u32 | 4 bytes | arguments |
@@ -16,7 +17,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use tokio::io::{Interest, unix::AsyncFd};
 
 pub(crate) const VERSION: [u32; 2] = [7, 45];
-/// Bytes of one read or write.
+/// The most bytes in one FUSE read or write.
 pub(crate) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 pub(crate) const REQUEST_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + 4096;
 /// `st_blksize`, which programs take for the size of their buffers.
@@ -26,13 +27,14 @@ const REPLY_HEADER_BYTES: usize = 16;
 const ENTRY_BYTES: usize = 128;
 const DIRENT_BYTES: usize = 24;
 pub(crate) const NS_PER_SECOND: u64 = 1_000_000_000;
-/// Marks the `unique` of a request that an earlier server has read too.
+/// The bit that the kernel sets in the `unique` id of a request that it had already delivered to an earlier server.
 const RESENT: u64 = 1 << 63;
 const NOTIFY_INVALIDATE_INODE: i32 = 2;
 const NOTIFY_INVALIDATE_ENTRY: i32 = 3;
 const NOTIFY_STORE: i32 = 4;
 const NOTIFY_RESEND: i32 = 7;
-/// The name is looked up again at its next use. Otherwise it would count as deleted, also for a working directory or a mount on it.
+/// A flag that makes the kernel look a name up again at its next use. Without it, an invalidated name counts as
+/// deleted, even if it is a working directory or a mount point.
 const EXPIRE_ONLY: u32 = 1;
 
 macro_rules! opcodes {
@@ -76,7 +78,7 @@ impl Request {
     }
 }
 
-/// Bytes that are taken from the front.
+/// A cursor that parses the fields of a request from the front of its bytes.
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -90,7 +92,7 @@ impl<'a> Fields<'a> {
         Ok(core::array::from_fn(|i| u64::from_ne_bytes(words[i])))
     }
 
-    /// Bytes up to a NUL.
+    /// Takes a NUL-terminated string.
     pub(crate) fn text(&mut self) -> Result<&'a [u8], Errno> {
         let text = core::ffi::CStr::from_bytes_until_nul(self.0).map_err(|_| Errno::INVAL)?.to_bytes();
         self.0 = &self.0[text.len() + 1..];
@@ -115,11 +117,11 @@ impl Timeouts {
     }
 }
 
-/// The result of a request: its own bytes, and then those in the memory of a worker.
+/// The body of a reply: owned bytes, optionally followed by a view of a worker's memory.
 pub(crate) struct Reply(Vec<u8>, Option<View>);
 
 impl Default for Reply {
-    /// Has room for the usual replies, so that none is moved while it grows.
+    /// Reserves room for a typical reply, to avoid reallocations.
     fn default() -> Self {
         Vec::with_capacity(ENTRY_BYTES).into()
     }
@@ -153,20 +155,20 @@ impl Reply {
         self
     }
 
-    /// `fuse_entry_out`, which the kernel may cache for `valid`, or for its lease.
+    /// Appends a `fuse_entry_out`. The kernel may cache it for `valid` or for the entry's lease, whichever is longer.
     pub(crate) fn entry(self, entry: &Entry, valid: Timeouts) -> Self {
         let both = [valid.names.max(entry.leased_for), valid.of_attributes(entry)];
         let reply = self.u64s(&[entry.node.0, 0]).u64s(&both.map(|time| time.as_secs()));
         reply.u32s(&both.map(|time| time.subsec_nanos())).stat(entry)
     }
 
-    /// `fuse_attr_out`.
+    /// Appends a `fuse_attr_out`.
     pub(crate) fn attributes(self, entry: &Entry, valid: Timeouts) -> Self {
         let valid = valid.of_attributes(entry);
         self.u64s(&[valid.as_secs()]).u32s(&[valid.subsec_nanos(), 0]).stat(entry)
     }
 
-    /// `fuse_direntplus`.
+    /// Appends a `fuse_direntplus`.
     pub(crate) fn listed(self, entry: &DirEntry, valid: Timeouts) -> Self {
         let end = self.0.len() + Self::listed_bytes(&entry.name);
         let head = match &entry.found {
@@ -184,7 +186,7 @@ impl Reply {
         (ENTRY_BYTES + DIRENT_BYTES + name.len()).next_multiple_of(8)
     }
 
-    /// `fuse_attr`. A directory has one link, which tells `find` that its subdirectories are not counted.
+    /// Appends a `fuse_attr`. A directory has one link, which tells `find` that its subdirectories are not counted.
     fn stat(self, Entry { inode_number, metadata, links, .. }: &Entry) -> Self {
         let times = [metadata.accessed_ns, metadata.modified_ns, metadata.changed_ns];
         self.u64s(&[*inode_number, metadata.length, metadata.length.div_ceil(512)])
@@ -230,11 +232,12 @@ impl Device {
         Ok(device[0].revents().contains(PollFlags::ERR))
     }
 
-    /// Waits for a request or the unmount. The runtime watches the device only meanwhile, or each request would wake it too.
+    /// Waits for a request or the unmount. The device is registered with the runtime only during this wait, because
+    /// otherwise every request would wake the runtime too.
     #[allow(unsafe_code)]
     pub(crate) async fn until_ready(&self) -> io::Result<()> {
         let interest = Interest::READABLE | Interest::ERROR;
-        // SAFETY: a borrowed descriptor stays open and the same.
+        // SAFETY: the descriptor is borrowed, so it stays open and refers to the same file while it is registered.
         let device = unsafe { AsyncFd::register_with_interest(self.0.as_fd(), interest) }?;
         device.ready(interest).await.map(drop)
     }
@@ -246,34 +249,35 @@ impl Device {
         }
     }
 
-    /// Asks for the requests that an earlier server has read, but not answered.
+    /// Asks the kernel to resend the requests that an earlier server has read, but not answered.
     pub(crate) fn resend(&self) -> io::Result<()> {
-        // After the unmount, a server may still have a queue to send.
+        // Ignore a failure after the unmount: the server must still start, to send its queued write-back changes.
         let sent = self.send(NOTIFY_RESEND, 0, &Reply::default());
         if Self::is_unmounted(&self.0)? { Ok(()) } else { sent }
     }
 
-    /// Drops the cached attributes of a node. With `pages` also its content, which waits for its reads and writes.
-    /// Returns whether the kernel knows the node. If so, it ignores the attributes in all replies that are on their
-    /// way.
+    /// Drops the kernel's cached attributes of a node. With `pages` it also drops the cached content, which blocks
+    /// until the node's reads and writes are answered. Returns whether the kernel knows the node. If so, the kernel
+    /// ignores the attributes in all replies that are in flight.
     pub(crate) fn invalidate(&self, node: NodeId, pages: bool) -> bool {
         let range = Reply::default().u64s(&[node.0, if pages { 0 } else { u64::MAX }, 0]);
         self.send(NOTIFY_INVALIDATE_INODE, 0, &range).is_ok()
     }
 
-    /// Puts a byte into the pages of a node, and makes the node at least that long. Waits for the reads of that page.
+    /// Stores a byte in the kernel's page cache, which extends the cached file size to include it. Blocks while that
+    /// page is being read.
     pub(crate) fn store(&self, node: NodeId, offset: u64, byte: u8) {
         let mut stored = Reply::default().u64s(&[node.0, offset]).u32s(&[1, 0]);
         stored.0.push(byte);
-        // It fails if the kernel has forgotten the node.
+        // The notification fails if the kernel has forgotten the node, which is harmless.
         drop(self.send(NOTIFY_STORE, 0, &stored));
     }
 
-    /// Ends the lifetime of a cached name. Waits for the calls in its directory.
+    /// Expires a name in the kernel's cache. Blocks while calls in the parent directory are running.
     pub(crate) fn expire_name(&self, parent: NodeId, name: &str) {
         let mut entry = Reply::default().u64s(&[parent.0]).u32s(&[name.len() as u32, EXPIRE_ONLY]);
         entry.0.extend(name.bytes().chain([0]));
-        // It fails if the kernel has forgotten the name.
+        // The notification fails if the kernel has forgotten the name, which is harmless.
         drop(self.send(NOTIFY_INVALIDATE_ENTRY, 0, &entry));
     }
 

@@ -1,4 +1,4 @@
-//! Each request of the kernel as a call of the `Vfs`.
+//! Translates each FUSE request into a call of the `Vfs`.
 
 use super::descriptors::classify_close;
 use super::messages::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BYTES_MAX, VERSION};
@@ -21,20 +21,21 @@ use tokio::sync::Notify;
 
 type Answer = Result<Reply, Error>;
 
-/// `ASYNC_READ`, `POSIX_LOCKS`, `ATOMIC_O_TRUNC`, `BIG_WRITES`, `DONT_MASK`, `FLOCK_LOCKS`, `DO_READDIRPLUS`, `PARALLEL_DIROPS`,
-/// `MAX_PAGES`.
+/// The FUSE features that the mount asks for: `ASYNC_READ`, `POSIX_LOCKS`, `ATOMIC_O_TRUNC`, `BIG_WRITES`, `DONT_MASK`,
+/// `FLOCK_LOCKS`, `DO_READDIRPLUS`, `PARALLEL_DIROPS`, `MAX_PAGES`.
 const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 13 | 1 << 18 | 1 << 22;
-/// With it the kernel checks modes, whatever the options of the mount say.
+/// `FUSE_POSIX_ACL`. It also makes the kernel check file modes, regardless of the mount options.
 const FEATURE_POSIX_ACL: u32 = 1 << 20;
 /// `INIT_EXT`: a second word of features follows.
 const MORE_FEATURES: u32 = 1 << 30;
-/// In the second word.
+/// This flag and the next two belong to the second word of features.
 const FEATURE_EXPIRE_ONLY: u32 = 1 << 3;
 const FEATURE_DIRECT_IO_ALLOW_MMAP: u32 = 1 << 4;
 const FEATURE_PASSTHROUGH: u32 = 1 << 5;
-/// Backing files are in no stacked file system, so an overlay can still lie on the mount.
+/// The stacking depth declared for passthrough. Backing files are not on a stacked file system, and a depth of 1 still
+/// allows overlayfs on top of the mount.
 const STACK_DEPTH: u32 = 1;
-/// Reads ahead and releases in flight.
+/// The most background requests, such as read-ahead and releases, that the kernel keeps in flight.
 const BACKGROUND_REQUESTS_MAX: u16 = 256;
 const OPEN_DIRECT_IO: u32 = 1;
 const OPEN_KEEP_CACHE: u32 = 2;
@@ -53,13 +54,14 @@ const RELEASE_FLOCK: u32 = 2;
 const LOCK_IS_FLOCK: u32 = 1;
 const WRITE_LOCK: u32 = 1;
 const UNLOCKED: u32 = 2;
-/// Under-stores have no size, and programs refuse to write to a disk without room: 1 PiB, in blocks of 4 KiB.
+/// The free space that `statfs` reports: 1 PiB in blocks of 4 KiB. Under-stores have no fixed size, and programs refuse
+/// to write to a full disk.
 const FREE_BLOCKS: u64 = 1 << 38;
 /// The pauses while another owner has a lock.
 const LOCK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
 impl Server {
-    /// `signalled` tells that the caller has got a signal.
+    /// Executes a request with the permissions of its user. `signalled` is notified when the caller gets a signal.
     pub(crate) async fn execute(self: &Arc<Self>, request: &Request, signalled: &Notify) -> Answer {
         let vfs = match self.user_of(request)? {
             // A file must be closed even if the cluster no longer knows its user.
@@ -72,7 +74,8 @@ impl Server {
         self.dispatch(&vfs, request, signalled).await
     }
 
-    /// The user whose rights a request needs, if any. The kernel writes pages and releases handles in the name of root.
+    /// Returns the user whose permissions apply to a request, if any. Requests on a handle use its opener, because the
+    /// kernel sends page writes and releases as root.
     fn user_of(&self, request: &Request) -> Result<Option<u32>, Errno> {
         use Opcode::*;
         let mut arguments = request.arguments();
@@ -84,7 +87,8 @@ impl Server {
             CopyRange | CopyRange64 => arguments.u64s::<4>()?[3],
             SetAttr if arguments.u32s::<2>()?[0] & SETATTR_HAS_HANDLE != 0 => arguments.u64s::<1>()?[0],
             GetAttr => return Ok(self.vfs.user_of_open(request.node).or(Some(request.uid))),
-            // It precedes each write, also through an inherited descriptor, and is never there.
+            // The kernel asks for this attribute before each write, even through an inherited descriptor. No file has
+            // it, so answer without looking up the user.
             GetXattr if arguments.0.get(8..) == Some(b"security.capability\0") => return Err(Errno::OPNOTSUPP),
             _ => return Ok(Some(request.uid)),
         };
@@ -172,7 +176,8 @@ impl Server {
         let purpose = if flags & GETATTR_HAS_HANDLE == 0 { StatPurpose::Inquiry } else { StatPurpose::Length };
         let entry = match vfs.metadata(request.node, purpose).await {
             Err(error) if error.errno() != Errno::STALE => return Err(error),
-            // It was there a moment ago, and the kernel would not try again.
+            // The kernel's one retry has just looked this node up and will not retry again, so use the known
+            // attributes.
             Err(_) if self.retries.has_just_found(request) => vfs.known_entry(request.node),
             entry => entry.inspect_err(|_| self.retries.note_refusal(request)),
         };
@@ -269,7 +274,7 @@ impl Server {
         if file.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
             self.retries.note_refusal(request);
         }
-        // The kernel drops the pages of a file that it truncates, and holds their writes back until then.
+        // Skip this for a truncating open: the kernel drops those pages itself, and blocks their writes until it has.
         if file.is_ok() && !flags.truncates {
             self.drop_stale_pages(request.node).await;
         }
@@ -301,14 +306,16 @@ impl Server {
         )
         .await?;
         self.meter.count_written(arguments.0.len());
-        // `RWF_DSYNC`, or a mount with `sync`. After a write through its cache, the kernel sends an fsync by itself.
+        // Sync a direct write that has `RWF_DSYNC` or is on a `sync` mount. After a cached write, the kernel sends an
+        // fsync itself.
         if flags & SYNCHRONOUS != 0 && call.is_some() && Handle(handle).is_direct() {
             vfs.sync(request.node, Handle(handle)).await?;
         }
         Ok(Reply::default().u32s(&[length, 0]))
     }
 
-    /// Only extends the file. Without this, the C library would write one byte into each block.
+    /// Implements `fallocate` by extending the file, and reserves no space. Without this, the C library would write one
+    /// byte into each block.
     async fn allocate(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([handle, offset, length], [0]) = (arguments.u64s()?, arguments.u32s()?) else {
             return Err(Errno::OPNOTSUPP.into());
@@ -402,7 +409,7 @@ impl Server {
         Ok(Reply::default())
     }
 
-    /// Any signal ends the wait, because programs limit it by an alarm.
+    /// Waits until a lock is granted. Any signal ends the wait, because programs use an alarm to time it out.
     async fn wait_for_lock(
         &self,
         vfs: &Vfs,
@@ -419,10 +426,11 @@ impl Server {
                 result => return result,
             }
             if lock.is_flock {
-                // As on a local disk. Two readers that both want to write would wait for each other.
+                // Release the old `flock` before waiting, as a local file system does. Otherwise two readers that both
+                // upgrade would deadlock.
                 vfs.unlock(node, handle, lock).await?;
             }
-            // Asking costs no log entry.
+            // Poll with queries until the lock is free, because a query costs the master no log entry.
             let until_free = async {
                 while tokio::time::timeout(backoff.next_pause(&System), signalled.notified()).await.is_err() {
                     if vfs.conflicting_lock(node, lock).await?.is_none() {
@@ -456,9 +464,9 @@ impl Server {
         Ok(entries.iter().fold(Reply::default(), |reply, entry| reply.listed(entry, self.timeouts)))
     }
 
-    /// The kernel would learn a greater length by itself, but ignores the reply if any notification overtakes it, and
-    /// ends the read at the old length. Under a lock that would lose data, so it is given the last byte, and so the
-    /// length.
+    /// Drops the kernel's pages of an older version. For a file that uses locks, it first stores the last byte in the
+    /// page cache, which tells the kernel the new length. The kernel would ask for the length itself, but ignores the
+    /// reply if a notification overtakes it, and would then end a read early.
     pub(super) async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
         let refresh = async {
             if let Some((offset, byte)) = Box::pin(self.vfs.last_locked_byte(node)).await {
@@ -470,11 +478,12 @@ impl Server {
         self.vfs.if_pages_are_stale(node, refresh).await;
     }
 
-    /// The kernel first writes those that were changed through a mapping.
+    /// Drops the kernel's cached pages of a node. The kernel first writes back pages that were changed through a
+    /// mapping.
     pub(crate) async fn drop_pages(self: &Arc<Self>, node: NodeId) {
         let server = Arc::clone(self);
         let invalidate = move || {
-            // A recall that is under way must not arrive after this.
+            // Wait for a recall in progress, so that its notification does not arrive after this one.
             drop(server.recalling.lock());
             server.device.invalidate(node, true)
         };
@@ -487,8 +496,9 @@ impl Server {
     }
 }
 
-/// Bytes that a handle cannot read back need no copy in the page cache. But only with that copy does the kernel end
-/// each synchronous write with one fsync, however many requests it has taken.
+/// Converts the flags of an open. Write-only handles bypass the page cache, because they cannot read their bytes back.
+/// Synchronous handles keep the cache: only then does the kernel send a single fsync for a write that takes several
+/// requests.
 fn open_flags(flags: OFlags, request: &Request, attempt: Attempt) -> OpenFlags {
     OpenFlags {
         can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),
@@ -502,7 +512,7 @@ fn open_flags(flags: OFlags, request: &Request, attempt: Attempt) -> OpenFlags {
     }
 }
 
-/// `fuse_open_out`.
+/// Appends a `fuse_open_out`.
 fn opened(reply: Reply, file: Opened) -> Reply {
     let (mode, backing) = match file.backing {
         Some(backing) => (OPEN_PASSTHROUGH, backing.0),

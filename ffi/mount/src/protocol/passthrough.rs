@@ -14,7 +14,7 @@ const IOCTL_GROUP: u8 = 229;
 const BACKING_OPEN: u8 = 1;
 const BACKING_CLOSE: u8 = 2;
 const KERNEL_MIN: [u32; 2] = [6, 9];
-/// How long a mount has to say whether it passes files through.
+/// How long to wait for a mount to report one of its flags.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The backing files of an open /dev/fuse.
@@ -29,7 +29,8 @@ impl KernelBackingFiles {
 }
 
 impl BackingFiles for KernelBackingFiles {
-    /// Only the first server has seen `INIT`. But the kernel checks its result, and the privilege, before it rejects the id 0.
+    /// Probes for passthrough by closing the invalid id 0. The kernel answers `EINVAL` only if the feature was
+    /// negotiated and the process is privileged. A probe is needed because only the first server sees `INIT`.
     fn is_available(&self) -> bool {
         self.control(BACKING_CLOSE, [0]) == Err(Errno::EINVAL)
     }
@@ -42,12 +43,12 @@ impl BackingFiles for KernelBackingFiles {
     }
 
     fn close(&self, id: BackingId) {
-        // It fails if the previous server has closed it just before its end.
+        // Ignore errors: the previous server may have closed this backing file just before it ended.
         let _ = self.control(BACKING_CLOSE, [id.0]);
     }
 }
 
-/// Whether a mount of this process would have the kernel and the privilege for passthrough.
+/// Whether the kernel is new enough for passthrough, and this process has the privilege for it.
 pub fn can_pass_through() -> bool {
     let users = std::fs::read_to_string("/proc/self/uid_map");
     let is_in_user_namespace = users.is_ok_and(|users| users.split_whitespace().ne(["0", "0", "4294967295"]));
@@ -60,12 +61,13 @@ pub(crate) fn is_kernel_at_least(version: [u32; 2]) -> bool {
     release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok()).ge(version)
 }
 
-/// The mounts of this host that answer this user, and whether each has a flag such as `user.citius.passthrough`.
+/// Lists this host's Citius mounts that the user can query, each with the value of a flag such as
+/// `user.citius.passthrough`.
 pub fn flag_of_mounts(attribute: &'static str) -> Vec<(PathBuf, bool)> {
     let (sender, answers) = std::sync::mpsc::channel();
     for dir in mounted_directories() {
         let (sender, mut value) = (sender.clone(), [0]);
-        // A mount whose cluster is away makes its callers wait.
+        // Ask each mount on its own thread, because the call blocks if the mount's cluster is unreachable.
         drop(std::thread::Builder::new().spawn(move || {
             if rustix::fs::getxattr(&dir, attribute, &mut value).is_ok() {
                 drop(sender.send((dir, value == *b"1")));

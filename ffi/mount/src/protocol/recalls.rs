@@ -1,7 +1,7 @@
 //! Has the kernel drop what it has cached under a metadata lease.
 //!
-//! Attributes go first, because that never waits. A name waits for the calls in its directory, which may wait for an under-store, so
-//! each directory has a task of its own.
+//! Attributes are invalidated first, because that never blocks. Invalidating a name waits for the calls in its
+//! directory, which may be waiting for an under-store, so each directory gets its own task.
 
 use super::server::Server;
 use crate::tree::{LeasedName, NodeId};
@@ -10,28 +10,31 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
-/// Directories whose names are dropped at the same time. Each takes a thread.
+/// The most directories whose names are dropped at the same time. Each takes a thread.
 pub(crate) const DIRECTORIES_MAX: usize = 16;
-/// How often ended leases are looked for.
+/// How often to check for expired leases.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// A reply that was on its way can overtake the notification. So recent names are dropped again after this time.
+/// Recently cached names are dropped a second time after this delay, because a reply that was in flight can cache them
+/// again after the first notification.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Whether a server that is killed while it drops a name is known to end. On older kernels it may stay until the next one answers, which a
-/// [`Supervisor`](crate::Supervisor) arranges, but no container runtime does.
+/// Whether this kernel lets a killed server exit while it is invalidating a name. On older kernels the process may hang
+/// until its successor answers the pending calls. A [`Supervisor`](crate::Supervisor) starts the successor anyway, but
+/// container runtimes do not.
 pub fn can_die_in_recall() -> bool {
     super::passthrough::is_kernel_at_least([7, 3])
 }
 
 impl Server {
-    /// Leases are no use if the user wants changes to show sooner than a lost recall is noticed.
+    /// Turns on leases for the kernel's caches, unless the user's attribute timeout is shorter than the time that it
+    /// takes to notice a lost recall.
     pub(crate) fn enable_leases(&self) {
         if self.wants_leases && self.timeouts.attributes >= citius_wire::SESSION_TERM {
             self.vfs.enable_leases();
         }
     }
 
-    /// Never returns.
+    /// Invalidates the kernel's caches as leases are recalled or expire. Never returns.
     pub(crate) async fn follow_recalls(self: &Arc<Self>) {
         let (mut names, mut directories) = self.vfs.inherited_leases();
         let mut ticks = tokio::time::interval(EXPIRY_INTERVAL);
@@ -48,9 +51,10 @@ impl Server {
         }
     }
 
-    /// Drops names and their attributes in the background. Those of one directory must be adjacent.
+    /// Drops names and their attributes in the background. The names of each directory must be adjacent.
     pub(crate) fn drop_names(self: &Arc<Self>, names: Vec<LeasedName>) {
-        // Without leases the kernel has only names that expire by themselves, also in a directory whose listing it keeps.
+        // Without leases there is nothing to drop: cached names expire by themselves, even if the kernel keeps the
+        // directory's listing.
         if names.is_empty() || !self.wants_leases {
             return;
         }
@@ -65,15 +69,17 @@ impl Server {
         });
     }
 
-    /// Returns whether the kernel knows the node. A late notification would make it ignore that a read under a lock has
-    /// found the file shorter, and fill the read up with zeros.
+    /// Invalidates the attributes of a node, and returns whether the kernel knows the node. A node that was already
+    /// refreshed is skipped: a late notification would make the kernel ignore that a locked file has shrunk, and pad a
+    /// read with zeros.
     fn recall_attributes(&self, node: NodeId) -> bool {
         let _notifying = self.recalling.lock();
         self.vfs.is_refreshed(node) || self.device.invalidate(node, false)
     }
 
-    /// Only the nodes that the kernel did not know need their attributes dropped again. For any other, that would make
-    /// it ignore a reply that a read is waiting for.
+    /// Expires names now, and recent ones again after `REPEAT_INTERVAL`. The second pass drops attributes only for the
+    /// nodes that were `unknown` to the kernel. For other nodes, it would make the kernel ignore a reply that a read is
+    /// waiting for.
     async fn expire_twice(self: Arc<Self>, mut names: Vec<LeasedName>, unknown: Arc<HashSet<NodeId>>) {
         self.expire_names(names.clone(), None).await;
         names.retain(|name| name.age < REPEAT_INTERVAL);

@@ -1,5 +1,5 @@
-//! The kernel repeats a system call once if a request fails with `ESTALE`, and looks its path up again for that. No
-//! request says that it is such a repetition, so they are recognized by their thread.
+//! Recognizes the kernel's retries. After `ESTALE`, the kernel looks the path up again and repeats the system call
+//! once. Repeated requests are not marked, so they are recognized by their thread id.
 
 use super::messages::{Opcode, Request};
 use crate::tree::{Attempt, NodeId};
@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// A later request of a thread belongs to another system call.
+/// A thread's request counts as a retry only within this time after its `ESTALE`.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Retries {
-    /// By thread.
+    /// The last request of each thread that got `ESTALE`, by thread id.
     refusals: Mutex<HashMap<u32, Refusal>>,
-    /// When this server has taken the mount over. It does not know the refusals before that.
+    /// When this server took over the mount. It does not know which requests got `ESTALE` before then.
     taken_over_at: Option<Instant>,
 }
 
@@ -25,7 +25,7 @@ struct Refusal {
     last_lookup: Lookup,
 }
 
-/// A lookup of a thread after its refusal.
+/// The result of a thread's latest lookup since it got `ESTALE`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lookup {
     NotYet,
@@ -43,8 +43,8 @@ impl Retries {
         self.refusals.lock().insert(thread, Refusal { opcode, node, at: Instant::now(), last_lookup: Lookup::NotYet });
     }
 
-    /// If the kernel has cached a name that is gone, it looks the name up once more. Then it creates the file, or gives
-    /// up.
+    /// Records a lookup during a retry. The retry is over only after two failed lookups, because the kernel looks up a
+    /// cached name that is gone a second time before it creates the file or gives up.
     pub(super) fn note_lookup(&self, request: &Request, found: Option<NodeId>) {
         let mut refusals = self.refusals.lock();
         refusals.retain(|_, refusal| refusal.at.elapsed() < RETRY_TIMEOUT);
@@ -56,12 +56,12 @@ impl Retries {
         }
     }
 
-    /// The call of this thread will not be repeated.
+    /// Records a create, which ends any retry of its thread.
     pub(super) fn note_create(&self, request: &Request) {
         self.refusals.lock().remove(&request.thread);
     }
 
-    /// Whether a repeated call has just looked the node of this request up.
+    /// Whether this request is part of a retry whose lookup has just found the request's node.
     pub(super) fn has_just_found(&self, request: &Request) -> bool {
         let refusals = self.refusals.lock();
         let refusal = refusals.get(&request.thread).filter(|refusal| refusal.at.elapsed() < RETRY_TIMEOUT);

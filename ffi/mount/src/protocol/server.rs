@@ -1,9 +1,11 @@
 //! Serves a mount until it is unmounted, or until it is asked to make way for the next server.
 //!
-//! One thread reads the requests and begins each, so they queue for the locks of the `Vfs` in the kernel's order: a release, for
-//! which no program waits, precedes the calls that follow it. A request that has to wait, or copies much, becomes a task.
+//! One thread reads and starts all requests, so they queue for the locks of the `Vfs` in the kernel's order. That keeps
+//! a release, which no program waits for, ahead of later calls. A request that has to wait, or copies many bytes,
+//! continues as a task.
 //!
-//! A lone lookup, open or read waits on that thread until the next request arrives. That saves waking two others.
+//! If a lookup, open or read is the only request, it waits on the reader thread until the next request arrives. That
+//! saves waking two other threads.
 
 use super::interrupts::OnSignal;
 use super::messages::{Device, Opcode, REQUEST_BYTES_MAX, Request, Timeouts};
@@ -29,24 +31,25 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-/// Longer reads and writes are copied by other threads.
+/// Reads and writes longer than this are normally handed from the thread that reads requests to other threads.
 const INLINE_BYTES_MAX: u32 = 128 << 10;
-/// A mount without a request for this long gives up its thread, and with it its buffer and what the allocator keeps for it.
+/// The reader thread of a mount exits after this long without a request, which frees its buffer and its allocator
+/// cache.
 const THREAD_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
-/// The pause while the process has no thread or memory left for a mount.
+/// The pause before a retry when the process cannot get a thread or memory for a mount.
 const SHORTAGE_INTERVAL: Duration = Duration::from_millis(200);
 const JOIN_REQUEST_INTERVAL: Duration = Duration::from_secs(60);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a server that is to end looks whether it can.
+/// How often a server that is shutting down checks whether it can exit.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The settings of a [`Server`].
 pub struct ServerConfig {
     /// The directory of the namespace that the mount shows.
     pub root: NamespacePath,
-    /// Where a file is when it has been closed.
+    /// The write type, which says where a file's data is when `close` returns.
     pub write_type: WriteType,
-    /// Whether a `cache-through` file with a temporary name is uploaded only by its rename.
+    /// Whether the upload of a `cache-through` file with a temporary name is delayed until the file is renamed.
     pub holds_back_temporary: bool,
     /// Whether new files, mkdirs and deletes are acknowledged from the spool; see [`Config`](crate::Config::writes_back).
     pub writes_back: bool,
@@ -58,7 +61,7 @@ pub struct ServerConfig {
     pub wants_passthrough: bool,
     /// Whether the kernel caches names until their lease is recalled. See [`can_die_in_recall`](crate::can_die_in_recall).
     pub wants_leases: bool,
-    /// Whose rights its programs have.
+    /// How the programs on the mount get their permissions.
     pub callers: Callers,
 }
 
@@ -68,7 +71,7 @@ pub struct Server {
     pub(crate) callers: Callers,
     pub(crate) vfs: Vfs,
     pub(crate) device: Device,
-    /// The same device.
+    /// A second descriptor of /dev/fuse, which is watched for new requests while a call waits on the reader thread.
     requests: Watched,
     /// See [`Session::number`].
     pub(crate) number: Option<String>,
@@ -85,18 +88,20 @@ pub struct Server {
 
 #[derive(Default)]
 struct Calls {
-    /// By their `unique`. The kernel bounds them: each has a thread, or is one of few in the background.
+    /// The running requests, by their `unique` id. The kernel bounds their number: each blocks a thread or is one of a
+    /// few background requests.
     running: HashMap<u64, RunningCall>,
     /// The number of [`OwnWork`]s.
     own_work: usize,
-    /// Further requests are left to the next server.
+    /// Whether all further requests are left to the next server.
     is_closed: bool,
-    /// So are those that nothing waits for, and no further work of its own begins.
+    /// Whether the server is winding down. It starts no `OwnWork`, and accepts only requests that running work may be
+    /// waiting for.
     is_draining: bool,
 }
 
-/// Work that no request has asked for, such as a notification. It may wait for requests, so the server goes on
-/// answering them, and does not end, while this exists.
+/// A guard for work that the server starts itself, such as a notification. Such work may wait for requests, so the
+/// server keeps answering them and does not exit while a guard exists.
 pub(crate) struct OwnWork<'a>(&'a Mutex<Calls>);
 
 impl Drop for OwnWork<'_> {
@@ -108,12 +113,13 @@ impl Drop for OwnWork<'_> {
 struct RunningCall {
     opcode: Opcode,
     signalled: Arc<Notify>,
-    /// Whether it only waits for another owner's lock. The same request may publish a draft at other times.
+    /// Whether the call is currently only waiting for another owner's lock. At other times, the same call may be
+    /// publishing a draft.
     is_waiting: bool,
 }
 
 impl RunningCall {
-    /// Whether the end of this process would leave nothing half done.
+    /// Whether the process can exit during this call without leaving anything half done.
     fn can_be_dropped(&self) -> bool {
         use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus};
         self.is_waiting || matches!(self.opcode, GetAttr | Lookup | OpenDir | Read | ReadDirPlus)
@@ -123,7 +129,8 @@ impl RunningCall {
 impl Calls {
     fn admits(&self, opcode: Opcode) -> bool {
         use Opcode::{Read, Write};
-        // A call that drops the pages of a file waits for their reads and writes.
+        // While draining, admit reads and writes if a running call may drop a file's pages, because that call waits for
+        // them.
         let may_drop_pages =
             || self.running.values().any(|call| !call.is_waiting && !matches!(call.opcode, Read | Write));
         !self.is_closed
@@ -132,8 +139,9 @@ impl Calls {
 }
 
 impl Server {
-    /// Prepares to serve a new mount, or takes one over. The client must serve no other: it holds the mount's locks and leases.
-    /// `drafts_dir` is a folder for the changes of open files, the same for each server of the mount. It is created if it is missing.
+    /// Prepares to serve a new mount, or takes one over. The client must not serve another mount, because it holds the
+    /// mount's locks and leases. `drafts_dir` is a folder for the changes of open files, the same for each server of
+    /// the mount. It is created if it is missing.
     ///
     /// # Errors
     /// If the mount cannot be taken over.
@@ -185,7 +193,7 @@ impl Server {
             nodes.into(),
         )?;
         let (recall_turns, meter) = (Semaphore::new(DIRECTORIES_MAX), TrafficMeter::new(Interface::Fuse, None));
-        // The kernel has one cache for all users.
+        // The kernel has one attribute cache for all users, so turn it off if users have different permissions.
         let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
         let timeouts = Timeouts { names: attribute_timeout, attributes };
         let retries = Retries::new(vfs.is_taken_over());
@@ -212,7 +220,7 @@ impl Server {
             let too_old =
                 |error| io::Error::other(format!("cannot take the mount over, which needs Linux 6.9: {error}"));
             server.device.resend().map_err(too_old)?;
-            // That kernel can also expire names.
+            // A kernel that can resend requests can also expire names, which leases need.
             server.enable_leases();
         }
         Ok(server)
@@ -244,7 +252,7 @@ impl Server {
     /// Has the worker of this host keep files ready for passthrough, also one that starts later. Never returns.
     async fn ask_for_joins(&self) {
         while self.wants_passthrough && super::passthrough::can_pass_through() {
-            // Files can be read without.
+            // Ignore errors, because files can still be read without passthrough.
             drop(self.client.join_local_files().await);
             tokio::time::sleep(JOIN_REQUEST_INTERVAL).await;
         }
@@ -272,16 +280,17 @@ impl Server {
         self.vfs.has_drafts()
     }
 
-    /// Leaves all requests to the next process, from the first moment at which all drafts are saved. Can be cancelled.
+    /// Waits until all drafts are saved, and then leaves all further requests to the next process. Can be cancelled.
     pub async fn retire(&self) {
         self.vfs.end_write_back();
         self.close_when(|| !self.vfs.has_unsaved_drafts()).await;
     }
 
-    /// As [`Server::retire`], for a process that cannot wait. It publishes the drafts that are not saved, so that their writers can go on with the next one.
+    /// As [`Server::retire`], for a process that cannot wait. It publishes the drafts that are not saved, so that their
+    /// writers can continue with the next server.
     ///
     /// # Errors
-    /// If one is lost. Its writer gets `EIO`.
+    /// If a draft is lost. Its writer gets `EIO`.
     pub async fn sync_and_retire(&self) -> io::Result<()> {
         self.calls.lock().is_draining = true;
         self.close_when(|| true).await;
@@ -312,7 +321,7 @@ impl Server {
     async fn read_until_idle(self: &Arc<Self>) -> io::Result<()> {
         self.device.until_ready().await?;
         let (reader, runtime, (end, ended)) = (Arc::clone(self), tokio::runtime::Handle::current(), oneshot::channel());
-        // Many mounts would use up the blocking threads of the runtime.
+        // Use a dedicated thread, because many mounts would exhaust the runtime's pool of blocking threads.
         std::thread::Builder::new().name("citius-fuse".to_owned()).spawn(move || {
             let _entered = runtime.enter();
             drop(end.send(reader.read_requests()));
@@ -320,10 +329,11 @@ impl Server {
         ended.await.map_err(io::Error::other)?
     }
 
-    /// Returns when the mount is idle. Budget: a read for each request, and a poll before each sleep.
+    /// Reads and starts requests until the mount is idle. Budget: a read for each request, and a poll before each
+    /// sleep.
     fn read_requests(self: &Arc<Self>) -> io::Result<()> {
-        // The kernel gives up a page fault of a process that is being killed. The request that it was copying would
-        // fail with EIO, and not go to the next server.
+        // Pre-fault the buffer. If the process were killed during a page fault in it, the request being copied would
+        // fail with EIO instead of going to the next server.
         let mut buffer = memmap2::MmapOptions::new().len(REQUEST_BYTES_MAX).populate().map_anon()?;
         let mut spin = Spin::default();
         loop {
@@ -338,8 +348,8 @@ impl Server {
         }
     }
 
-    /// The kernel resends requests before all others, but in the order of its hash table. A close that overtook a half-done rename would publish
-    /// the file that this has replaced.
+    /// Collects the resent requests and starts them in their original order. The kernel sends them first, but in hash
+    /// table order. If a close overtook a half-done rename, it would publish the file that the rename has replaced.
     fn accept_resent(self: &Arc<Self>, first: Request, buffer: &mut [u8]) -> io::Result<()> {
         let may_precede_more = |request: &Request| {
             request.call().is_resent || matches!(request.opcode, Opcode::Forget | Opcode::BatchForget)
@@ -368,10 +378,11 @@ impl Server {
                     call.signalled.notify_one();
                 }
             }
-            // A lone writer would only wait for another core to wake, and to fetch its bytes.
+            // Run a large write inline if nothing else is running. Handing it off would only add the time to wake
+            // another core and move the bytes there.
             Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, self.is_idle()),
             Opcode::Read if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, false),
-            // Python sends an ioctl for each file that it opens.
+            // Answer at once, because these are frequent: Python sends an ioctl for each file that it opens.
             Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
             _ => self.begin(request, true),
         }
@@ -433,7 +444,7 @@ impl Server {
         self.calls.lock().running.remove(&request.unique);
     }
 
-    /// Runs a part of a call during which it may be left to the next server. If it is, this never returns.
+    /// Runs `wait`, during which the request may be handed over to the next server. In that case, this never returns.
     pub(crate) async fn while_waiting<T>(&self, request: &Request, wait: impl Future<Output = T>) -> T {
         let set_waiting = |is_waiting| {
             let mut calls = self.calls.lock();
@@ -446,7 +457,7 @@ impl Server {
         if set_waiting(false) { core::future::pending().await } else { result }
     }
 
-    /// `None` once requests are left to the next server.
+    /// Starts work that no request has asked for. Returns `None` if the server is shutting down.
     pub(crate) fn begin_own_work(&self) -> Option<OwnWork<'_>> {
         let mut calls = self.calls.lock();
         (!calls.is_closed && !calls.is_draining).then(|| {
@@ -455,7 +466,8 @@ impl Server {
         })
     }
 
-    /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.
+    /// Waits until `can_end` holds and the next server could repeat all running requests, and then stops accepting
+    /// requests.
     pub(crate) async fn close_when(&self, can_end: impl Fn() -> bool) {
         let try_to_close = || {
             let mut calls = self.calls.lock();

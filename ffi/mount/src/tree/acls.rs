@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const NO_ID: u32 = u32::MAX;
-/// A name that this host does not know gets one of these ids, so that getfacl shows its entry and setfacl keeps it.
+/// An ACL user or group that this host does not know gets one of these ids, so that getfacl shows its entry and setfacl
+/// keeps it.
 const UNKNOWN_IDS: core::ops::Range<u32> = 4_200_000_000..4_290_000_000;
 /// The bits of a mode that an ACL has too.
 const RIGHTS: u32 = 0o777;
@@ -59,7 +60,7 @@ impl Vfs {
         };
         let mode = if kind == AclKind::Access { shown.mode & !RIGHTS | new.mode() } else { shown.mode };
         if kind == AclKind::Access && old.is_none() && !new.is_extended() {
-            // `cp -p` sets each mode this way.
+            // An ACL that only expresses a mode becomes a chmod. `cp -p` sets every mode this way.
             drop(guard);
             let chmod = MetadataChange { mode: Some(mode), ..MetadataChange::default() };
             return self.set_metadata(id, None, None, chmod).await.map(drop);
@@ -69,7 +70,8 @@ impl Vfs {
         file.publish().await?;
         let change = match kind {
             AclKind::Access => AclChange { access: replace_by(new), ..AclChange::default() },
-            // A directory without a mode is open to all in the cluster, and must keep the mode that it shows here.
+            // The cluster treats a directory without a mode as open to all, so also store the mode that this mount
+            // shows for it.
             AclKind::Default
                 if self.client().stat(&path).await?.attributes.and_then(|set| set.mode).is_none() && !shown.has_acl =>
             {
@@ -84,7 +86,8 @@ impl Vfs {
         })
     }
 
-    /// The metadata of a new entry, and the attributes that it must be given because the master would choose others.
+    /// Returns the metadata of a new entry, and the attributes to set explicitly because the master's defaults would
+    /// differ.
     pub(super) async fn describe_new(
         &self,
         path: &str,
@@ -115,7 +118,8 @@ impl Vfs {
                     Some(group).filter(|group| !is_inherited && user.is_in(group) && group != user.primary_group());
                 (attributes.owner, attributes.group) = (None, group);
             }
-            // Otherwise it would have those of its directory, where other users may write.
+            // Set owner, group and mode explicitly. Otherwise the entry would inherit them from a directory that other
+            // users may write to.
             None if may_inherit => {
                 (attributes.owner, attributes.group) = (Some(config.users.name(metadata.uid)), Some(group));
                 attributes.mode.get_or_insert(metadata.mode & PERMISSIONS);
@@ -125,8 +129,8 @@ impl Vfs {
         Ok((metadata, attributes))
     }
 
-    /// Whether a path without permissions of its own gets some in a directory that has them. That directory keeps
-    /// the answer for as long as attributes.
+    /// Whether the under-store mount that contains `path` gives permissions to entries that have none of their own. The
+    /// answer is cached in the directory's node for the attribute timeout.
     async fn mount_has_permissions(&self, directory: NodeId, path: &str) -> Result<bool> {
         let known = self.nodes.lock().get(directory)?.mount_has_permissions;
         if let Some((answer, _)) = known.filter(|(_, asked)| self.age(*asked) < self.config.attribute_timeout) {
@@ -140,7 +144,8 @@ impl Vfs {
         self.nodes.lock().update(directory, |node| node.mount_has_permissions = Some((answer, asked))).map(|()| answer)
     }
 
-    /// Those attributes of a file that the caller can give to a copy in `parent`, and the ACL that it needs.
+    /// Returns the attributes of `source` that the caller may set on a copy in `parent`, and the ACL that the copy
+    /// needs.
     pub(super) async fn permissions_of_copy(
         &self,
         source: FileInfo,
@@ -155,8 +160,8 @@ impl Vfs {
         self.keep_givable(&mut attributes).await.map(|()| (attributes, acl))
     }
 
-    /// Rights for a new file that are no wider than those of a node. Unless it surely gets the same group, and the bits
-    /// of that are no mask of an ACL, its group can do only what all others can.
+    /// Returns permissions for a new file that are no wider than those in `metadata`. The group bits are limited to the
+    /// bits for others, unless the new file gets the same group and the old file has no ACL.
     pub(super) async fn rights_like(&self, metadata: Metadata) -> Result<Attributes> {
         let mut rights = metadata.to_attributes(&self.config);
         self.keep_givable(&mut rights).await?;
@@ -176,7 +181,7 @@ impl Vfs {
         Ok(())
     }
 
-    /// An ACL, if it says more than the mode. The caller has locked the path.
+    /// Returns an ACL of a node, or `None` if it adds nothing to the mode. The caller must have locked the path.
     async fn acl(&self, id: NodeId, kind: AclKind) -> Result<Option<Acl>> {
         let record = self.nodes.lock().get(id)?.record.clone();
         let is_new = record.is_private && record.version.is_none();
@@ -194,7 +199,8 @@ impl Vfs {
         })
     }
 
-    /// `None` if the node is no longer at its path.
+    /// Returns the permissions of a node, from the cache if they are recent. `None` if the node is no longer at its
+    /// path.
     async fn permissions(&self, id: NodeId) -> Result<Option<Arc<Permissions>>> {
         let (known, changed_ns) =
             self.nodes.lock().get(id).map(|node| (node.permissions.clone(), node.record.metadata.changed_ns))?;
@@ -206,7 +212,7 @@ impl Vfs {
             Err(error) if error.status() == Status::NotFound => return Ok(None),
             permissions => Arc::new(permissions?),
         };
-        // On other mounts the kernel keeps ACLs, for as long as attributes.
+        // Cache the answer only on a mount that acts for its callers. On other mounts, the kernel caches ACLs itself.
         self.nodes.lock().update(id, |node| {
             if self.config.acts_for_callers && node.record.metadata.changed_ns == changed_ns {
                 node.permissions = Some((Arc::clone(&permissions), self.now()));
@@ -230,7 +236,8 @@ fn id_of(tag: &AclTag, config: &Config) -> u32 {
     }
 }
 
-/// Ids that `old` has keep their names.
+/// Parses an ACL in Linux's xattr format. Ids that occur in the `old` ACL keep their names, even if this host does not
+/// know them.
 fn decode(value: &[u8], old: Option<&Acl>, config: &Config) -> Option<Acl> {
     let with_id = |id| {
         old.into_iter()

@@ -13,9 +13,11 @@ use citius_wire::{SYMLINK_MODE, is_at_or_below};
 use rustix::fs::{FileType, XattrFlags};
 use rustix::io::Errno;
 
-/// Only such names, and ACLs, are kept. The kernel and `ls` ask for others all the time, which costs no request.
+/// Only extended attributes with this prefix, and ACLs, are stored. The frequent queries of the kernel and `ls` for
+/// other names are answered without a request.
 const USER_PREFIX: &str = citius_wire::USER_ATTRIBUTE_PREFIX;
-/// These show and control the cache. They are not listed, so that copies do not take them along.
+/// Extended attributes with this prefix show and control the cache. They are not listed, so that `cp` and similar tools
+/// do not copy them.
 const OWN_PREFIX: &str = "user.citius.";
 const OWNER_READS_AND_WRITES: u32 = 0o600;
 
@@ -51,7 +53,7 @@ impl Vfs {
             self.nodes.lock().child(parent, name).filter(is_read_in_another_version).map(|node| node.record.id);
         if let Some(node) = outdated {
             match self.edit(node).await?.revalidate(Occasion::Stat).await {
-                // Its readers have no right to the new version.
+                // The node's readers may not read the new version, so detach the node from its name.
                 Err(error) if error.errno() == Errno::ACCESS => self.nodes.lock().relocate(node, None),
                 revalidated => revalidated.map(drop)?,
             }
@@ -61,7 +63,7 @@ impl Vfs {
         Ok(info.filter(|_| self.uses_leases()).and_then(leased).unwrap_or(entry))
     }
 
-    /// Counts a lookup of a name, of which the cluster has said `info`.
+    /// Finds or creates the node for a name from the cluster's answer `info`, and counts one lookup.
     pub(super) fn enter(&self, parent: NodeId, name: &str, info: Option<&FileInfo>, asked_at: Stamp) -> Result<Entry> {
         let found = info.map(|info| (info, Metadata::of(info, &self.config)));
         let mut nodes = self.nodes.lock();
@@ -84,12 +86,14 @@ impl Vfs {
         nodes.get(id).map(Node::entry)
     }
 
-    /// The user that an open file acts for. Its descriptors may have passed to any other, and `fstat` names no handle.
+    /// The user whose permissions an open file uses. `fstat` needs this, because its request names no handle and the
+    /// descriptor may have passed to another user.
     pub fn user_of_open(&self, id: NodeId) -> Option<u32> {
         self.nodes.lock().get(id).ok().filter(|node| node.record.handles > 0).map(|node| node.record.file_uid)
     }
 
-    /// The metadata of a node. An open file has those of its own version, which follows the appends of other hosts.
+    /// Returns the metadata of a node. An open file shows the metadata of the version that it reads, which follows
+    /// appends by other hosts.
     pub async fn metadata(&self, id: NodeId, purpose: StatPurpose) -> Result<Entry> {
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
         if self.nodes.lock().get(id)?.is_closing {
@@ -121,7 +125,7 @@ impl Vfs {
             match found.filter(|(metadata, _)| metadata.kind() == kind) {
                 _ if node.changed_at > asked_at && kind != FileType::Directory => {}
                 Some((metadata, info)) => self.observe(node, &info, metadata, asked_at),
-                // The kernel then looks the path up again.
+                // The entry is gone. `ESTALE` makes the kernel look the path up again.
                 None if node.record.handles == 0 => return Err(Errno::STALE.into()),
                 None => {}
             }
@@ -129,8 +133,8 @@ impl Vfs {
         })?
     }
 
-    /// Changes metadata. A new length is published at once if it comes without a handle, and otherwise when `author`
-    /// closes it; see [`Write::author`](super::Write::author).
+    /// Changes metadata. A truncation by path is published at once. A truncation through a handle is published when
+    /// `author` closes the file; see [`Write::author`](super::Write::author).
     pub async fn set_metadata(
         &self,
         id: NodeId,
@@ -148,11 +152,13 @@ impl Vfs {
             change.mode.is_some_and(|mode| !mode & OWNER_READS_AND_WRITES != 0) && file.record()?.is_private;
         let (is_foreign, mut must_publish) = (file.is_of_another_user()?, false);
         if (change.uid.is_some() || change.gid.is_some() || locks_out) && self.restricted_user().await?.is_some() {
-            // `cp -a` and tar give a file the ids that it shows. They may stand for names that this host does not know.
+            // Ignore ids that the file already shows, which `cp -a` and tar set again. They may stand in for names that
+            // this host does not know.
             let shown = file.record()?.metadata;
             (change.uid, change.gid) =
                 (change.uid.filter(|id| *id != shown.uid), change.gid.filter(|id| *id != shown.gid));
-            // Afterwards the master might refuse the publication, and the content would be lost.
+            // Publish before the caller gives up its rights. Afterwards the master might refuse, and the content would
+            // be lost.
             must_publish = change.uid.or(change.gid).is_some() || locks_out && file.record()?.version.is_some();
         }
         let attributes = change.to_attributes(&self.config)?;
@@ -182,7 +188,7 @@ impl Vfs {
         }
         self.nodes.lock().change(id, |node| {
             change.apply(&mut node.record.metadata);
-            // `touch` writes nothing, and its file must exist when it ends.
+            // Setting the time counts as a write, so that the close publishes the file. `touch` relies on this.
             node.authors.extend(change.modified_ns.map(|_| author));
         })?;
         drop(file);
@@ -192,7 +198,8 @@ impl Vfs {
     /// The names of the extended attributes that users have set, and of the ACLs.
     pub async fn extended_names(&self, id: NodeId) -> Result<Vec<String>> {
         let mut names: Vec<_> = match self.extended_attributes(id).await {
-            // `ls -l` asks also for files that its user may not read.
+            // Return an empty list instead of an error, because `ls -l` also asks about files that its user may not
+            // read.
             Err(error) if error.errno() == Errno::ACCESS => Vec::new(),
             all => all?.into_iter().map(|(name, _)| name).collect(),
         };
@@ -208,7 +215,8 @@ impl Vfs {
         Ok(self.client().extended_attributes(&path).await?)
     }
 
-    /// The value of one of them, or of one of the mount's own, which docs/mount.md lists.
+    /// Returns the value of an extended attribute. docs/mount.md lists the special attributes that the mount itself
+    /// provides.
     pub async fn extended_attribute(&self, id: NodeId, name: &str) -> Result<Vec<u8>> {
         if let Some(kind) = AclKind::named(name) {
             return Ok(self.acl_value(id, kind).await?.ok_or(Errno::NODATA)?);
@@ -242,7 +250,8 @@ impl Vfs {
         Ok(number.to_string().into_bytes())
     }
 
-    /// Sets an extended attribute, or removes it if `value` is `None`. A new file is published first.
+    /// Sets an extended attribute, or removes it if `value` is `None`. A file that has never been published is
+    /// published first.
     pub async fn set_extended_attribute(
         &self,
         id: NodeId,
@@ -284,7 +293,8 @@ impl Vfs {
     }
 }
 
-/// The cluster describes a folder's link by its target. Makes it a link again, as a bucket would have it.
+/// For a symbolic link in a mounted folder, the cluster reports the metadata of the target. This returns the metadata
+/// of the link itself, in the form that links in buckets have.
 pub(super) fn without_following(info: FileInfo) -> FileInfo {
     let Some(link) = info.own.link.as_deref().copied() else { return info };
     let Attributes { owner, group, .. } = *info.attributes.clone().unwrap_or_default();

@@ -1,15 +1,15 @@
-//! The changes of this mount that their under-store gets later: all of an `async-through` mount, and the files that a
-//! `cache-through` one holds back under temporary names.
+//! Tracks the changes of this mount that reach the under-store later: every change on an `async-through` mount, and
+//! files with temporary names on a `cache-through` mount.
 
 use super::Vfs;
 use crate::error::{Error, Result};
 use citius_client::{AsyncClient, Status, Uploads, WriteType};
 use citius_wire::{BacklogInfo, is_at_or_below, is_in_staging_directory, is_temporary_path};
 
-/// Covers all that a process may have left in the backlog.
+/// A subtree that contains every change that this process may have left in the backlog.
 #[derive(Clone, Default)]
 pub(super) struct LeftInBacklog {
-    /// Empty for the root.
+    /// The common ancestor of all changed paths. The empty string stands for the root.
     top: Option<String>,
     uploads: Uploads,
 }
@@ -45,7 +45,8 @@ impl Vfs {
         Ok(wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?)
     }
 
-    /// Call this for each path that changes.
+    /// Records a change for the write-back queue and for the final wait for uploads. Call this for each path that
+    /// changes.
     pub(super) fn note_change(&self, path: &str) {
         self.queue().note_name(path);
         if self.is_async() || self.holds_back() && is_temporary_path(path) {
@@ -53,9 +54,9 @@ impl Vfs {
         }
     }
 
-    /// Keeps the promise of `cache-through` for the files that have just left a temporary name.
+    /// Waits for the upload of files that were just renamed from a temporary name, as `cache-through` promises.
     pub(super) async fn upload_renamed(&self, [old, new]: [&str; 2]) -> Result<()> {
-        // Either may be a directory.
+        // The renamed entry may be a file or a directory, so test the path in both forms.
         let is_temporary = |path: &str| is_temporary_path(path) || is_temporary_path(&format!("{path}/"));
         if !self.holds_back() || !is_temporary(old) || Box::pin(self.client().can_hold_back(new)).await? {
             return Ok(());
@@ -65,7 +66,8 @@ impl Vfs {
             _ => Ok(()),
         };
         wait_for_uploads(self.client(), new, Uploads::All, fail_if_refused).await.map_err(|error| {
-            // The kernel would repeat the rename after some errors, and then not find its source.
+            // Always report `UnderStore`. After some other errors the kernel would repeat the rename, and not find its
+            // source.
             let text = format!("it has its new name, but is not in its bucket: {}", error.message());
             Error::from(citius_client::Error::new(Status::UnderStore, text).with_path(new))
         })
@@ -80,8 +82,8 @@ impl Vfs {
     }
 }
 
-/// A file in conflict is in its bucket too, beside the one that another program has written just after it. The master
-/// reports that at each wait until somebody resolves it, so it must fail no call.
+/// Waits for uploads, and only logs a conflict. A conflicting file is safe in its bucket under another name. The master
+/// reports the conflict at every wait until somebody resolves it, so it must not fail calls.
 async fn wait_for_uploads(
     client: &AsyncClient,
     path: &str,

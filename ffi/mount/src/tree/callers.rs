@@ -2,11 +2,11 @@
 //!
 //! Nodes, drafts and the kernel's caches are shared. These rules keep them from showing a user what the master would
 //! not:
-//! - The kernel keeps no attributes and no listings, so it asks for each directory of a path, in the name of the
-//!   caller. A node answers only the users to whom the master has just shown it. Names stay cached: a refused lookup
-//!   would detach them for all users.
-//! - Pages and backing files are reached only by an open, which the master must allow also if another user has the file
-//!   open.
+//! - The kernel caches no attributes or listings, so it asks about each directory of a path on behalf of the caller. A
+//!   node's cached metadata is given only to users whom the master has recently allowed to see it. Names do stay
+//!   cached, because a refused lookup would detach them for all users.
+//! - Cached pages and backing files can be reached only through an open, which the master must allow even if another
+//!   user already has the file open.
 //! - A file that several users have open has a stable id, so that none of them is led to another file at its path.
 //! - A handle acts for the user who has opened it. A draft is published for the user who has made its first change.
 
@@ -25,12 +25,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Root can read the token of the mount, so it has the rights of that. So has everybody on a mount that acts for
-/// nobody.
+/// Root uses the mount's own client, because it could read the mount's token anyway. If the mount does not act for its
+/// callers, all users do so.
 pub(super) const ROOT_UID: u32 = 0;
-/// Users with a client. A further one replaces the one that has been idle for the longest time.
+/// The most users that have a client at once. A further user replaces the one that has been idle longest.
 pub(super) const USERS_MAX: usize = 256;
-/// The caches of each user's client: about 8 MB of names, and mapped blocks.
+/// The cache limits of each user's client. This many names take about 8 MB.
 const CACHED_NAMES_MAX: usize = 16 << 10;
 const MAPPED_BLOCKS_MAX: usize = 64;
 /// How long the role and groups of a user, or a refusal to act for one, are remembered.
@@ -49,15 +49,15 @@ impl Caller {
     }
 }
 
-/// Locked before the nodes.
+/// The clients of the mount's users. Lock this before the table of nodes.
 #[derive(Default)]
 pub(super) struct Callers {
-    /// With the time of the last call. The index is that of the saved copy.
+    /// Each connected user, with the time of their last call. The index is also the user's slot in the saved file.
     connected: Vec<(Arc<Caller>, Instant)>,
     refused: HashMap<u32, Instant>,
 }
 
-/// An answer of the master that has shown a node to a user.
+/// Records that the master has recently allowed a user to see a node's metadata.
 pub(super) struct Viewer {
     uid: u32,
     asked_at: Stamp,
@@ -137,7 +137,8 @@ impl Vfs {
         Ok(new)
     }
 
-    /// The caller as a user of the cluster, unless that is a superuser. A master that knows no users restricts nobody.
+    /// Returns the caller's cluster user, or `None` if no restrictions apply: for a superuser, or if the master does
+    /// not support users.
     pub(super) async fn restricted_user(&self) -> Result<Option<Arc<User>>> {
         let known = self.caller.user.lock().clone().filter(|(_, asked)| self.age(*asked) < ANSWER_AGE_MAX);
         let (user, _) = match known {
@@ -150,8 +151,8 @@ impl Vfs {
         Ok(Some(user).filter(|user| !user.is_superuser()))
     }
 
-    /// The master allows an empty change of attributes to the owner and to those who may write, and names them in its
-    /// audit log.
+    /// Checks that the caller may write a path, by sending an empty change of attributes. The master allows that to the
+    /// owner and to users with write access, and names them in its audit log.
     pub(super) async fn authorize_write(&self, path: &str) -> Result<()> {
         let is_checked = self.config.kernel_checks_modes && !self.config.acts_for_callers;
         if is_checked || self.restricted_user().await?.is_none() {
@@ -163,8 +164,8 @@ impl Vfs {
         }
     }
 
-    /// Waits for the new files of a directory that are being published after their close. Otherwise the question of
-    /// another user would show all users a change of its time that no call explains.
+    /// Waits until the just-closed new files of a directory are published. Otherwise another user's lookup could make
+    /// the directory's time change later, with no call to explain it.
     pub(super) async fn wait_for_closed_files(&self, directory: Option<NodeId>) {
         let Some(directory) = directory.filter(|_| self.config.acts_for_callers) else { return };
         let is_closed = |Node { record, is_closing, .. }: &&Node| {
@@ -176,7 +177,7 @@ impl Vfs {
         }
     }
 
-    /// Takes the metadata that the master has shown to the caller.
+    /// Updates a node with metadata from the master, and records that the caller may see it.
     pub(super) fn observe(&self, node: &mut Node, info: &FileInfo, metadata: Metadata, asked_at: Stamp) {
         let permissions = |metadata: Metadata| (metadata.mode, metadata.uid, metadata.gid, metadata.has_acl);
         let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
@@ -188,7 +189,8 @@ impl Vfs {
         }
     }
 
-    /// Whether that answer still holds. As in the kernel, writing a file does not end the one for its directory.
+    /// Whether the node's cached metadata may still be shown to the caller. As in the kernel, writing a file does not
+    /// invalidate the metadata of its directory.
     pub(super) fn is_viewer(&self, node: &Node) -> bool {
         let is_unchanged = |viewer: &Viewer| match node.record.metadata.kind() {
             FileType::Directory => node.record.metadata.changed_ns == viewer.changed_ns,
@@ -205,12 +207,12 @@ fn is_refusal(error: &citius_client::Error) -> bool {
 }
 
 impl Editor<'_> {
-    /// Whether the file is open, and acts for another user than the caller.
+    /// Whether the file is open with the permissions of a user other than the caller.
     pub(super) fn is_of_another_user(&self) -> Result<bool> {
         Ok(self.open.is_some() && self.record()?.file_uid != self.vfs.caller.uid)
     }
 
-    /// Lets the open file act for the caller, unless it has changes.
+    /// Switches the open file to the caller's permissions, unless it has unpublished changes.
     pub(super) fn adopt(&mut self) -> Result<()> {
         let vfs = self.vfs;
         if let Some(open) = self.open.as_mut().filter(|open| vfs.config.acts_for_callers && !open.is_private()) {
@@ -226,7 +228,7 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Tells the master the permissions of another user's new file, so that it can decide about the caller.
+    /// Tells the master the permissions of another user's new file, so that it can check the caller's access.
     pub(super) async fn announce_permissions(&mut self) -> Result<()> {
         if self.is_of_another_user()?
             && let Some(draft) = self.draft_if_any()
@@ -237,14 +239,15 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Has the master allow an open that a draft would answer by itself, or whose writes another user might publish.
+    /// Asks the master to authorize an open that it would otherwise never check, because a local draft serves the open
+    /// or another user may publish its writes.
     pub(super) async fn authorize(&mut self, flags: OpenFlags) -> Result<()> {
         let (vfs, record, is_foreign) = (self.vfs, self.record()?, self.is_of_another_user()?);
         if !vfs.config.acts_for_callers || record.is_private && record.version.is_none() && !is_foreign {
             return Ok(());
         }
         let Some(path) = vfs.path((self.id, None)) else {
-            // The master knows no permissions of a file without a name.
+            // The node has lost its name, so the master cannot check its permissions. Refuse another user's file here.
             let is_refused = flags.is_retry() && is_foreign && vfs.caller.uid != ROOT_UID;
             return match vfs.last_path(self.id).filter(|_| flags.may_change()) {
                 _ if is_refused => Err(Errno::ACCESS.into()),
@@ -265,8 +268,8 @@ impl Editor<'_> {
         self.adopt()
     }
 
-    /// Lets the caller join another user's open file, if that is still the one at its path. `allowed` is the caller's
-    /// own open of the path, which says nothing about the rights on any other content.
+    /// Lets the caller share another user's open file, if that file is still at its path. `allowed` is the caller's own
+    /// open of the path, which proves access only to the content that is there now.
     async fn share(&mut self, allowed: Option<AsyncFile>) -> Result<()> {
         let vfs = self.vfs;
         let record = self.record()?;
@@ -274,7 +277,7 @@ impl Editor<'_> {
             vfs.nodes.lock().note_missing(self.id);
             return Err(Errno::STALE.into());
         };
-        // Otherwise no handle can be led to another file.
+        // Only an open file with neither a stable id nor a backing file can end up following another file at its path.
         let stands_for_path = record.handles > 0 && record.stable_id.is_none() && record.backing.is_none();
         let standing = if stands_for_path {
             self.identify_for_own_user().await
@@ -291,7 +294,7 @@ impl Editor<'_> {
             }
             Err(error) => return Err(error),
         }
-        // The other user may lose the right to read before the caller does.
+        // Read through the caller's open from now on, because the other user may lose read access first.
         if let Some(open) = &mut *self.open
             && let Some(version) = open.tracked().version()
             && version.is(&allowed).await
@@ -301,14 +304,15 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Ties the open file to the file at its path, if its own user may read that. Even one with the same bytes may be
-    /// another file, and from now on it is followed with the rights of any user.
+    /// Gives the open file the stable id of the file at its path, after checking that its current user may read that
+    /// file. The check is needed even if the bytes are equal, because it may be a different file, and will be followed
+    /// with any user's permissions from now on.
     async fn identify_for_own_user(&mut self) -> Result<Standing> {
         let standing = self.revalidate(Occasion::Open).await?;
         let Some(open) = self.open.as_mut().filter(|_| standing == Standing::Current) else { return Ok(standing) };
         Box::pin(open.tracked_mut().identify()).await?;
         self.update_node();
-        // The path may have got another file in between.
+        // Check again, because another file may have taken the path before the id was assigned.
         self.revalidate(Occasion::Open).await
     }
 }

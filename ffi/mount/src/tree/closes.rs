@@ -1,11 +1,11 @@
-//! When a draft is published: by fsync, by the close of a process that has written to it, by its last writable handle,
-//! and before it gets another name or loses a lock. Shells and child processes close a file in passing, which publishes
-//! nothing. Nor does the close of a duplicate, while its process provably still has the same open file.
+//! Decides when a draft is published: at fsync, when a process that wrote to it closes it, when its last writable
+//! handle is released, and before it is renamed, linked or unlocked. Closes by shells and child processes that did not
+//! write publish nothing. Nor does closing a duplicate, if the process is known to still have the file open.
 //!
 //! No program waits for the release of a handle, so two cases would otherwise reach other hosts too late:
 //! - A file that was only created or emptied is published when its opener closes its last descriptor.
-//! - Pages of a mapping that outlives its descriptor may be the last ones. The mount announces the close before it
-//!   answers their write, and the opens of other hosts wait.
+//! - If a mapping outlives its descriptor, any write of its pages may be the last. So the mount announces the close
+//!   before it answers such a write, which makes the opens of other hosts wait.
 
 use super::editor::Editor;
 use super::logs::Log;
@@ -22,41 +22,45 @@ use core::time::Duration;
 
 const ANNOUNCEMENT_INTERVAL: Duration = CLOSE_NOTICE.checked_div(4).expect("it is not 0");
 
-/// The kind of a close, as far as its [question](Vfs::question_of_close) goes.
+/// The kind of a close. It answers the [question](Vfs::question_of_close) that decides whether the close publishes the
+/// file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Close {
     /// The process that has opened the file has no descriptor of it left.
     Last,
-    /// It has one left, or this is another process.
+    /// The opener still has a descriptor of the file, or another process is closing it.
     InPassing,
     /// The closing process still has a writable descriptor with the inode number of the file, on this mount.
     OfDuplicate,
-    /// That cannot be told. Written bytes are published then, and so is a new file, because that replaces nothing.
+    /// The kind of close could not be determined. Written bytes are then published, and so is a new file, because it
+    /// replaces nothing.
     Unknown,
 }
 
-/// The question about a closing process on which a publication depends.
+/// The fact about a closing process that decides whether the close publishes the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseQuestion {
-    /// This thread has created or emptied the file, and nothing was written since.
+    /// Is this the opener's last descriptor? Asked if the given thread created or emptied the file, and nothing was
+    /// written since.
     IsLastOfOpener(u32),
-    /// It has written to the file.
+    /// Is the process closing a duplicate? Asked if the process has written to the file.
     IsOfDuplicate,
 }
 
 /// The cause of a publication.
 #[derive(Clone, Copy)]
 pub(super) enum Publication {
-    /// A call of a program.
+    /// A program has caused the publication, for example by a close or an fsync.
     Requested,
-    /// The time that a log has waited.
+    /// A timer has expired for a log file that stays open.
     Interim,
-    /// The same, for a standard output that is not appended to.
+    /// Like `Interim`, for a redirected standard output that is written at offsets.
     OfOutput,
 }
 
 impl Vfs {
-    /// `None` if the kind of this close makes no difference.
+    /// Returns what `flush` needs to know about the closing process, or `None` if the kind of close makes no
+    /// difference.
     pub fn question_of_close(&self, id: NodeId, handle: Handle, owner: u64) -> Option<CloseQuestion> {
         let nodes = self.nodes.lock();
         let node = nodes.get(id).ok().filter(|node| handle.can_write() && node.record.stage != Stage::Queued)?;
@@ -66,7 +70,7 @@ impl Vfs {
         (node.has_author(owner) && nodes.has_one_writer(id)).then_some(CloseQuestion::IsOfDuplicate)
     }
 
-    /// A process closes a descriptor: publishes what it has written, and ends its `fcntl` locks.
+    /// Handles the close of a descriptor: publishes the process's writes, and releases its `fcntl` locks.
     pub async fn flush(&self, id: NodeId, handle: Handle, owner: u64, close: Close) -> Result<()> {
         if !handle.can_write() && !self.nodes.lock().get(id)?.record.uses_locks {
             return Ok(());
@@ -83,7 +87,7 @@ impl Vfs {
         result.and(file.unlock_all(|lock| !lock.is_flock && lock.owner == owner).await)
     }
 
-    /// Publishes a file. Fails also for a reader's handle if the last draft was lost.
+    /// Handles `fsync` by publishing the file. If the last draft was lost, this fails even on a read-only handle.
     pub async fn sync(&self, id: NodeId, handle: Handle) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         self.wait_for_queue().await?;
@@ -93,14 +97,15 @@ impl Vfs {
             return Err(Error::lost("an earlier write of this file has failed: write it again"));
         }
         file.publish().await?;
-        // Other hosts can rename it from now on, and it stays open.
+        // Get a stable id, because the file stays open and other hosts can now rename it.
         if let Some(open) = file.open.as_mut().filter(|_| handle.can_write()) {
             open.tracked_mut().identify().await?;
         }
         Ok(())
     }
 
-    /// Ends a handle, after its last descriptor and mapping. `flock_owner` is the owner of its `flock`, if it had one.
+    /// Releases a handle after its last descriptor and mapping are gone. `flock_owner` is the owner of its `flock`, if
+    /// it had one.
     pub async fn release(&self, id: NodeId, handle: Handle, flock_owner: Option<u64>, call: Call) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit_even_if_queued(id).await?;
@@ -109,7 +114,8 @@ impl Vfs {
             return Ok(());
         }
         let writers = before.writers.saturating_sub(handle.can_write().into());
-        // The bytes of another process wait for its own close.
+        // Publish for the last writer, or after a bare truncation. Bytes that another process wrote wait for that
+        // process's close.
         let (must_publish, owners) = self.nodes.lock().update(id, |node| {
             node.is_closing = writers == 0 || handle.has_truncated() && node.authors.is_empty();
             let lockers = node.read_lockers.extract_if(|_, used| *used == handle).map(|(owner, _)| owner);
@@ -163,7 +169,8 @@ impl Vfs {
 impl Nodes {
     /// Returns whether the close of a writable descriptor publishes its file.
     fn note_close(&mut self, id: NodeId, owner: u64, close: Close) -> Result<bool> {
-        // With several handles, the descriptor that was found may be of another open.
+        // Trust `OfDuplicate` only with a single writable handle. Otherwise the remaining descriptor may belong to
+        // another open.
         if close == Close::OfDuplicate && self.has_one_writer(id) {
             return Ok(false);
         }
@@ -173,7 +180,8 @@ impl Nodes {
         })
     }
 
-    /// Whether all writable descriptors with its inode number are duplicates of one.
+    /// Whether exactly one writable handle has this node's inode number, so that all writable descriptors are
+    /// duplicates.
     fn has_one_writer(&self, id: NodeId) -> bool {
         let versions = self.with_number(id.inode_number()).filter_map(|version| self.get(version).ok());
         versions.map(|node| node.record.writers).sum::<u32>() == 1
@@ -196,7 +204,8 @@ impl Node {
 }
 
 impl Editor<'_> {
-    /// Publishes the draft, if there is one. An announced close lasts until that has ended.
+    /// Publishes the draft, if there is one. If its close was announced to other hosts, the announcement is renewed
+    /// until the publication ends.
     pub(super) async fn publish(&mut self) -> Result<()> {
         let is_announced = self.vfs.nodes.lock().update(self.id, |node| node.announced_at.take().is_some())?;
         let Some((client, path)) = self.place_to_announce().filter(|_| is_announced) else {
@@ -213,7 +222,7 @@ impl Editor<'_> {
         published
     }
 
-    /// Has other hosts wait for the changes of the draft, unless they have just been told to.
+    /// Announces the close, so that other hosts' opens wait for the draft. Does nothing if it was announced recently.
     pub(super) async fn announce_close(&mut self) -> Result<()> {
         let vfs = self.vfs;
         let announced_at = vfs.nodes.lock().get(self.id)?.announced_at;
@@ -223,13 +232,14 @@ impl Editor<'_> {
         vfs.nodes.lock().update(self.id, |node| node.announced_at = Some(vfs.now()))
     }
 
-    /// `None` unless the file has something to publish.
+    /// The client and path with which to announce a close, or `None` if the file has nothing to publish.
     fn place_to_announce(&self) -> Option<(AsyncClient, String)> {
         let file = self.open.as_ref().filter(|open| open.is_dirty())?.tracked();
         Some((file.client().clone(), file.path()?.to_owned()))
     }
 
-    /// Another host may take a private file from its path. What is published there instead must be private too.
+    /// Passes the file's permissions to the draft. If another host renames or deletes a private file, the new file that
+    /// the draft publishes at the path must be private too.
     async fn keep_rights(&mut self) -> Result<()> {
         let record = self.record()?;
         if record.version.is_some() && record.metadata.has_permissions {
@@ -245,7 +255,8 @@ impl Editor<'_> {
         let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
         if is_dirty {
             if let Err(error) = vfs.wait_for_queue().await {
-                // Its locks may be given up next, and it must not be published without them.
+                // Fail the draft: the caller may release its locks next, and the draft must not be published without
+                // them.
                 return Err(if let Publication::Requested = publication { self.fail_draft(error) } else { error });
             }
             self.tracked()?.path().into_iter().for_each(|path| vfs.note_change(path));
@@ -260,15 +271,15 @@ impl Editor<'_> {
             Publication::OfOutput => Box::pin(draft.publish_output(note)).await,
         };
         if is_dirty {
-            // The call may go on to give up locks. The next process must not find a failed draft then, and try it
-            // again.
+            // Save the outcome now, before the caller releases any locks. Otherwise the next server could retry a
+            // failed draft without them.
             self.update_node();
         }
         published.map_err(Error::of_draft)
     }
 }
 
-/// A failure costs no content, so it must not fail a write.
+/// Tells the master that a close begins or ends. A failure loses no data, so it is only logged.
 async fn announce(client: &AsyncClient, path: &str, is_closing: bool) {
     if let Err(error) = Box::pin(client.announce_close(path, is_closing)).await {
         tracing::warn!(path, %error, "other hosts do not wait for a file that is being closed");

@@ -1,12 +1,13 @@
 //! Listings. Entries are ordered by a hash of their names, which is also their offset. So a reader neither misses nor repeats an
 //! entry when the directory changes, or when another process takes the mount over.
 //!
-//! That order needs all entries. So a directory of several pages is *split* after the last name of its first page, and
-//! the entries up to that name come first. The name stays as long as the node does. An offset tells whether its reader
-//! has begun before the split, and so which order it needs.
+//! Sorting by hash needs all entries. To answer sooner, a directory of several pages is *split* after the last name of
+//! its first page: the entries up to that name (the *head*) come first. The split name is kept as long as the node
+//! exists. A bit in each offset shows whether the reader started before the split, and so which order it needs.
 //!
-//! A listing under a lease is kept here and by the kernel. Each open checks the lease, so it never gets an outdated listing. The kernel
-//! has one cache for all handles of a directory, so only handles with the same lease may use it at a time.
+//! A listing under a lease is cached both here and in the kernel. Each open checks the lease, so it never gets an
+//! outdated listing. The kernel has one cache for all handles of a directory, so only handles with the same lease may
+//! use that cache at the same time.
 
 use super::metadata::{DIRECTORY_MODE, now_ns};
 use super::nodes::Stamp;
@@ -21,18 +22,19 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// Entries of a directory that can be listed. They take about 1 GB.
+/// The most entries of a directory that a mount lists. That many take about 1 GB.
 const ENTRIES_MAX: usize = 4 << 20;
-/// Entries of all listings that are kept under leases. The kernel may keep more.
+/// The most entries in all listings that the mount caches under leases. The kernel may cache more.
 const KEPT_ENTRIES_MAX: usize = 64 << 10;
-/// A directory is not split within this many entries.
+/// The fewest entries in the head of a split directory.
 const HEAD_ENTRIES_MIN: usize = 500;
-/// Set in the offsets of a split directory, and in those of its entries after the split.
+/// `IN_SPLIT` is set in all offsets of a split directory, and `IN_TAIL` in the offsets of entries after the split name.
 const IN_SPLIT: u64 = 1 << 62;
 const IN_TAIL: u64 = 1 << 61;
 /// The offset of `..`, which precedes all other entries but `.`.
 const PARENT_OFFSET: u64 = 2;
-/// Set in a handle that uses the kernel's cache, so that the next process knows it too.
+/// This bit marks a directory handle that uses the kernel's cache. It is part of the handle so that it survives a
+/// server restart.
 const CACHING_HANDLE: u64 = 1;
 /// How long a listing without a lease also answers lookups of its entries.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
@@ -40,24 +42,24 @@ const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
 /// An entry of a directory.
 #[derive(Debug)]
 pub struct DirEntry {
-    /// Its name.
+    /// The name of the entry.
     pub name: String,
     /// The offset from which the following entries are read.
     pub offset: u64,
-    /// Its node, whose number is its `d_ino`.
+    /// The entry's node, whose inode number is reported as `d_ino`.
     pub node: NodeId,
-    /// Its file type, as in `st_mode`.
+    /// The file type, as in `st_mode`.
     pub mode: u32,
-    /// The result of a lookup, which was counted. `None` if the listing may be outdated.
+    /// The entry's attributes, which count as one lookup. `None` if the listing may be outdated.
     pub found: Option<Entry>,
 }
 
 /// How a new handle uses the kernel's cache of its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListingCache {
-    /// Not at all.
+    /// The handle does not use the cache.
     Bypass,
-    /// It empties the cache, and fills it again.
+    /// The handle empties the cache, and fills it again.
     Refill,
     /// The cache is up to date.
     Keep,
@@ -82,9 +84,9 @@ struct LeasedListing {
     lease: Lease,
     asked_at: Stamp,
     listing: OnceLock<Arc<Listing>>,
-    /// Whether the kernel has dropped the listing of the lease before.
+    /// Whether the kernel's cache has been refilled under this lease, and so holds no older listing.
     is_in_kernel: AtomicBool,
-    /// The lease does not cover these.
+    /// Whether the listing has unpersisted files. Leases do not cover them, so the listing cannot be reused.
     has_unpersisted_files: AtomicBool,
 }
 
@@ -93,7 +95,8 @@ struct Listing {
     asked_at: Stamp,
     received: Instant,
     is_split: bool,
-    /// Set if this is only the head of a split directory. The first reader who gets to its end takes the content.
+    /// The unfinished remainder, if this is only the head of a split directory. The first reader to reach the end of
+    /// the head takes it.
     rest: Option<Mutex<Option<Unfinished>>>,
 }
 
@@ -101,13 +104,13 @@ struct Listing {
 struct Unfinished {
     path: String,
     published: AsyncListing,
-    /// Those so far, the drafts last.
+    /// The entries so far. Drafts come last, so that they override published entries of the same name.
     entries: VecDeque<Listed>,
     asked_at: Stamp,
 }
 
 impl Listing {
-    /// Whether it can tell what follows an offset.
+    /// Whether this listing has the entries that follow `offset`, in the order that the reader needs.
     fn continues(&self, offset: u64) -> bool {
         let has_order = offset <= PARENT_OFFSET || self.is_split == (offset & IN_SPLIT != 0);
         has_order && (self.rest.is_none() || self.by_offset.last_key_value().is_some_and(|(last, _)| offset < *last))
@@ -115,7 +118,7 @@ impl Listing {
 }
 
 impl Listed {
-    /// `split` is the last name of the head.
+    /// The offset of this entry. For a split directory, `split` is the last name of the head.
     fn offset(&self, directory: NodeId, split: Option<&str>) -> u64 {
         let (Self::Local(name, ..) | Self::Published(FileInfo { path: name, .. })) = self;
         match (name.as_str(), split) {
@@ -132,13 +135,13 @@ impl Listed {
 #[derive(Clone)]
 enum Listed {
     Published(FileInfo),
-    /// A draft, or one of the two dots: name, node and mode.
+    /// An entry that only this mount knows: a draft, `.` or `..`. It holds the name, the node and the mode.
     Local(String, NodeId, u32),
 }
 
 impl Listings {
     pub(super) fn new() -> Self {
-        // Above the handles of earlier processes.
+        // Number handles from the current time, so that they do not collide with those of earlier servers.
         Self {
             by_handle: Mutex::default(),
             leased: Mutex::default(),
@@ -149,7 +152,7 @@ impl Listings {
 }
 
 impl Vfs {
-    /// A handle for reading a directory.
+    /// Opens a directory. Returns the handle, and how it uses the kernel's cache.
     pub async fn open_directory(&self, id: NodeId) -> Result<(u64, ListingCache)> {
         let known = self.listings.leased.lock().get(&id).cloned();
         let leased = match known.filter(|known| self.is_listing_current(id, known)) {
@@ -171,7 +174,7 @@ impl Vfs {
         Ok((handle, cache))
     }
 
-    /// Ends such a handle.
+    /// Releases a directory handle.
     pub fn release_directory(&self, handle: u64) {
         self.listings.by_handle.lock().remove(&handle);
     }
@@ -236,7 +239,7 @@ impl Vfs {
                 && open.leased.as_ref().is_none_or(|leased| !self.is_listing_valid(open.node, leased))
         };
         let handles = self.listings.by_handle.lock();
-        // Each holds a connection to the master.
+        // Drop old unfinished listings, because each holds a connection to the master.
         let listings = handles.values().filter_map(|open| open.listing.as_ref());
         for rest in listings.filter(|head| self.age(head.received) >= LISTING_AGE_MAX).flat_map(|head| &head.rest) {
             *rest.lock() = None;
@@ -270,18 +273,18 @@ impl Vfs {
         listing
     }
 
-    /// Whether no change is known.
+    /// Whether the listing is valid as far as this mount knows. A recall may still be on its way.
     fn is_listing_valid(&self, id: NodeId, leased: &LeasedListing) -> bool {
         let is_unchanged = self.nodes.lock().table().peek(id, |node| node.changed_at <= leased.asked_at) == Some(true);
         is_unchanged && self.is_valid(&leased.lease) && !leased.has_unpersisted_files.load(Ordering::Relaxed)
     }
 
-    /// Whether there has been none.
+    /// Whether the listing is certainly up to date: it is valid, and the session of its lease is live.
     fn is_listing_current(&self, id: NodeId, leased: &LeasedListing) -> bool {
         self.client().is_current(&leased.lease) && self.is_listing_valid(id, leased)
     }
 
-    /// Receives a listing that continues an offset. It goes on with an `earlier` head, if that is recent.
+    /// Fetches a listing that has the entries after `offset`. Resumes the `earlier` partial listing if it is recent.
     async fn list(&self, id: NodeId, path: &str, offset: u64, earlier: Option<Arc<Listing>>) -> Result<Listing> {
         let rest = earlier
             .filter(|head| self.age(head.received) < LISTING_AGE_MAX)
@@ -291,7 +294,7 @@ impl Vfs {
             None => self.begin_listing(id, path).await?,
         };
         let asked_at = listing.asked_at;
-        // Of two entries with one name, the later one stays.
+        // If two entries have the same name, the later one wins, so a draft hides the published file.
         let order = |entries: VecDeque<Listed>, split: Option<&str>| -> BTreeMap<_, _> {
             entries.into_iter().map(|listed| (listed.offset(id, split), listed)).collect()
         };
@@ -323,7 +326,7 @@ impl Vfs {
 
     async fn begin_listing(&self, id: NodeId, path: &str) -> Result<Unfinished> {
         self.wait_for_path(path).await?;
-        // Drafts first: one that is published meanwhile would be in neither list.
+        // Collect the drafts before listing. In the other order, a draft published in between would be in neither list.
         let nodes = self.nodes.lock();
         let parent = nodes.get(id)?.record.place.as_ref().map_or(id, |(parent, _)| *parent);
         let dots = [(".", id), ("..", parent)].map(|(name, node)| Listed::Local(name.into(), node, DIRECTORY_MODE));

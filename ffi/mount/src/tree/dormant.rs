@@ -1,6 +1,6 @@
-//! The short form of a node that nobody has used for a while. Most nodes of a large tree are such.
+//! The compact form of a node that has not been used for a while. Most nodes of a large tree are in this form.
 //!
-//! Its archive is mostly zeros, so these are left out:
+//! The serialized node is mostly zero bytes, so the packed form omits them:
 //!
 //! ```text
 //!  | length of the archive, u16 | for each 8 bytes: a bit for each that is not 0, u8 | those bytes | ...
@@ -13,7 +13,7 @@ use citius_wire::FileKey;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::sync::Arc;
 
-/// All of a node but its caches, and the state that only an open file has.
+/// A node without its caches and without the state of an open file.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct Dormant {
     pub(super) record: Record,
@@ -23,7 +23,7 @@ pub(super) struct Dormant {
 }
 
 impl Dormant {
-    /// `None` if the node is in use, or has state that this form lacks.
+    /// Converts a node to its dormant form. Returns `None` if the node is in use, or has state that would be lost.
     pub(super) fn of(node: &Node) -> Option<Self> {
         let record = &node.record;
         let is_in_use = record.handles > 0 || record.backing.is_some() || Arc::strong_count(&node.content) > 1;

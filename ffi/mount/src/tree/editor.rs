@@ -1,4 +1,4 @@
-//! Exclusive access to the open file of a node, and how the node's record follows it.
+//! Exclusive access to the open file of a node. Afterwards, the node's record is updated from the file.
 
 use super::locks::LockState;
 use super::nodes::{Node, Nodes};
@@ -15,7 +15,8 @@ use tokio::sync::{Mutex, OwnedRwLockWriteGuard, RwLock};
 /// The state that the handles of a node share.
 #[derive(Default)]
 pub(super) struct Content {
-    /// There while the node is open, but not before its first use by this process.
+    /// The open file. It is `None` while the node is closed, and after a takeover until this process first uses the
+    /// node.
     pub(super) file: Arc<RwLock<Option<OpenFile>>>,
     pub(super) locks: Mutex<LockState>,
     pub(super) preread: parking_lot::Mutex<Option<Preread>>,
@@ -23,7 +24,7 @@ pub(super) struct Content {
     pub(super) refreshing: Mutex<()>,
 }
 
-/// Dropping it brings the node up to date, also if the call was cancelled.
+/// An exclusive lock on the open file of a node. Dropping it updates the node, even if the call was cancelled.
 pub(super) struct Editor<'a> {
     pub(super) vfs: &'a Vfs,
     pub(super) id: NodeId,
@@ -32,7 +33,8 @@ pub(super) struct Editor<'a> {
 }
 
 impl Vfs {
-    /// The caller has locked the path of the node. A file that is queued is sent first.
+    /// Locks the open file of a node, after sending it if it is in the write-back queue. The caller must have locked
+    /// the node's path.
     pub(super) async fn edit(&self, id: NodeId) -> Result<Editor<'_>> {
         loop {
             let file = self.edit_even_if_queued(id).await?;
@@ -44,7 +46,8 @@ impl Vfs {
         }
     }
 
-    /// The caller must not wait for the queue while the file is in it.
+    /// As `edit`, but leaves a queued file in the queue. The caller must not then wait for the queue, which would
+    /// deadlock.
     pub(super) async fn edit_even_if_queued(&self, id: NodeId) -> Result<Editor<'_>> {
         let content = Arc::clone(&self.nodes.lock().get(id)?.content);
         let mut file = Editor { vfs: self, id, open: Arc::clone(&content.file).write_owned().await, content };
@@ -68,7 +71,7 @@ impl Editor<'_> {
         self.open.as_mut()?.draft_mut()
     }
 
-    /// The draft of the open file. A file that was only read gets one.
+    /// Returns the draft of the open file, and starts one if the file has only been read so far.
     pub(super) fn draft(&mut self) -> Result<&mut Draft> {
         if matches!(*self.open, Some(OpenFile::Reading(_))) {
             let uid = self.record()?.file_uid;
@@ -79,7 +82,7 @@ impl Editor<'_> {
         self.opened()?.draft_mut().ok_or_else(super::passthrough::refusal_of_change)
     }
 
-    /// Goes on as a file that is only read.
+    /// Discards the draft, and keeps the file open for reading.
     pub(super) fn drop_draft(&mut self) {
         *self.open = match self.open.take() {
             Some(OpenFile::Drafting(draft)) => Some(OpenFile::Reading(draft.into_file())),
@@ -92,7 +95,7 @@ impl Editor<'_> {
         self.open.as_ref().is_some_and(|open| open.tracked().version().is_none())
     }
 
-    /// The record of the node, without its places.
+    /// A copy of the node's record, without the names in `place` and `former_place`.
     pub(super) fn record(&self) -> Result<Record> {
         Ok(self.vfs.nodes.lock().get(self.id)?.record.without_places())
     }
@@ -101,13 +104,13 @@ impl Editor<'_> {
         handle.check(self.vfs.nodes.lock().get(self.id)?)
     }
 
-    /// Gives the node its open file, which acts for `user`.
+    /// Sets the node's open file, which uses the permissions of `user`.
     pub(super) fn begin(&mut self, user: &Vfs, open: OpenFile) {
         *self.open = Some(open);
         drop(user.nodes.lock().update(self.id, |node| node.record.file_uid = user.caller.uid));
     }
 
-    /// Tells the node at once if the draft has gone on top of another host's version.
+    /// Updates the node at once if the draft has been rebased onto another host's version.
     pub(super) fn note_rebase(&mut self) -> Result<()> {
         if !self.draft_if_any().is_some_and(Draft::take_rebased) {
             return Ok(());
@@ -154,7 +157,7 @@ impl Drop for Editor<'_> {
     }
 }
 
-/// Takes the name from a node whose file another host has moved or deleted. Returns whether it has.
+/// Detaches a node from its name if another host has moved or deleted its file. Returns whether that was the case.
 pub(super) fn detach_if_moved(file: &mut TrackedFile, nodes: &mut Nodes, id: NodeId) -> bool {
     let is_moved = file.take_moved();
     if is_moved {
@@ -194,7 +197,7 @@ fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool
         node.opener = None;
         node.log.note_clean();
         node.record.written_by = node.written_by;
-        // From its publication on, a file has the time that other hosts see.
+        // Once the file is published, take its times from the cluster again, so that they match what other hosts see.
         node.source_of_times.take_if(|_| node.record.is_private);
     }
     node.record.is_private = open.is_private() && node.record.handles > 0;

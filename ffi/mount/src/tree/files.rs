@@ -13,23 +13,24 @@ use citius_client::{Attributes, Draft, FILE_BYTES_MAX, Status, Time, TrackedFile
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
-/// A shorter file is copied faster through the cache than by its under-store.
+/// The smallest file that the under-store is asked to copy. Shorter files are copied faster through the cache.
 const STORE_COPY_BYTES_MIN: u64 = 1 << 20;
 const WRITE_RIGHTS: u32 = 0o222;
 
-/// A write.
+/// The arguments of a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Write<'a> {
-    /// The bytes.
+    /// The bytes to write.
     pub bytes: &'a [u8],
-    /// `None` appends.
+    /// The offset in the file, or `None` to append.
     pub offset: Option<u64>,
-    /// The process whose close publishes them, as an owner of locks. If it is unknown, any close of a writable handle
-    /// does.
+    /// The lock owner id of the writing process, whose close publishes the bytes. If it is unknown, any close of a
+    /// writable handle publishes them.
     pub author: Option<u64>,
     /// The thread that writes.
     pub thread: u32,
-    /// A file has one such call at a time. `None` for the pages of a mapping, which can be written twice.
+    /// Identifies the write, so that it is applied only once if it is resent. A file has one such call at a time.
+    /// `None` for the pages of a mapping, which can safely be written twice.
     pub call: Option<Call>,
 }
 
@@ -38,14 +39,16 @@ impl Vfs {
     pub async fn open(&self, id: NodeId, flags: OpenFlags, call: Call) -> Result<Opened> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = if flags.may_change() { self.edit(id).await? } else { self.edit_even_if_queued(id).await? };
-        // The kernel refuses such an open too, but only after this one has emptied the file.
+        // Refuse to truncate a running program. The kernel checks this too, but only after this call has emptied the
+        // file.
         if flags.truncates && !flags.can_write && !self.nodes.lock().get(id)?.executions.is_empty() {
             return Err(Errno::TXTBSY.into());
         }
         Box::pin(file.authorize(flags)).await?;
         if let Err(error) = file.prepare_open(flags).await {
             if flags.can_write {
-                // No reader must get it passed through before the retry.
+                // Keep readers from starting passthrough before the kernel retries this open, because that would lock
+                // the writer out.
                 self.nodes.lock().mark_mutable(id);
             }
             return Err(error);
@@ -72,7 +75,7 @@ impl Vfs {
         }
         let (metadata, attributes) = Box::pin(self.describe_new(&path, FileType::RegularFile, &new)).await?;
         let mut draft = self.new_file(&path);
-        // A log stays open for long, and other hosts append too.
+        // Do not use write-back for an appender: a log stays open for long, and other hosts may append to it too.
         let claim = if flags.appends { None } else { self.claim_name(new.parent, &path).await? };
         self.note_change(&path);
         match claim {
@@ -145,8 +148,8 @@ impl Vfs {
         if write.call.is_none() && !expects_close { file.announce_close().await } else { Ok(()) }
     }
 
-    /// Has the under-store copy all of a file into a new, empty one, which that publishes. Returns the length, or fails
-    /// with `EOPNOTSUPP` if the caller should read and write instead.
+    /// Has the under-store copy all of a file into a new, empty file, and publishes the copy. Returns the length, or
+    /// fails with `EOPNOTSUPP` if the caller should read and write instead.
     pub async fn copy(&self, from: NodeId, to: NodeId, handle: Handle, bytes_max: u64) -> Result<u64> {
         let ([_, path], _guard) = self.lock_paths([(from, None), (to, None)], Access::Use).await;
         let source = self.edit_even_if_queued(from).await?.opened()?.published().await?.cloned();
@@ -174,7 +177,8 @@ impl Vfs {
     }
 }
 
-/// A name is also taken if another host is writing it, or has made a directory there since the lookup.
+/// Maps to `EEXIST` the errors which mean that another host is writing the name, or has created a directory there since
+/// the lookup.
 pub(super) fn exists_if_busy(error: citius_client::Error) -> Error {
     match error.status() {
         Status::FileBusy | Status::Conflict | Status::IsADirectory => Errno::EXIST.into(),
@@ -203,7 +207,8 @@ impl Editor<'_> {
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }
 
-    /// Programs expect this error from `open`. The cluster would give it only for the publication.
+    /// Fails with `EROFS` if the file's under-store is read-only. Programs expect that from `open`, but the cluster
+    /// would report it only at publication.
     async fn check_writable(&mut self) -> Result<()> {
         let Some(mount) = self.tracked()?.content().await?.map(|file| file.info().mount) else { return Ok(()) };
         let is_read_only = self.vfs.store_mount(mount).await?.is_some_and(|mount| mount.is_read_only);
@@ -225,15 +230,16 @@ impl Editor<'_> {
         let standing = self.open_newest(flags).await?;
         let length = self.open.as_ref().map(OpenFile::length);
         match (standing, flags.attempt) {
-            // The kernel learns another length by a lookup.
+            // The length has changed. `ESTALE` makes the kernel repeat the lookup, and so learn the new length.
             (Standing::Current, Attempt::First) if length != Some(known.metadata.length) => Err(Errno::STALE.into()),
             (Standing::Current, _) => Ok(()),
             (_, Attempt::First | Attempt::Unknown) => Err(Errno::STALE.into()),
             (Standing::Replaced, Attempt::Last) if !flags.is_appender() => Err(Errno::STALE.into()),
-            // It had the name at the lookup, or it is reached through a descriptor.
+            // Use the version that is already open: it had the name at the lookup, or is being reopened through a
+            // descriptor.
             _ if length.is_some() => Ok(()),
-            // It was renamed twice during this open. The kernel does not pass O_CREAT on, which nearly all appenders
-            // set.
+            // The file was renamed twice during this open, so create a new one. That assumes O_CREAT, which the kernel
+            // does not pass on but nearly all appenders set.
             _ if flags.is_appender()
                 && let Some(path) = vfs.last_path(self.id) =>
             {
@@ -253,7 +259,7 @@ impl Editor<'_> {
             let draft = self.draft()?;
             draft.file_mut().identify().await?;
             if draft.file().stable_id().is_none() && !draft.is_private() {
-                // Another host has just moved it, so the writes would have nowhere to go.
+                // Another host has just moved the file, so the writes would have nowhere to go.
                 return Err(Errno::STALE.into());
             }
         }
@@ -267,7 +273,7 @@ impl Editor<'_> {
             vfs.nodes.lock().change(self.id, |node| node.record.metadata.touch())?;
         }
         let is_dirty = self.opened()?.is_dirty();
-        // Before the new handle counts: it has seen none of the bytes that have moved.
+        // Record any rebase before adding the handle, because the new handle has not seen the appends that moved.
         self.note_rebase()?;
         vfs.nodes.lock().update(self.id, |node| {
             let record = &mut node.record;

@@ -16,12 +16,13 @@ const NUMBER_SHIFT: u32 = 3;
 const NUMBER_MASK: u64 = (1 << 29) - 1;
 const USER_SHIFT: u32 = 32;
 
-/// An open of a file. It has no state of its own, so it is valid in the next process too.
+/// A FUSE file handle. All of its state is encoded in the number, so it stays valid in the next server process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Handle(pub u64);
 
 impl Handle {
-    /// A writer gets the epoch of its node. A reader needs none, and has the id of its call instead.
+    /// Encodes a handle. A writable handle contains the node's epoch, by which it detects a lost draft. A read-only
+    /// handle contains the id of its open call instead.
     pub(super) fn new(uid: u32, flags: OpenFlags, epoch: u16, call: Call) -> Self {
         let number = if flags.can_write { epoch.into() } else { call.id };
         let bits = [(flags.can_write, CAN_WRITE), (flags.truncates, HAS_TRUNCATED), (flags.is_direct, IS_DIRECT)];
@@ -29,7 +30,7 @@ impl Handle {
         Self(u64::from(uid) << USER_SHIFT | (number & NUMBER_MASK) << NUMBER_SHIFT | bits)
     }
 
-    /// Whether it was opened for writing.
+    /// Whether the handle was opened for writing.
     pub fn can_write(self) -> bool {
         self.0 & CAN_WRITE != 0
     }
@@ -39,7 +40,7 @@ impl Handle {
         self.0 & IS_DIRECT != 0
     }
 
-    /// The user who has opened it. Calls with it act for that user, whoever makes them.
+    /// The user who opened the handle. Calls on the handle have that user's permissions, regardless of the caller.
     pub fn uid(self) -> u32 {
         (self.0 >> USER_SHIFT) as u32
     }
@@ -48,7 +49,7 @@ impl Handle {
         self.0 & HAS_TRUNCATED != 0
     }
 
-    /// Fails if bytes that it may have written are lost.
+    /// Fails if the handle is writable and a draft of the node has been lost since it was opened.
     pub(super) fn check(self, node: &Node) -> Result<()> {
         if !self.can_write() || self.0 >> NUMBER_SHIFT & NUMBER_MASK == u64::from(node.record.epoch) {
             return Ok(());
@@ -63,25 +64,26 @@ impl Handle {
 pub struct Opened {
     /// The new handle.
     pub handle: Handle,
-    /// The file that the kernel must pass it through to.
+    /// The backing file, if the kernel must use passthrough for this handle.
     pub backing: Option<BackingId>,
-    /// Whether its closes need [`Vfs::flush`](super::Vfs::flush). If a reader without it takes an `fcntl` lock after
-    /// all, its release ends that.
+    /// Whether closes of this handle need [`Vfs::flush`](super::Vfs::flush). If a handle without flushes takes an
+    /// `fcntl` lock later, the lock ends when the handle is released.
     pub needs_flush: bool,
 }
 
-/// The kernel repeats an open once if it fails with `ESTALE`, and looks its path up again for that.
+/// Which attempt of an open this is. After `ESTALE`, the kernel looks the path up again and repeats the open once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Attempt {
-    /// The node may have been cached for long.
+    /// The first attempt. The kernel may have cached the node long ago.
     #[default]
     First,
-    /// The previous server may have refused it. It is treated as the first, but refused only if it must be.
+    /// The previous server may already have refused this open once. It is treated like a first attempt, but gets
+    /// `ESTALE` only if that is unavoidable.
     Unknown,
-    /// The repeated open, of the node that the lookup has just found.
+    /// The kernel's retry, on the node that its new lookup has just found.
     AfterLookup,
-    /// It probably will not be repeated, but the node may be old: a bind mount or `/proc/PID/fd` leads to it without a
-    /// lookup, or a check of permissions has used up the repetition.
+    /// The open will probably not be repeated, but the node may be outdated. Either a bind mount or `/proc/PID/fd` led
+    /// to it without a lookup, or a permission check has used up the kernel's retry.
     Last,
 }
 
@@ -96,13 +98,13 @@ pub struct OpenFlags {
     pub appends: bool,
     /// `O_EXCL`.
     pub is_exclusive: bool,
-    /// Whether `execve` opens it.
+    /// Whether `execve` opens the file.
     pub executes: bool,
-    /// Whether it bypasses the kernel's page cache.
+    /// Whether the handle bypasses the kernel's page cache.
     pub is_direct: bool,
-    /// Whether `ESTALE` would reach the program.
+    /// Which attempt this is, and so whether the kernel would retry after `ESTALE` or pass it to the program.
     pub attempt: Attempt,
-    /// The thread that opens it.
+    /// The thread that opens the file.
     pub thread: u32,
 }
 

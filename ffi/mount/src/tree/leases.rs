@@ -1,8 +1,10 @@
-//! The names and attributes that the kernel caches for as long as a metadata lease, and must drop when that is recalled.
+//! Tracks the names and attributes that the kernel caches under a metadata lease, and must drop when the lease is
+//! recalled.
 //!
-//! The recall is acknowledged first: the kernel drops a name only under the lock of its directory, which the very call that waits
-//! for the acknowledgement may hold. So `stat` can lag for a moment. Close-to-open does not depend on any of this, because each open of
-//! a file or directory asks the client, and missing names are not cached.
+//! A recall is acknowledged before the kernel's caches are dropped. The other order could deadlock: dropping a name
+//! needs the directory's lock, which the call that waits for the acknowledgement may hold. So `stat` can lag for a
+//! moment. Close-to-open consistency is not affected, because each open asks the client, and missing names are not
+//! cached.
 
 use super::nodes::{Node, Stamp};
 use super::{Entry, NodeId, Vfs};
@@ -17,30 +19,31 @@ use std::time::{Duration, Instant};
 /// A name that the kernel may have cached under a lease, with the attributes of its node.
 #[derive(Clone, Debug)]
 pub struct LeasedName {
-    /// Its directory.
+    /// The directory that contains the name.
     pub parent: NodeId,
     /// The name.
     pub name: String,
-    /// The node that it has led to.
+    /// The node that the name resolved to.
     pub node: NodeId,
-    /// The time since the kernel was last told of it.
+    /// The time since the kernel was last given this name.
     pub age: Duration,
 }
 
 #[derive(Default)]
 pub(super) struct Leases {
     is_enabled: AtomicBool,
-    /// Locked after the nodes.
+    /// The leased entries of each directory. Lock this after the table of nodes.
     by_directory: Mutex<HashMap<NodeId, LeasedDirectory>>,
 }
 
 struct LeasedDirectory {
-    /// The one that ends last.
+    /// The lease on the directory that expires last.
     lease: Lease,
     entries: HashMap<NodeId, Arc<Terms>>,
-    /// Those of the last entry. The entries of a listing share theirs.
+    /// The terms of the latest entry, kept so that all entries of one listing share an allocation.
     last_terms: Arc<Terms>,
-    /// When the kernel was last told of any entry. It stands in for the time of a dormant node.
+    /// When the kernel was last given any entry of the directory. It is used for dormant nodes, which keep no such
+    /// time.
     told_at: Instant,
     prune_at: usize,
 }
@@ -52,7 +55,8 @@ struct Terms {
 }
 
 impl Vfs {
-    /// Sets [`Entry::leased_for`] from now on. The caller must carry out [`Vfs::next_recalled`].
+    /// Sets [`Entry::leased_for`] from now on. The caller must invalidate the names that [`Vfs::next_recalled`]
+    /// returns.
     pub fn enable_leases(&self) {
         self.leases.is_enabled.store(true, Ordering::Relaxed);
     }
@@ -60,7 +64,8 @@ impl Vfs {
     /// Waits for a recall, and returns the names to drop, directory by directory. Can be cancelled.
     pub async fn next_recalled(&self) -> Vec<LeasedName> {
         self.client().next_recall().await;
-        let recalled: Vec<_> = self.leases.by_directory.lock().extract_if(|_, it| it.lease.is_recalled()).collect();
+        let recalled: Vec<_> =
+            self.leases.by_directory.lock().extract_if(|_, directory| directory.lease.is_recalled()).collect();
         let now = self.lease_time();
         let names = |(parent, directory): (NodeId, LeasedDirectory)| {
             let name_of = move |node: &Node| {
@@ -95,13 +100,14 @@ impl Vfs {
         self.nodes.lock().table().peek(id, |node| node.is_refreshed.get()) == Some(true)
     }
 
-    /// The new name of a renamed node, if it must be dropped. It has taken over the lifetime of the old one, but not its lease.
+    /// Returns the new name of a renamed node if the kernel must drop it. The kernel gives the new name the old name's
+    /// cache lifetime, but the old lease does not cover it.
     pub fn moved_lease(&self, parent: NodeId, name: &str) -> Option<LeasedName> {
         self.nodes.lock().child(parent, name).and_then(leased_name)
     }
 
-    /// Forgets the leases that have ended. Returns the open directories whose listings the kernel must drop, or it would go on
-    /// showing them after a `rewinddir`. Call it regularly.
+    /// Forgets the leases that have ended. Returns the open directories whose listings the kernel must drop, or it
+    /// would go on showing them after a `rewinddir`. This must be called regularly.
     pub fn expire_leases(&self) -> Vec<NodeId> {
         let now = self.lease_time();
         let mut nodes = self.nodes.lock();
@@ -118,7 +124,8 @@ impl Vfs {
         self.leases.is_enabled.load(Ordering::Relaxed)
     }
 
-    /// Lets the kernel keep an entry, if that shows what the cluster has said under a lease on its directory.
+    /// Extends an entry's cache lifetime to the end of `lease`, if the entry matches what the cluster reported under
+    /// that lease.
     pub(super) fn with_lease(&self, entry: Entry, info: &FileInfo, lease: &Lease, asked_at: Stamp) -> Entry {
         let (now, mut nodes) = (self.lease_time(), self.nodes.lock());
         let Ok(Node { record, changed_at, .. }) = nodes.get(entry.node) else { return entry };
@@ -161,7 +168,8 @@ impl Vfs {
         Entry { leased_for: lease.until() - now, ..entry }
     }
 
-    /// The entry of a node, if its lease still holds. The kernel asks again after each first read, for the time of access.
+    /// Returns the entry of a node if its lease is still valid. This saves a request when the kernel asks for the
+    /// access time after a first read.
     pub(super) fn leased_entry(&self, node: &Node) -> Option<Entry> {
         let now = self.lease_time();
         let directories = self.leases.by_directory.lock();

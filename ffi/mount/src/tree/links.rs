@@ -1,14 +1,15 @@
 //! Shows a file and the copies that `link` has made of it as one inode, until any of them changes.
 //!
-//! Programs that lock by a link check that both names have one inode number and two links. Others take files with one
-//! number for equal without reading them. So all names get their own numbers back as soon as one is opened for writing,
-//! replaced, deleted or forgotten, and the kernel caches the metadata of none until then.
+//! Programs that use a hard link as a lock check that both names have the same inode number and two links. Other
+//! programs assume that files with the same inode number have the same content. So all names get their own numbers back
+//! as soon as one is opened for writing, replaced, deleted or forgotten. Until then, the kernel may not cache their
+//! metadata.
 
 use citius_wire::FileKey;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The names of one file.
+/// A set of linked names that are shown as one inode.
 struct Group {
     inode_number: u64,
     has_ended: AtomicBool,
@@ -22,12 +23,12 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// The first name of a file.
+    /// Starts a new group, and returns the membership of its first name.
     pub(super) fn new(inode_number: u64, version: FileKey) -> Self {
         Self { group: Arc::new(Group { inode_number, has_ended: false.into() }), version }
     }
 
-    /// A further name.
+    /// Returns a membership in the same group for another name.
     pub(super) fn further(&self, version: FileKey) -> Self {
         Self { group: Arc::clone(&self.group), version }
     }

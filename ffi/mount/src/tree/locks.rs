@@ -1,7 +1,7 @@
 //! Locks of `flock` and `fcntl`. This mount settles conflicts between its processes, and the master those between mounts.
 //!
-//! As in NFS, a lock also orders the content: taking one switches to the newest version, and giving one up publishes the draft.
-//! A draft whose locks were lost is never published.
+//! As in NFS, locks also synchronize the content. Taking a lock switches to the newest version, and releasing a lock
+//! publishes the draft. A draft whose locks were lost is never published.
 //!
 //! Budget: one log entry for each change, and for each locked file every five seconds.
 
@@ -23,14 +23,14 @@ const RENEWAL_INTERVAL: Duration = LOCK_LEASE.checked_div(4).expect("it is not 0
 /// The locks of this mount on one file.
 #[derive(Default)]
 pub(super) struct LockState {
-    /// `None` if only the master knows them, because the previous process has taken them.
+    /// The locks that are held. After a takeover this is `None` until they have been fetched from the master.
     locks: Option<Vec<Lock>>,
-    /// When the last request began that the master has granted.
+    /// When the last lock request that the master granted was sent.
     confirmed: Option<Instant>,
 }
 
 impl Vfs {
-    /// A lock of another owner that keeps `wanted` from being granted. One of another mount has the pid 0.
+    /// A lock of another owner that keeps `wanted` from being granted. A lock held through another mount has the pid 0.
     pub async fn conflicting_lock(&self, id: NodeId, wanted: Lock) -> Result<Option<Lock>> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
@@ -49,7 +49,7 @@ impl Vfs {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         file.announce().await?;
-        // The holder of the lock must be able to publish.
+        // Release the path first, so that the current holder of the lock can publish the file.
         if let Some(draft) = file.draft_if_any() {
             draft.yield_path().await;
         }
@@ -59,7 +59,8 @@ impl Vfs {
         }
         self.nodes.lock().update(id, |node| {
             node.record.uses_locks = true;
-            // Readers of HDF5 take a shared `flock` on files that never change.
+            // A lock suggests that the file will change. A shared `flock` does not, because HDF5 readers take one on
+            // every file.
             if wanted.is_exclusive || !wanted.is_flock {
                 node.record.make_mutable();
             }
@@ -75,7 +76,7 @@ impl Vfs {
         file.has_left().await?;
         file.set_locks(with(&before, wanted)).await?;
         let revalidated = match Box::pin(file.catch_up(&before, wanted)).await {
-            // A lock promises the newest version, which a handle that is passed through cannot switch to.
+            // Fail, because a lock promises the newest version, and a passthrough handle cannot switch to it.
             Ok(Standing::Replaced) => Err(Errno::STALE.into()),
             revalidated => revalidated,
         };
@@ -84,12 +85,13 @@ impl Vfs {
         }
         revalidated?;
         file.note_rebase()?;
-        // A program that takes a lock expects the content to have changed.
+        // Let the handle read appends that have moved, because a program that takes a lock expects the content to have
+        // changed.
         self.nodes.lock().update(id, |node| node.moved_appends.note_open(handle))
     }
 
-    /// Gives up what the owner of `range` has locked in it. Fails, though the lock has ended, if bytes that `handle`
-    /// may have written are lost.
+    /// Releases the owner's locks within `range`. If writes through `handle` may have been lost, the locks are still
+    /// released, but the call fails.
     pub async fn unlock(&self, id: NodeId, handle: Handle, range: Lock) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
@@ -102,7 +104,7 @@ impl Vfs {
         loop {
             let locked: Vec<_> =
                 self.nodes.lock().open().filter(|node| node.record.uses_locks).map(|node| node.record.id).collect();
-            // A failure is met again, and reported, by the next call that relies on these locks.
+            // Ignore failures here. The next call that relies on these locks runs into them and reports them.
             futures::future::join_all(locked.into_iter().map(|id| self.renew(id, Duration::ZERO))).await;
             self.client().config().runtime.sleep(RENEWAL_INTERVAL).await;
         }
@@ -147,7 +149,8 @@ impl Vfs {
         Ok(())
     }
 
-    /// The master keeps the holders of different users apart. So the user of the first lock on a file holds all, until none is left.
+    /// Returns the client that holds a file's locks at the master. The master treats different users as different
+    /// holders, so the user who took the first lock holds all of them until none is left.
     async fn client_of_locks(&self, id: NodeId, is_held: bool) -> core::result::Result<AsyncClient, Error> {
         let choose = |Node { record, .. }: &mut Node| {
             record.locks_uid = if is_held { record.locks_uid } else { self.caller.uid };
@@ -181,7 +184,8 @@ impl Editor<'_> {
         }
     }
 
-    /// Switches to the newest version after a new lock. That was taken by path, so it is taken again if the file had just left.
+    /// Switches to the newest version after taking a lock. Locks are taken by path, so the lock is taken again if the
+    /// file has just been moved.
     async fn catch_up(&mut self, before: &[Lock], wanted: Lock) -> Result<Standing> {
         while self.has_left().await? {
             self.set_locks(before.to_vec()).await?;
@@ -203,7 +207,8 @@ impl Editor<'_> {
             return published;
         }
         let unlocked = self.set_locks(rest.clone()).await;
-        // If the master has not heard of it, it does with the next renewal or at the end of the lease.
+        // Forget the released locks even if the request failed. The master catches up at the next renewal, or when the
+        // lease expires.
         if let Some(locks) = self.content.locks.lock().await.locks.as_mut().filter(|locks| !locks.is_empty()) {
             *locks = rest;
         }
@@ -211,7 +216,7 @@ impl Editor<'_> {
     }
 
     async fn publish_writes(&mut self) -> Result<()> {
-        // An open creates or empties a file without becoming an author.
+        // Checking `authors` is not enough, because an open can create or empty a file without any write.
         let is_dirty = self.open.as_ref().is_some_and(|open| open.is_dirty());
         if is_dirty || !self.vfs.nodes.lock().get(self.id)?.authors.is_empty() {
             self.publish().await?;
@@ -233,7 +238,7 @@ impl Editor<'_> {
 
     async fn lose_locks(&mut self, error: Error) -> Result<()> {
         self.content.locks.lock().await.locks = Some(Vec::new());
-        // A writer fails also if it has not written yet.
+        // If the file is open for writing, fail its draft even if nothing has been written yet.
         let error = match self.record()?.writers {
             0 if self.draft_if_any().is_none() => error,
             _ => self.draft()?.fail(error),
@@ -259,7 +264,7 @@ fn without(locks: &[Lock], range: &Lock) -> Vec<Lock> {
     locks.iter().flat_map(cut).flatten().collect()
 }
 
-/// The locks with a new one, which is joined with its like neighbours.
+/// Returns `locks` plus `new`, which is merged with adjacent locks of the same owner and type.
 fn with(locks: &[Lock], mut new: Lock) -> Vec<Lock> {
     let mut locks = without(locks, &new);
     let wider = Lock { first: new.first.saturating_sub(1), last: new.last.saturating_add(1), ..new };
@@ -276,7 +281,7 @@ fn with(locks: &[Lock], mut new: Lock) -> Vec<Lock> {
 mod tests {
     use super::*;
 
-    /// Every sequence of three changes of four bytes, against a model that has the state of each byte.
+    /// Checks every sequence of three lock changes on four bytes against a model that has the state of each byte.
     #[test]
     fn ranges_are_split_and_joined() {
         let ranges = (0..4).flat_map(|first| (first..4).map(move |last| (first, last)));

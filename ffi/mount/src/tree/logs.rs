@@ -1,8 +1,9 @@
-//! When a log that stays open is published. A log is a file that is only appended to, or that is the standard output or
-//! error of its writer. No other file is published by time: a checkpoint must never be seen in part.
+//! Decides when to publish a log file that stays open. A log is a file that is only appended to, or that is the
+//! standard output or error of its writer. Other files are never published on a timer, because a partial checkpoint
+//! must not become visible.
 //!
-//! A longer log waits longer, because each upload sends the whole file. A file that grows faster than its wait passes
-//! is no log, but a dump or a download, and only its close publishes it.
+//! A longer log is published less often, because each upload sends the whole file. A file that grows so fast that its
+//! wait never ends is probably a dump or a download, and is published only at its close.
 
 use super::closes::Publication;
 use super::nodes::Node;
@@ -12,39 +13,41 @@ use crate::error::Result;
 use core::time::Duration;
 use std::time::Instant;
 
-/// How often [`Vfs::due_logs`] must be called. Two of these and the wait of a short log are less than 30 s.
+/// How often [`Vfs::due_logs`] must be called. Two intervals plus `WAIT_MIN` add up to less than 30 s.
 pub const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WAIT_MIN: Duration = Duration::from_secs(15);
-/// A log waits one second longer for each of these.
+/// The wait before a log is published grows by one second for this many bytes of its length.
 const BYTES_PER_SECOND: u64 = 1 << 20;
-/// A program's writes wait for each publication. One that takes more than this part of the wait is a setback.
+/// A publication blocks the program's writes. It counts as a setback if it takes longer than the log's wait divided by
+/// this number.
 const STALL_DIVISOR: u32 = 5;
-/// Each setback in a row doubles the wait, this often.
+/// Each consecutive slow or failed publication doubles the wait, at most this many times.
 const DOUBLINGS_MAX: u32 = 5;
 
 /// Why a file may be a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogKind {
-    /// It is only appended to.
+    /// The file is only appended to.
     Appended,
-    /// It is one only if it is the standard output or error of one of these threads, which may have ended.
+    /// The file is a log only if it is the standard output or error of one of these threads, which may have ended.
     Output(Vec<u32>),
 }
 
-/// The writes to a file since it was opened for writing. The next process of the mount starts anew.
+/// Tracks how a file has been written since it was opened, to recognize logs. This state is not saved for the next
+/// server.
 #[derive(Default)]
 pub(super) struct Log {
     writes: Writes,
     new_bytes: NewBytes,
     first_writer: Option<u32>,
     last_writer: Option<u32>,
-    /// The last publications by time that have failed or were slow.
+    /// The number of consecutive timed publications that failed or were slow.
     setbacks: u32,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Writes {
-    /// This process has seen none.
+    /// This process has not seen a write yet.
     #[default]
     Unknown,
     OnlyAppends,
@@ -53,11 +56,12 @@ enum Writes {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum NewBytes {
-    /// No check has seen them yet, if there are any. So a write reads no clock.
+    /// The periodic check has not seen any new bytes yet. The check starts the timer, so that writes need not read the
+    /// clock.
     #[default]
     Unnoticed,
     Since(Instant),
-    /// All were published by time.
+    /// A timed publication has covered all bytes so far.
     None,
 }
 
@@ -78,7 +82,7 @@ impl Log {
 }
 
 impl Vfs {
-    /// The files whose new bytes have waited long enough, if they are logs.
+    /// Returns the possible log files whose unpublished bytes have waited long enough.
     pub fn due_logs(&self) -> Vec<(NodeId, LogKind)> {
         let mut nodes = self.nodes.lock();
         let written: Vec<_> = nodes.open().filter(|node| !node.authors.is_empty()).map(|node| node.record.id).collect();
@@ -94,7 +98,7 @@ impl Vfs {
     /// Publishes a log, if it is still due and of this kind.
     pub async fn publish_log(&self, id: NodeId, kind: &LogKind) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        // Its program may have closed it meanwhile.
+        // The program may have closed the log meanwhile.
         let Ok(mut file) = self.edit(id).await else { return Ok(()) };
         let is_output = *kind != LogKind::Appended;
         let is_due = |node: &Node| self.is_due(node) && is_output != node.is_only_appended();
@@ -116,7 +120,8 @@ impl Vfs {
         published
     }
 
-    /// A draft without its copy in the spool would not outlast a failed attempt.
+    /// Whether a log has waited long enough to be published. A draft that is not saved in the spool is never due,
+    /// because a failed attempt would lose it.
     fn is_due(&self, node: &Node) -> bool {
         let wait = node.usual_wait() * (1 << node.log.setbacks.min(DOUBLINGS_MAX));
         let has_waited = matches!(node.log.new_bytes, NewBytes::Since(since) if self.age(since) >= wait);

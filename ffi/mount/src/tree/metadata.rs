@@ -9,7 +9,7 @@ use rustix::fs::FileType;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(super) const PERMISSIONS: u32 = 0o7777;
-/// The modes of entries that have none of their own. They cost the master nothing.
+/// The default modes of files and directories. The master does not have to store them.
 const FILE_MODE: u32 = 0o100_644;
 pub(super) const DIRECTORY_MODE: u32 = 0o040_755;
 /// The longest target of a symbolic link.
@@ -17,7 +17,7 @@ const TARGET_BYTES_MAX: u64 = 4095;
 
 /// The users or the groups of this host. The cluster keeps names, because hosts may number them differently.
 pub trait Accounts: Send + Sync {
-    /// The id that entries have if they have none, or one that this host does not know.
+    /// The id shown for entries that have no owner or group, or one that this host does not know.
     fn default_id(&self) -> u32;
     /// The id of a name.
     fn id(&self, name: &str) -> Option<u32>;
@@ -25,8 +25,8 @@ pub trait Accounts: Send + Sync {
     fn name(&self, id: u32) -> String;
 }
 
-/// The result of `stat`. Times are in nanoseconds since 1970. Those that no user has set are whole milliseconds
-/// in the cluster.
+/// The result of `stat`. Times are in nanoseconds since 1970. The cluster keeps only whole milliseconds, unless a user
+/// has set the time.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// File type and permission bits, as in `st_mode`.
@@ -37,15 +37,16 @@ pub struct Metadata {
     pub gid: u32,
     /// Length in bytes.
     pub length: u64,
-    /// Reads do not change it.
+    /// The access time. Reads do not update it.
     pub accessed_ns: u64,
     /// The last change of the content.
     pub modified_ns: u64,
-    /// The last change of anything that this mount has noticed.
+    /// The `ctime`: when this mount last noticed any change of the entry.
     pub changed_ns: u64,
-    /// Whether it may have an ACL besides its mode.
+    /// Whether the entry may have an ACL besides its mode.
     pub has_acl: bool,
-    /// Whether the cluster may have an owner, a group or a mode for it: its own, or those of its mount.
+    /// Whether the cluster may have an owner, a group or a mode for the entry, set directly or inherited from its
+    /// mount.
     pub has_permissions: bool,
 }
 
@@ -86,7 +87,7 @@ impl Metadata {
         }
     }
 
-    /// Those of a new entry of this directory.
+    /// Returns the metadata for a new entry in this directory.
     pub(super) fn of_child(&self, kind: FileType, new: &super::NewNode<'_>) -> Self {
         let inherited = if kind == FileType::Directory { self.mode & SETGID } else { 0 };
         let (mode, now) = (kind.as_raw_mode() | new.mode & PERMISSIONS | inherited, now_ns());
@@ -143,7 +144,7 @@ impl MetadataChange {
         Ok(attributes)
     }
 
-    /// Applies all but the length.
+    /// Applies every field of the change except the length.
     pub(super) fn apply(&self, to: &mut Metadata) {
         to.mode = self.mode.map_or(to.mode, |mode| to.mode & !PERMISSIONS | mode & PERMISSIONS);
         (to.uid, to.gid) = (self.uid.unwrap_or(to.uid), self.gid.unwrap_or(to.gid));

@@ -3,12 +3,12 @@
 //! | file | contents |
 //! |---|---|
 //! | `nodes`, `table`, `dormant` | the files and directories that the kernel knows; how they are kept; unused ones |
-//! | `saved`, `slots` | their copy for the next process; the room in that file |
+//! | `saved`, `slots` | their copy for the next process; space allocation in that copy |
 //! | `path_locks` | orders renames and deletes with the calls that use their paths |
 //! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
 //! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
-//! | `handle`, `open_file`, `editor` | how a file was opened; what its handles share; exclusive access to that |
-//! | `files`, `closes`, `logs` | opens, creates and writes; when a draft is published; when time does that |
+//! | `handle`, `open_file`, `editor` | how a file was opened; what its handles share; the lock on that state |
+//! | `files`, `closes`, `logs` | opens, creates and writes; when a draft is published; timed publication of logs |
 //! | `write_back`, `queue`, `sending` | the calls that the mount answers by itself; their order; how the cluster gets them |
 //! | `backlog` | the changes that their under-store gets later, and who waits for them |
 //! | `versions` | what an open file does when another host has changed it |
@@ -20,8 +20,8 @@
 //! | `links` | shows linked copies as one inode |
 //! | `locks` | `flock` and `fcntl` |
 //!
-//! A call locks its paths, then an open file, then advisory locks. The table of nodes is never locked while it waits.
-//! The kernel checks permissions before a call, and the master during it.
+//! The lock order is paths, then an open file, then advisory locks. No call waits while it has the table of nodes
+//! locked. The kernel checks permissions before a call, and the master during it.
 
 mod acls;
 mod attributes;
@@ -86,26 +86,26 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// The settings of a [`Vfs`].
 pub struct Config {
-    /// The directory that it shows.
+    /// The directory of the namespace that the mount shows.
     pub root: NamespacePath,
-    /// Where a file is when it has been published.
+    /// The write type, which says where a file's data is once the file is published.
     pub write_type: WriteType,
-    /// Whether a `cache-through` file with a temporary name is uploaded only by its rename.
+    /// Whether the upload of a `cache-through` file with a temporary name is delayed until the file is renamed.
     pub holds_back_temporary: bool,
     /// Whether new files, mkdirs and deletes are acknowledged from the spool, and sent later. It needs `async-through`,
     /// a single user, and a task for [`Vfs::write_back`].
     pub writes_back: bool,
-    /// The room of all drafts. They outlive this process if it [saves them](SpoolSpace::saving_in).
+    /// The spool space for all drafts. Drafts outlive this process if the space [saves them](SpoolSpace::saving_in).
     pub spool: SpoolSpace,
     /// The users of this host.
     pub users: Box<dyn Accounts>,
     /// The groups of this host.
     pub groups: Box<dyn Accounts>,
-    /// The means to pass files through.
+    /// Registers backing files with the kernel for FUSE passthrough.
     pub backing_files: Box<dyn BackingFiles>,
     /// Whether each user has the rights of the cluster's user of that name; see [`Vfs::for_user`]. The kernel must then cache no metadata.
     pub acts_for_callers: bool,
-    /// How long such a mount caches metadata for each user.
+    /// How long a mount with `acts_for_callers` caches metadata for each user.
     pub attribute_timeout: Duration,
     /// Whether the kernel checks modes before a call. Otherwise only the master does.
     pub kernel_checks_modes: bool,
@@ -116,42 +116,42 @@ pub struct Config {
 pub struct Entry {
     /// The node.
     pub node: NodeId,
-    /// Its metadata.
+    /// The metadata of the node.
     pub metadata: Metadata,
-    /// Its `st_ino`.
+    /// The value of `st_ino`.
     pub inode_number: u64,
-    /// Its `st_nlink`; 0 once it is deleted, or replaced by another file.
+    /// The value of `st_nlink`. It is 0 once the file is deleted or replaced.
     pub links: u32,
-    /// Whether its metadata may be cached. It may not while a publication is still to change its time, or while some
-    /// readers must be refused (`moved_appends`), or while it shares its inode number (`links`).
+    /// Whether the kernel may cache the metadata. This is false while the file has unpublished changes, while some
+    /// readers must be refused (see `moved_appends`), and while it shares its inode number (see `links`).
     pub is_cacheable: bool,
-    /// How long its name and metadata may be cached unless they are recalled; zero without a lease.
+    /// How long the name and metadata may be cached unless they are recalled; zero without a lease.
     pub leased_for: Duration,
 }
 
 /// A call that must take effect only once, also if a process dies before it has answered.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
-    /// Its number in the mount, which is not 0.
+    /// The id of the call. It is unique within the mount, and never 0.
     pub id: u64,
-    /// Whether the previous process has got it too.
+    /// Whether the previous server process had already received this call.
     pub is_resent: bool,
 }
 
 /// A file or directory to create.
 #[derive(Clone, Copy, Debug)]
 pub struct NewNode<'a> {
-    /// Its directory.
+    /// The parent directory.
     pub parent: NodeId,
-    /// Its name.
+    /// The name of the new entry.
     pub name: &'a str,
-    /// Its permission bits.
+    /// The requested permission bits.
     pub mode: u32,
-    /// The bits that it does not get, unless its directory has a default ACL.
+    /// The permission bits to clear. They are ignored if the parent has a default ACL.
     pub umask: u32,
-    /// The user who creates it.
+    /// The user who creates the entry.
     pub uid: u32,
-    /// That user's group.
+    /// The group of the creating user.
     pub gid: u32,
 }
 
@@ -188,21 +188,21 @@ pub struct Shared {
     store_mounts: Mutex<HashMap<MountId, StoreMount>>,
 }
 
-/// The settings of the mount of an under-store that never change.
+/// The settings of an under-store mount that never change, and so can be cached.
 #[derive(Clone, Copy)]
 struct StoreMount {
     sync_interval_ms: i64,
     is_read_only: bool,
 }
 
-/// A node, or a name in it.
+/// A node, or the name of an entry in a directory node.
 type Target<'a> = (NodeId, Option<&'a str>);
 
 impl Vfs {
     /// Starts a mount, or takes one over. `saved` is a file in memory that is empty at first, and passed to each process in turn.
     ///
     /// # Errors
-    /// If it cannot be read, or is of a release with another format.
+    /// If `saved` cannot be read, or was written by a release with another format.
     pub fn new(client: AsyncClient, config: Config, saved: File) -> io::Result<Self> {
         let (saved, left) = SavedNodes::open(saved, client.id())?;
         let backed: Vec<_> =
@@ -233,8 +233,8 @@ impl Vfs {
         !self.predecessors.is_empty()
     }
 
-    /// Frees the paths that the previous process was writing, but for those that it has created exclusively, and
-    /// takes its write lease. It must be the first call after a takeover.
+    /// Aborts the writes of the previous process and takes over its write lease. Exclusively created names stay
+    /// reserved. This must be the first call after a takeover.
     pub async fn abort_previous_writers(&self) -> Result<()> {
         let abort = |UserClient { uid, client }| async move {
             let successor = if uid == ROOT_UID { self.root.client.clone() } else { self.connect(uid).await? };
@@ -242,7 +242,7 @@ impl Vfs {
         };
         self.inherit_lease().await;
         let aborted = futures::future::join_all(self.predecessors.iter().copied().map(abort)).await;
-        // A process that dies before this leaves the task to the next one.
+        // Update the header last, so that the next process repeats the aborts if this one dies first.
         self.nodes.lock().saved().save_header(self.holder, self.root.client.id());
         aborted.into_iter().collect()
     }
@@ -252,12 +252,13 @@ impl Vfs {
         self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_private)
     }
 
-    /// The room for its drafts.
+    /// The spool space for the mount's drafts.
     pub(crate) fn spool(&self) -> &SpoolSpace {
         &self.config.spool
     }
 
-    /// Whether the end of this process would lose content, because the spool has no room for it or it is being sent.
+    /// Whether the exit of this process would lose content, because a draft is not saved in the spool or queued changes
+    /// are still being sent.
     pub fn has_unsaved_drafts(&self) -> bool {
         self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_unsaved())
     }
@@ -267,7 +268,7 @@ impl Vfs {
         self.nodes.lock().get(id).map(Node::entry)
     }
 
-    /// Takes back lookups of a node.
+    /// Decreases the lookup count of a node, for FUSE's `FORGET`.
     pub fn forget(&self, node: NodeId, count: u64) {
         self.nodes.lock().forget(node, count);
     }
@@ -289,7 +290,8 @@ impl Vfs {
         draft
     }
 
-    /// `None` if it has been removed. Only the first use of a mount costs a request.
+    /// Returns the cached settings of an under-store mount, and fetches them at first use. `None` if the mount has been
+    /// removed.
     async fn store_mount(&self, mount: MountId) -> Result<Option<StoreMount>> {
         if !self.store_mounts.lock().contains_key(&mount) {
             let mounts = Box::pin(self.client().mounts()).await?.into_iter().map(|info| {
@@ -325,7 +327,8 @@ impl Vfs {
         Some([root, &below, if name.is_some() || is_root { "/" } else { "" }, name.unwrap_or_default()].concat())
     }
 
-    /// The path of a node, the one to which another host has moved it, or the one that it has lost to a newer version.
+    /// The best known path of a node: its current path, the path to which another host moved it, or the path that a
+    /// newer version took from it.
     fn last_path(&self, id: NodeId) -> Option<String> {
         self.path((id, None)).or_else(|| {
             let nodes = self.nodes.lock();
@@ -336,7 +339,7 @@ impl Vfs {
         })
     }
 
-    /// A deleted file gets a path that no other mount can reach.
+    /// As `last_path`, but a deleted file gets a made-up path that no other mount uses.
     fn path_or_placeholder(&self, id: NodeId) -> String {
         self.last_path(id).unwrap_or_else(|| format!("/{}/{}", self.holder, id.0))
     }

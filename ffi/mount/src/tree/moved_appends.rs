@@ -1,12 +1,12 @@
-//! Readers of appends that another host has overtaken.
+//! Protects readers when another host's appends get in front of unpublished appends that they have already read.
 //!
-//! The processes of a mount see its appends before they are published. If another host publishes its own first, these
-//! bytes move behind those. For a reader that has seen them, that is a replacement: going on at its offset would skip
-//! some bytes and repeat others. So its reads from there on get `ESTALE`.
+//! The processes of a mount see its appends before they are published. If another host publishes its appends first, the
+//! local bytes move behind the other host's. A reader that has seen the local bytes would then skip some bytes and
+//! repeat others, so its reads from that offset on get `ESTALE`.
 //!
-//! A read from the page cache needs no request, so later readers bypass that cache meanwhile. Mappings and writers can
-//! still bring the new bytes there. So the kernel may not cache the length either: it then asks for it, with the
-//! handle, before each read that reaches the end of the file.
+//! The mount cannot refuse reads that the page cache serves, so newer readers bypass the cache while stale readers
+//! exist. Mappings and writers can still fill the cache, so the kernel may not cache the file's length either. It then
+//! asks for the length, naming the handle, before each read that reaches the end of the file.
 
 use super::Handle;
 use super::saved::{Record, Usage};
@@ -18,14 +18,15 @@ use std::collections::HashSet;
 pub(super) struct MovedAppends {
     /// The offset of the unpublished appends, if the kernel has any of them.
     shown_from: Option<u64>,
-    /// The lowest offset from which such appends have moved, while a reader of that time is open.
+    /// The lowest offset at which appends have moved. It is kept while any reader from before the move is open.
     moved_from: Option<u64>,
     /// The readers that have opened or locked the file since the last move.
     later_readers: HashSet<Handle>,
 }
 
 impl MovedAppends {
-    /// Assumes the worst of a previous process: it has shown all appends, and all readers are from before a move.
+    /// The state after a takeover. It assumes the worst: the kernel has seen all appends, and all readers predate any
+    /// move.
     pub(super) fn inherited(record: &Record) -> Self {
         Self {
             shown_from: record.version.filter(|_| record.is_private).map(|base| base.length),
@@ -34,7 +35,7 @@ impl MovedAppends {
         }
     }
 
-    /// Notes that the kernel has appended bytes, which lie behind `base_length` and are not published.
+    /// Records that the kernel has seen unpublished appends, which start at `base_length`.
     pub(super) fn note_shown(&mut self, base_length: u64) {
         self.shown_from = Some(base_length);
     }
@@ -43,7 +44,7 @@ impl MovedAppends {
         self.shown_from = None;
     }
 
-    /// Notes that the draft has gone on top of another host's version.
+    /// Records that the draft has been rebased onto another host's version.
     pub(super) fn note_rebase(&mut self, has_readers: bool) {
         if let Some(from) = self.shown_from.take().filter(|_| has_readers) {
             self.moved_from = Some(self.moved_from.map_or(from, |earlier| earlier.min(from)));

@@ -15,9 +15,11 @@ use core::time::Duration;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
-/// An open file of up to this length is always copied before it is deleted. That takes a round trip or two.
+/// An open file of up to this length is always copied into the spool before it is deleted. That takes a round trip or
+/// two.
 const QUICK_COPY_BYTES_MAX: u64 = 16 << 20;
-/// How long a delete waits for the uncached bytes of a longer one. The kernel locks the directory meanwhile.
+/// How long a delete waits to download a longer open file into the spool. It is short because the kernel keeps the
+/// directory locked.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A directory, and a name in it.
@@ -27,7 +29,7 @@ type Name<'a> = (NodeId, &'a str);
 struct MovedFile {
     id: NodeId,
     path: String,
-    /// Whether it has the version that is at its old path.
+    /// Whether the open version is the current version at the old path.
     is_current: bool,
 }
 
@@ -55,7 +57,8 @@ impl Vfs {
         self.finish_new((new.parent, new.name), &path).await
     }
 
-    /// Creates a symbolic link: a file whose content is the target, and whose mode says so. A folder gets a real one.
+    /// Creates a symbolic link: a file whose content is the target, and whose mode says so. In a mounted folder it
+    /// becomes a real symbolic link.
     pub async fn symlink(&self, new: NewNode<'_>, target: &[u8], call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let (_, attributes) =
@@ -90,7 +93,8 @@ impl Vfs {
         let is_real = async || Result::Ok(self.stat_if_there(&path).await?.ok_or(Errno::STALE)?.own.link.is_some());
         if !is_real().await? {
             let target = self.read_link_file(&path).await;
-            // A pending one becomes a real link when it reaches its folder, and an open follows that.
+            // After a failure, check again: a pending link becomes a real link when it is persisted to a folder, and
+            // the open then follows it.
             if target.is_ok() || !is_real().await? {
                 return target;
             }
@@ -108,8 +112,8 @@ impl Vfs {
         Ok(target)
     }
 
-    /// Gives a file a name that is free, atomically across hosts: a hard link in a folder, and otherwise a copy. The
-    /// two show as one inode, until either changes.
+    /// Gives a file a second name, which must be free. This is atomic across hosts. It makes a hard link in a mounted
+    /// folder, and a copy elsewhere. The two show as one inode, until either changes.
     pub async fn link(&self, id: NodeId, (parent, name): Name<'_>, call: Call) -> Result<Entry> {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
         self.begin_change(&[&to]).await?;
@@ -123,15 +127,15 @@ impl Vfs {
             self.write_link(&to, target.as_bytes(), attributes, &change).await?;
             return self.finish_new((parent, name), &to).await;
         }
-        // Each change of its names gives a file of a folder a new version, which its readers survive only while the
-        // leading master remembers that.
+        // Copy an open file instead of linking it. In a folder, each new or removed link changes the file's version,
+        // and readers can follow that only while the leading master remembers the change.
         let may_link = found.own.mode.is_some() && file.record()?.handles == 0;
         let version = if may_link && self.link_in_folder([&from, &to], &change).await? {
             self.client().stat(&from).await?.version
         } else {
             let source = self.client().open(&from).await?;
             Box::pin(self.copy_as_link((id, &source), (parent, &to), &change)).await?;
-            // The name is taken by now, and programs that use it as a lock must learn that.
+            // Only warn on failure: the link exists by now, and a program that uses it as a lock must see success.
             if let Err(error) = Box::pin(self.client().copy_extended_attributes(&from, &to)).await {
                 tracing::warn!(%error, "a link lacks extended attributes of its file");
             }
@@ -147,7 +151,7 @@ impl Vfs {
         }
     }
 
-    /// Returns false if the file must be copied instead.
+    /// Tries to make a real hard link. Returns false if the file must be copied instead.
     async fn link_in_folder(&self, [from, to]: [&str; 2], change: &NameChange<'_>) -> Result<bool> {
         if change.is_written().await? {
             return Ok(false);
@@ -173,7 +177,8 @@ impl Vfs {
         let mut target = CopyTarget::new(to, self.create_options(), &terms);
         target.acl = acl.as_ref();
         target.on_create = &note;
-        // Only the under-store can give a copy the encryption key of another program's object.
+        // Copy from the cache only if this mount wrote the file. Another program's object may have an encryption key,
+        // which only a server-side copy keeps.
         let is_written_here = self.nodes.lock().get(id)?.written_by != 0;
         let copied = if is_written_here && source.is_in_bucket() && source.len() <= QUICK_COPY_BYTES_MAX {
             Box::pin(self.client().copy_from_cache(source, target)).await
@@ -183,7 +188,7 @@ impl Vfs {
         copied.map(drop).map_err(exists_if_busy)
     }
 
-    /// Deletes a file or an empty directory. An open file goes on in the spool, and with the bytes that are cached.
+    /// Deletes a file or an empty directory. An open file stays usable from the spool and from cached bytes.
     pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
         let change = self.name_change(parent, call);
@@ -301,7 +306,8 @@ impl Vfs {
 
     async fn follow_move(&self, moved: Vec<MovedFile>) {
         for MovedFile { id, path, is_current } in moved {
-            // The path of an older version is not locked, so it may have been closed.
+            // Skip files that were closed meanwhile, which can happen because the paths of older versions are not
+            // locked.
             if let Ok(mut file) = self.edit(id).await
                 && let Ok(tracked) = file.tracked()
             {
@@ -336,7 +342,8 @@ impl Vfs {
         Ok(rename(2, false).await?)
     }
 
-    /// Prepares a change that is not queued, and that may put anything at these paths.
+    /// Prepares for a change that bypasses the write-back queue: forgets the known names below `paths`, and waits until
+    /// the queue is sent.
     async fn begin_change(&self, paths: &[&str]) -> Result<()> {
         for path in paths {
             self.note_change(path);
@@ -350,7 +357,7 @@ impl Vfs {
         Box::pin(self.look_up_locked(parent, name, path)).await
     }
 
-    /// Includes those that keep an older version.
+    /// Returns the open files at or below a path, including nodes that still read an older version.
     fn open_at_or_below(&self, top: &str) -> Vec<(NodeId, String)> {
         let open: Vec<_> = self.nodes.lock().open().map(|node| node.record.id).collect();
         let named = open.into_iter().filter_map(|id| Some((id, self.last_path(id)?)));
@@ -370,16 +377,18 @@ impl Vfs {
         }
         let mut file = self.edit(entry.node).await?;
         if file.has_left().await? {
-            // The previous process may have deleted it for this call.
+            // The file has left its path. Return it only if the previous process deleted it as part of this same call.
             let is_gone = file.tracked()?.path().is_none();
             return Ok(Some(file).filter(|_| change.has_reached(0) && is_gone));
         }
         file.announce_permissions().await?;
         if file.record()?.backing.is_none() && file.open.is_some() {
-            // A full spool must not keep users from deleting. Reads report what is missing.
+            // Ignore a failed copy, because a full spool must not prevent deletes. Later reads report the missing
+            // bytes.
             let record = file.record()?;
             if Box::pin(file.keep_content(path)).await.is_err() && record.writers == 0 && !record.is_private {
-                // A part of a file cannot be saved for the next server, so an upgrade would wait for its close.
+                // Drop the partial copy. It cannot be saved for the next server, so an upgrade would have to wait for
+                // the file's close.
                 file.drop_draft();
             }
             file.update_node();
@@ -391,7 +400,8 @@ impl Vfs {
         if let Some(mut file) = victim {
             if let Some(open) = &mut *file.open {
                 open.unlink().await;
-                // For the next process, a draft that has only lost its name is one that another host has deleted.
+                // Save the draft as unlinked before removing its name. Otherwise the next process would think that
+                // another host deleted it.
                 if open.draft().is_none_or(|draft| draft.check().is_ok()) {
                     file.update_node();
                 }
@@ -400,7 +410,8 @@ impl Vfs {
         }
         let older = self.nodes.lock().older_versions((parent, name));
         for id in older {
-            // One with a stable id asks the master, because another host may have moved it away in time.
+            // Skip versions with a stable id. Another host may have renamed them before this delete, so they ask the
+            // master.
             if let Ok(mut file) = self.edit(id).await
                 && let Some(open) = file.open.as_mut().filter(|open| open.tracked().stable_id().is_none())
             {
@@ -412,7 +423,7 @@ impl Vfs {
     }
 }
 
-/// Records the move of a node and of its older versions, except for its new place.
+/// Updates the times and the older versions of a renamed node. The caller then gives the node its new name.
 fn note_move(
     nodes: &mut Nodes,
     (id, older): (NodeId, Vec<NodeId>),
@@ -443,8 +454,9 @@ impl Editor<'_> {
         Ok(Deadline::on(client.config().runtime, DOWNLOAD_TIMEOUT).timeout(copy).await.ok_or(Errno::TIMEDOUT)??)
     }
 
-    /// Many programs ignore the result of `close`, and then commit the file by a rename or link. So that fails if the draft was
-    /// lost: while the file is open for writing, and once afterwards. So does one rename of a directory above it.
+    /// Publishes a file before a rename or link, and fails if its draft was lost, because many programs ignore the
+    /// result of `close`. The call fails for as long as the file is open for writing, and once afterwards. The first
+    /// rename of a directory above the file fails too.
     async fn publish_for_new_name(&mut self) -> Result<()> {
         let has_failed = self.vfs.nodes.lock().update(self.id, |node| {
             let has_failed = node.record.has_failed;

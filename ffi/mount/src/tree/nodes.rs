@@ -1,8 +1,8 @@
 //! The table of the files and directories that the kernel knows.
 //!
 //! Invariants:
-//! - A node stays while the kernel counts a lookup of it, while it is open or its draft is saved, while it has a child,
-//!   and while it has the name of an older version that stays.
+//! - A node is kept while it has a lookup count, is open, has a saved draft or has a child. It is also kept while it
+//!   holds the name of an older version whose node still exists.
 //! - A node is a child of the directory in its `place`, and of no other.
 //! - Nodes share an inode number only if they are versions of one file.
 
@@ -27,13 +27,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Nodes that may become dormant with each update, and with each [`Nodes::sweep`].
+/// The most nodes that one update makes dormant. `SWEEP_STEPS_MAX` is the limit for one [`Nodes::sweep`].
 const SWEEP_STEPS_PER_UPDATE: usize = 4;
 const SWEEP_STEPS_MAX: usize = 4096;
-/// Lost drafts that are remembered.
+/// The most lost drafts whose names are remembered.
 const LOST_MAX: usize = 4096;
 
-/// The bits of an id that are the inode number. The others tell the versions of a file apart that are open at once.
+/// The low bits of a node id are its inode number. The high bits distinguish versions of a file that are open at the
+/// same time.
 const INODE_BITS: u32 = 56;
 const INODE_MASK: u64 = (1 << INODE_BITS) - 1;
 
@@ -45,49 +46,53 @@ impl NodeId {
     /// The mounted directory.
     pub const ROOT: Self = Self(1);
 
-    /// Its `st_ino`.
+    /// The `st_ino` of the node.
     pub fn inode_number(self) -> u64 {
         self.0 & INODE_MASK
     }
 
-    /// The id that a child gets unless it is taken: a hash, so it is the same after the kernel has forgotten the child.
+    /// The preferred id of a child. It is a hash of the name, so the child gets the same id again after the kernel has
+    /// forgotten it.
     pub(super) fn of_child(self, name: &str) -> Self {
         Self((self.offset_of_child(name) & INODE_MASK).max(3))
     }
 
-    /// The offset of a child in a listing, after those of the two dots.
+    /// The offset of a child in a listing, which is above the offsets of `.` and `..`.
     pub(super) fn offset_of_child(self, name: &str) -> u64 {
         (stable_hash(name, &self.0.to_le_bytes()) >> 2).max(3)
     }
 
-    /// All ids with its inode number.
+    /// All possible ids that share this id's inode number.
     fn versions(self) -> impl Iterator<Item = Self> {
         (0..=u64::from(u8::MAX)).map(move |version| Self(version << INODE_BITS | self.inode_number()))
     }
 
-    /// Its entry in [`Nodes::later_versions`], if it has one.
+    /// The entry for this id in [`Nodes::later_versions`], or `None` if the id equals its inode number.
     fn as_later_version(self) -> Option<(u64, Self)> {
         (self.0 > INODE_MASK).then_some((self.inode_number(), self))
     }
 }
 
-/// Counts the changes through this mount. An answer of the cluster is outdated for a node that has changed since the question.
+/// A counter of the changes made through this mount. A reply from the cluster is outdated if its node has changed since
+/// the stamp of the request.
 pub(super) type Stamp = u64;
 
 #[derive(Default)]
 pub(super) struct Node {
     pub(super) record: Record,
-    /// The place that it has had before this one. The kernel may still have that name under a lease.
+    /// The node's previous parent and name. The kernel may still cache that name under a lease.
     pub(super) last_place: Option<(NodeId, String)>,
-    /// When the kernel was last told of it under a lease.
+    /// When the kernel was last given this node under a lease.
     pub(super) told_at: Cell<Option<Instant>>,
-    /// Whether the kernel has dropped its attributes since then, with the pages of an older version.
+    /// Whether the kernel has dropped the node's attributes since `told_at`, together with the pages of an older
+    /// version.
     pub(super) is_refreshed: Cell<bool>,
-    /// Its last change, or that of an entry of it.
+    /// The stamp of the last local change to the node or, for a directory, to one of its entries.
     pub(super) changed_at: Stamp,
-    /// The version and the set time that its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
+    /// The version, and any explicitly set time, from which the node's times were taken. The times are kept until this
+    /// changes, because a listing and a stat can report different times for the same object.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
-    /// The handles through which it runs as a program.
+    /// The handles through which the file is being executed.
     pub(super) executions: Vec<Handle>,
     /// For a directory: whether the mount of its under-store has permissions, and when that was asked.
     pub(super) mount_has_permissions: Option<(bool, Instant)>,
@@ -95,33 +100,35 @@ pub(super) struct Node {
     pub(super) kernel_pages: KernelPages,
     pub(super) moved_appends: MovedAppends,
     pub(super) link: Option<Link>,
-    /// The draft of the previous process, until its first use.
+    /// The draft that the previous process saved, until this process resumes it.
     pub(super) inherited: Option<Box<SavedDraft>>,
-    /// The id of its last [write](super::Write::call).
+    /// The id of the file's last [write](super::Write::call).
     pub(super) written_by: u64,
-    /// Whether its last writer is being released. The program thinks that this is over.
+    /// Whether the last writable handle is being released. The program's `close` has already returned.
     pub(super) is_closing: bool,
     /// Whether a writable descriptor is known to be open, so that a close will follow its writes.
     pub(super) expects_close: bool,
-    /// When other hosts were last told to wait for its close.
+    /// When other hosts were last told to wait for the file's close.
     pub(super) announced_at: Option<Instant>,
     pub(super) opened_at: Option<Instant>,
-    /// When its open file was last compared with the newest version.
+    /// When the open file was last compared with the newest version.
     pub(super) compared_at: Option<Instant>,
-    /// The path to which another host has moved its open file.
+    /// The path to which another host has moved the open file.
     pub(super) moved_to: Option<String>,
-    /// The last thread that has opened it for writing while it had something to publish.
+    /// The last thread that opened the file for writing while it had unpublished changes.
     pub(super) opener: Option<u32>,
     pub(super) log: Log,
-    /// Why its last draft was lost.
+    /// Why the node's last draft was lost.
     pub(super) failure: Option<Error>,
-    /// The processes whose close publishes it, as owners of locks; `None` stands for all.
+    /// The lock owner ids of the processes that have written, and whose close publishes the file. `None` stands for any
+    /// process.
     pub(super) authors: HashSet<Option<u64>>,
-    /// The owners whose last `fcntl` lock came through a read-only handle, with that handle. Its release ends their locks.
+    /// The owners whose last `fcntl` lock came through a read-only handle, with that handle. Releasing the handle ends
+    /// their locks.
     pub(super) read_lockers: HashMap<u64, Handle>,
-    /// The users to whom the master has shown it within the attribute timeout, if the mount acts for its callers.
+    /// The users to whom the master has shown the node within the attribute timeout, if the mount acts for its callers.
     pub(super) viewers: Vec<Viewer>,
-    /// Its ACLs on such a mount, with the time of the answer.
+    /// The cached ACLs and when they were fetched. Used only if the mount acts for its callers.
     pub(super) permissions: Option<(Arc<Permissions>, Instant)>,
 }
 
@@ -150,14 +157,14 @@ impl Node {
         }
     }
 
-    /// Notes that its draft has gone on top of another host's version.
+    /// Records that the node's draft has been rebased onto another host's version.
     pub(super) fn note_rebase(&mut self) {
         self.record.has_stale_pages = true;
         self.moved_appends.note_rebase(self.record.handles > self.record.writers);
         self.record_stale_readers();
     }
 
-    /// Lets the next server know whether readers have been overtaken.
+    /// Records for the next server whether any open reader has seen appends that have since moved.
     pub(super) fn record_stale_readers(&mut self) {
         self.record.usage = match self.moved_appends.has_stale_readers() {
             true => Usage::Overtaken,
@@ -165,7 +172,7 @@ impl Node {
         };
     }
 
-    /// Takes the cluster's metadata. An open file keeps the length of its own version.
+    /// Updates the node with the cluster's metadata. An open file keeps the length of its own version.
     pub(super) fn observe(&mut self, info: &FileInfo, mut new: Metadata) {
         let (old, set) = (self.record.metadata, info.attributes.as_deref());
         self.link.take_if(|link| link.version != info.version);
@@ -191,7 +198,7 @@ impl Node {
         };
     }
 
-    /// Records that its draft is lost.
+    /// Records that the node's draft is lost.
     pub(super) fn fail(&mut self, error: Error) {
         let record = &mut self.record;
         self.failure = Some(error);
@@ -202,7 +209,8 @@ impl Node {
         record.is_private = false;
         record.saved_as = None;
         record.unanswered = None;
-        // A file without a name has nothing to go back to. Its readers must get an error, and not an early end.
+        // A deleted file has no published version to revert to. Its readers must get an error instead of an early end
+        // of file.
         record.version.take_if(|_| record.place.is_none());
         record.metadata.length = record.version.map_or(record.metadata.length, |version| version.length);
     }
@@ -212,26 +220,27 @@ impl Node {
 #[derive(Default)]
 struct Children {
     count: usize,
-    /// Only those whose id does not follow from their name: see [`NodeId::of_child`].
+    /// The children whose id cannot be computed from their name with [`NodeId::of_child`].
     irregular: BTreeMap<String, NodeId>,
 }
 
 pub(super) struct Nodes {
     table: Table,
-    /// By directory, if it has any.
+    /// The children of each directory. Directories without children have no entry.
     children: BTreeMap<NodeId, Children>,
     open: BTreeSet<NodeId>,
     /// The nodes whose id is not their inode number, by that number.
     later_versions: BTreeSet<(u64, NodeId)>,
-    /// The places of the last drafts that were lost, until they are written again.
+    /// The parents and names of recently lost drafts. An entry is removed when its file is opened for writing again.
     lost: VecDeque<(NodeId, String)>,
     pub(super) stamp: Stamp,
-    /// Counts the changes of places. While it stays, all paths do.
+    /// Incremented whenever a node's parent or name changes. While it is unchanged, all paths are unchanged.
     pub(super) moves: u64,
 }
 
 impl Nodes {
-    /// The nodes of an earlier process, with the drafts that it has saved in `spool`; or only the root.
+    /// Restores the nodes of an earlier process and the drafts that it saved in `spool`. A new mount starts with only
+    /// the root.
     pub(super) fn new(mut saved: SavedNodes, inherited: InheritedNodes, spool: &SpoolSpace) -> Self {
         let InheritedNodes { mut records, dormant } = inherited;
         if records.is_empty() {
@@ -281,7 +290,8 @@ impl Nodes {
         nodes
     }
 
-    /// The previous process may have ended while a node had two slots, or while two nodes had one name.
+    /// Adds a saved node and resolves duplicates. The previous process may have died while a node had two slots, or two
+    /// nodes had one name.
     fn inherit(&mut self, slot: usize, record: &Record, node: Option<Node>) {
         if self.table.contains(record.id) {
             return self.saved().free(slot);
@@ -292,7 +302,7 @@ impl Nodes {
         self.enter_child(record.id, record.place.as_ref());
     }
 
-    /// Makes up for the calls that wake nodes without updating any.
+    /// Makes old nodes dormant. Updates do that too, but some calls wake nodes without updating any.
     pub(super) fn sweep(&mut self) {
         self.table.sweep(SWEEP_STEPS_MAX);
     }
@@ -305,12 +315,13 @@ impl Nodes {
         self.table.get(id).ok_or(Errno::STALE.into())
     }
 
-    /// Unlike [`Nodes::update`], this copies and compares no record, so every read can afford it.
+    /// Returns a node's page cache statistics. Unlike [`Nodes::update`], it does not copy the record, so it is cheap
+    /// enough for every read.
     pub(super) fn kernel_pages(&mut self, id: NodeId) -> Option<&mut KernelPages> {
         self.table.get_mut(id).map(|node| &mut node.kernel_pages)
     }
 
-    /// As cheap as [`Nodes::kernel_pages`].
+    /// Returns a node's state of moved appends. Like [`Nodes::kernel_pages`], it is cheap enough for every read.
     pub(super) fn moved_appends(&mut self, id: NodeId) -> Option<&mut MovedAppends> {
         self.table.get_mut(id).map(|node| &mut node.moved_appends)
     }
@@ -329,7 +340,7 @@ impl Nodes {
         })
     }
 
-    /// For looking at many nodes without waking them.
+    /// The underlying table, through which dormant nodes can be inspected without waking them.
     pub(super) fn table(&self) -> &Table {
         &self.table
     }
@@ -338,7 +349,7 @@ impl Nodes {
         self.open.iter().filter_map(|id| self.table.get(*id))
     }
 
-    /// The path below the root, which has the empty one. `None` if it has no name.
+    /// The path of a node relative to the mount's root, whose own path is empty. `None` if the node has no name.
     pub(super) fn path(&self, mut id: NodeId) -> Option<String> {
         let mut parts = Vec::new();
         while id != NodeId::ROOT {
@@ -349,13 +360,13 @@ impl Nodes {
         Some(parts.into_iter().rev().collect())
     }
 
-    /// Changes a node, but not its place.
+    /// Changes a node, and saves its record if needed. `update` must not change the node's parent or name.
     pub(super) fn update<T>(&mut self, id: NodeId, update: impl FnOnce(&mut Node) -> T) -> Result<T> {
         self.table.sweep(SWEEP_STEPS_PER_UPDATE);
         let node = self.table.get_mut(id).ok_or(Errno::STALE)?;
         let (mut before, result) = (node.record.without_places(), update(node));
         if node.record.is_private {
-            // They are saved or lost with the draft, so a write needs no system call here.
+            // Ignore changes of the metadata, which is saved with the draft. That spares each write a system call here.
             before.metadata = node.record.metadata;
         }
         if before.epoch != node.record.epoch {
@@ -390,7 +401,7 @@ impl Nodes {
         self.update(id, change)
     }
 
-    /// Shows a new copy and its source as one inode. Each comes with its version.
+    /// Shows a new copy and its source as one inode. Each argument holds a node and its version.
     pub(super) fn join_as_links(&mut self, source: (NodeId, FileKey), copy: (NodeId, FileKey)) -> Result<Entry> {
         let link = self.update(source.0, |node| {
             node.link.take_if(|link| link.shown().is_none() || link.version != source.1);
@@ -408,7 +419,7 @@ impl Nodes {
         self.lost.len() < count
     }
 
-    /// Adds a node with one lookup. It replaces one of that name.
+    /// Adds a node with a lookup count of one. It replaces any node with the same name.
     pub(super) fn insert(&mut self, parent: NodeId, name: &str, metadata: Metadata) -> NodeId {
         let closed = self.child(parent, name).filter(|node| node.record.handles == 0).map(|node| node.record.id);
         let id = self.unused_number(parent.of_child(name));
@@ -420,7 +431,7 @@ impl Nodes {
         id
     }
 
-    /// Gives the name of an open node to a new one for a newer version, with the same inode number.
+    /// Moves the name of an open node to a new node for a newer version, which gets the same inode number.
     pub(super) fn displace(&mut self, id: NodeId, metadata: Metadata) {
         let Ok(Node { record: Record { place: Some(place), usage, .. }, .. }) = self.get(id) else { return };
         let place = place.clone();
@@ -429,7 +440,7 @@ impl Nodes {
         self.set_former_place(id, Some(place));
     }
 
-    /// Notes that nothing is at the path of a node. One that is not open keeps its place, because a working directory
+    /// Notes that nothing is at the path of a node. A node that is not open keeps its name, because a working directory
     /// or a bind mount may hold it, and must work again if the name comes back.
     pub(super) fn note_missing(&mut self, id: NodeId) {
         if self.get(id).is_ok_and(|node| node.record.handles > 0) {
@@ -438,7 +449,7 @@ impl Nodes {
         drop(self.update(id, |node| node.moved_to = None));
     }
 
-    /// Keeps a file from being passed through, also in the node that has taken its name.
+    /// Excludes a file from passthrough, along with any newer node that has taken its name.
     pub(super) fn mark_mutable(&mut self, id: NodeId) {
         for id in self.successor(id).into_iter().chain([id]) {
             drop(self.update(id, |node| node.record.make_mutable()));
@@ -480,7 +491,7 @@ impl Nodes {
         self.set_place(other, place_of_one);
     }
 
-    /// Takes lookups back, and removes the nodes that nothing keeps any more.
+    /// Decreases a node's lookup count, and removes the nodes that are no longer in use.
     pub(super) fn forget(&mut self, mut id: NodeId, count: u64) {
         drop(self.update(id, |node| node.record.lookups = node.record.lookups.saturating_sub(count)));
         while self.is_unused(id)
@@ -488,7 +499,8 @@ impl Nodes {
         {
             self.remove_child(id, node.record.place.as_ref());
             id.as_later_version().map(|entry| self.later_versions.remove(&entry));
-            // The kernel may never have been told of the node that has taken its name.
+            // Check the node that took over the name too. The kernel may never have seen it, and then sends no forget
+            // for it.
             if let Some(successor) = self.successor_of(&node.record) {
                 id = successor;
                 continue;
@@ -502,7 +514,8 @@ impl Nodes {
         let Some(Node { record, .. }) = self.table.get(id).filter(|_| id != NodeId::ROOT) else {
             return false;
         };
-        // The kernel forgets a successor once as it learns of it, and the name must not lose its inode number then.
+        // Keep a newer version while an older one exists. The kernel forgets the new node once when it first sees it,
+        // and the name must keep its inode number through that.
         let is_successor = || record.place.is_some() && self.with_number(id.inode_number()).any(|other| other != id);
         record.lookups == 0
             && record.handles == 0
@@ -526,7 +539,7 @@ impl Nodes {
         self.child(*parent, name).map(|node| node.record.id)
     }
 
-    /// An id whose inode number no node has: `wanted`, or else one that follows from it.
+    /// Returns `wanted` if its inode number is free, and otherwise rehashes it until it is.
     fn unused_number(&self, wanted: NodeId) -> NodeId {
         let mut id = wanted;
         while self.with_number(id.inode_number()).next().is_some() {
@@ -575,7 +588,7 @@ impl Nodes {
         let Some((parent, name)) = place else { return };
         let children = self.children.get_mut(parent).expect("a node with a place is counted there");
         children.count -= 1;
-        // In a swap, the other node has the name already.
+        // Check the id first: during a swap, the name already belongs to the other node.
         if children.irregular.get(name) == Some(&id) {
             children.irregular.remove(name);
         }

@@ -13,7 +13,7 @@ use citius_client::{AsyncFile, Draft, Error, TrackedFile};
 
 pub(super) enum OpenFile {
     Reading(TrackedFile),
-    /// The kernel reads it from a backing file, which never changes.
+    /// The kernel reads the content from a backing file, which never changes.
     PassedThrough(TrackedFile),
     Drafting(Box<Draft>),
 }
@@ -57,17 +57,18 @@ impl OpenFile {
         self.draft().is_some_and(Draft::has_only_appended)
     }
 
-    /// The offset of its unpublished changes, if they are all appends.
+    /// The offset at which the unpublished changes start, if they are all appends.
     pub(super) fn appended_from(&self) -> Option<u64> {
         self.has_only_appended().then(|| self.tracked().version().map_or(0, |version| version.length))
     }
 
-    /// The published file, if that is all of its content.
+    /// Returns the published version, or `None` if some content exists only in this mount.
     pub(super) async fn published(&self) -> Result<Option<&AsyncFile>> {
         if self.is_private() { Ok(None) } else { Ok(self.tracked().content().await?) }
     }
 
-    /// The version at its path, if another client has published it and no changes are in the way.
+    /// Returns a newer version that another client has published at the path, unless local changes prevent switching to
+    /// it.
     pub(super) async fn newer_version(&mut self) -> core::result::Result<Option<AsyncFile>, Error> {
         match self {
             Self::Reading(file) | Self::PassedThrough(file) => file.newer_version().await,
@@ -75,7 +76,7 @@ impl OpenFile {
         }
     }
 
-    /// Goes on with such a version.
+    /// Switches to a version that `newer_version` returned.
     pub(super) fn switch_to(&mut self, newer: AsyncFile) -> Result<()> {
         match self {
             Self::Reading(file) => file.read_through(newer),
@@ -85,7 +86,7 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Notes that this mount has deleted it.
+    /// Records that this mount has deleted the file.
     pub(super) async fn unlink(&mut self) {
         match self {
             Self::Reading(file) | Self::PassedThrough(file) => file.forget_path(),

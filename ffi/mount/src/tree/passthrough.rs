@@ -2,7 +2,7 @@
 //!
 //! The kernel wants all handles of a node to have the same backing file, or none, and a backing file never changes. So
 //! the first handle decides, and a node that is passed through keeps its version. A writer that replaces the file gets
-//! a new node. Any other is refused, because the readers could neither see its changes nor be told of them.
+//! a new node. Any other writer is refused, because the readers could neither see its changes nor be told of them.
 
 use super::editor::Editor;
 use super::metadata::now_ns;
@@ -16,12 +16,13 @@ use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// The databases whose readers keep them open while they change, by an offset and the bytes there: SQLite, and LMDB
-/// with its two sizes of a page header.
+/// The offsets and magic bytes of databases that change while readers have them open, and so are never passed through:
+/// SQLite, and LMDB with its two page header sizes.
 const DATABASE_MARKS: [(usize, &[u8]); 3] = [(0, b"SQLite format 3\0"), (16, &LMDB_MAGIC), (24, &LMDB_MAGIC)];
 const LMDB_MAGIC: [u8; 4] = 0xBEEF_C0DE_u32.to_ne_bytes();
 const HEADER_BYTES: usize = 32;
-/// A file that has grown within this time counts as a log, whose readers follow it.
+/// A file that was appended to within this time counts as a log. It is not passed through, so that readers can follow
+/// it.
 const LOG_AGE_MS_MAX: u64 = 3_600_000;
 
 /// The kernel's number for a backing file. It stays valid in the next process of the mount.
@@ -30,11 +31,11 @@ pub struct BackingId(pub u32);
 
 /// The kernel's table of the files that reads are passed through to.
 pub trait BackingFiles: Send + Sync {
-    /// Whether this mount may add any.
+    /// Whether this mount may register backing files.
     fn is_available(&self) -> bool;
     /// Adds a file; `None` if the kernel refuses it.
     fn open(&self, file: BorrowedFd<'_>) -> Option<BackingId>;
-    /// Removes a file. Mappings of it go on.
+    /// Unregisters a backing file. Existing mappings of it stay valid.
     fn close(&self, id: BackingId);
 }
 
@@ -57,7 +58,7 @@ pub(super) fn refusal_of_change() -> Error {
 }
 
 impl Editor<'_> {
-    /// Decides how a new handle reads. Fails with `ESTALE` if it needs another node.
+    /// Decides whether a new handle uses passthrough. Fails with `ESTALE` if the open must be retried on another node.
     pub(super) async fn choose_backing(&mut self, flags: OpenFlags) -> Result<()> {
         let record = self.record()?;
         match self.opened()? {
@@ -65,7 +66,8 @@ impl Editor<'_> {
                 self.leave_to_readers()
             }
             OpenFile::PassedThrough(_) if flags.may_change() => {
-                // The writer gets its turn once these readers have gone.
+                // Disable passthrough for later opens, so that the writer can succeed once the current readers have
+                // closed the file.
                 self.vfs.nodes.lock().mark_mutable(self.id);
                 Err(refusal_of_change())
             }
@@ -76,8 +78,8 @@ impl Editor<'_> {
         }
     }
 
-    /// If the node is passed through, gives its name to one that is not, and fails with `ESTALE` so that the caller
-    /// finds that.
+    /// If the node is passed through, leaves it to its readers and moves its name to a new node. It then fails with
+    /// `ESTALE`, so that the kernel retries on the new node.
     pub(super) fn leave_to_readers(&self) -> Result<()> {
         let record = self.record()?;
         if record.backing.is_none() {
@@ -89,7 +91,8 @@ impl Editor<'_> {
         Err(Errno::STALE.into())
     }
 
-    /// Whatever keeps a file from being passed through, it can still be read, and the read reports what matters.
+    /// Switches the file to passthrough if possible. Otherwise the file is read normally, and those reads report any
+    /// real error.
     async fn pass_through(&mut self) -> Result<()> {
         let vfs = self.vfs;
         let open = self.opened()?;

@@ -9,11 +9,11 @@ use tokio::sync::Notify;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Use,
-    /// The names are removed or replaced.
+    /// The call removes or replaces the paths, so it needs them exclusively.
     Change,
 }
 
-/// The requests that hold or wait, from old to new.
+/// The lock requests that are granted or waiting, oldest first.
 #[derive(Default)]
 pub(super) struct PathLocks {
     requests: Mutex<Vec<Arc<Request>>>,
@@ -35,7 +35,7 @@ impl Request {
 }
 
 impl PathLocks {
-    /// A call must take all of its paths at once.
+    /// Locks paths. To avoid deadlocks, a call must lock all of its paths at once.
     pub(super) async fn lock(&self, paths: Vec<String>, access: Access) -> PathGuard<'_> {
         let guard = PathGuard(self, Arc::new(Request { paths, access }));
         self.requests.lock().push(Arc::clone(&guard.1));

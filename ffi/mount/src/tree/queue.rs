@@ -1,5 +1,5 @@
 //! The changes that a mount with write-back has acknowledged and not sent yet, and the write lease that allows this.
-//! No clock and no I/O.
+//! This module reads no clock and does no I/O.
 //!
 //! ```text
 //!            a first tree          recalled, lost or idle           all is sent
@@ -7,9 +7,11 @@
 //! ```
 //!
 //! Invariants:
-//! - A change joins only while the lease is held, and only in one of its trees. So without a lease the queue is empty.
-//! - Changes leave in the order in which they have joined.
-//! - The names of a known directory include all that it has, with the queue applied. Some of them may be gone.
+//! - A change is queued only while the lease is held, and only within a leased tree. So without a lease the queue is
+//!   empty.
+//! - Changes are sent in the order in which they were queued.
+//! - The cached names of a directory include every entry that exists once the queue is applied. They may also include
+//!   names that are gone.
 
 use super::NodeId;
 use citius_client::{Attributes, FileKey};
@@ -20,27 +22,29 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Instant;
 
-/// Changes are sent after this time without another one, so that a burst has the processors to itself. The lease is
-/// returned after that.
+/// Queued changes are sent after this long without a new change, so that sending does not compete with a burst for the
+/// CPU. The lease is returned afterwards.
 const REST: Duration = Duration::from_secs(1);
-/// No change waits longer for such a rest. It is the time between two commits of ext4.
+/// The longest that a change waits for a quiet moment before it is sent. It equals ext4's commit interval.
 const DELAY_MAX: Duration = Duration::from_secs(5);
-/// The length of all queued files, for which another host may have to wait. A file that does not fit goes to the
-/// cluster while it is written.
+/// The limit on the total length of queued files, because another host may have to wait for all of them. A file that
+/// does not fit goes to the cluster while it is written.
 const BYTES_MAX: u64 = 2 << 30;
-/// Further calls wait. Each queued file has a descriptor, and another host may have to wait for all of them.
+/// The most changes in the queue. Further calls wait for room. Each queued file has a descriptor, and another host may
+/// have to wait for all of them.
 const CHANGES_MAX: u64 = 4096;
-/// Files that go to the workers at the same time.
+/// The most files in a *run*, a group of queued files that are sent to the workers in parallel.
 const RUN_MAX: usize = 32;
-/// How long the names of a directory are relied on. Programs that bypass Citius recall no lease.
+/// How long the cached names of a directory are trusted. A limit is needed because changes that bypass Citius do not
+/// recall the lease.
 const KNOWN_FOR: Duration = Duration::from_secs(30);
-/// How long a directory does without write-back after its lease was refused or recalled.
+/// How long write-back stays off for a directory after its lease was refused or recalled.
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// A change that the master has not heard of.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub(super) struct Queued {
-    /// It grows with each change, also across the processes of a mount.
+    /// The sequence number of the change. It keeps growing across the server processes of a mount.
     pub(super) number: u64,
     pub(super) path: String,
     pub(super) change: Change,
@@ -48,35 +52,35 @@ pub(super) struct Queued {
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub(super) enum Change {
-    /// The draft of a new file. It counts only while the node is [queued](Stage::Queued).
+    /// Publishes the draft of a new file. It is skipped unless the node is still [queued](Stage::Queued).
     Publish(NodeId),
     Mkdir(Attributes),
-    /// With the version of the file; `None` for a directory.
+    /// Deletes the given version of a file, or a directory if the version is `None`.
     Delete(Option<FileKey>),
-    /// Of a directory.
+    /// Sets the attributes of a directory.
     SetAttributes(Attributes),
 }
 
 /// The relation of an open file to the queue.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Its draft deals with the cluster by itself.
+    /// The file does not use the queue. Its draft talks to the cluster directly.
     #[default]
     Direct,
-    /// It is new, and only the write lease keeps its name free.
+    /// The file is new and unknown to the master. Only the write lease keeps other hosts from taking its name.
     Unannounced,
-    /// It was closed. The queue counts as one of its handles.
+    /// The file is closed and waits in the queue, which counts as one of its handles.
     Queued,
 }
 
-/// The next step before changes in a directory can be queued.
+/// The step that is needed next before changes in a directory can be queued.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Nothing,
     Listing,
-    /// A request for the lease with this number.
+    /// This request must be sent to the master, for the lease with this number.
     Lease(u64, WriteLeaseStep),
-    /// They cannot be queued now.
+    /// Changes in the directory cannot be queued now.
     Impossible,
 }
 
@@ -89,7 +93,7 @@ enum Lease {
 }
 
 struct Held {
-    /// The root is the empty path.
+    /// The top directories of the leased trees. The empty string stands for the root.
     tops: Vec<String>,
     valid_until: Instant,
     used_at: Instant,
@@ -97,43 +101,43 @@ struct Held {
 }
 
 struct Directory {
-    /// `None` if there are too many.
+    /// The names in the directory, or `None` if there are too many to cache.
     names: Option<HashSet<String>>,
-    /// Whether it was made under this lease, so that no other host has seen it.
+    /// Whether the directory was created under this lease, so that no other host has seen it.
     is_new: bool,
     until: Instant,
 }
 
 struct Waiting {
     queued: Queued,
-    /// Where it is saved.
+    /// The slot of the change in the saved file.
     slot: usize,
-    /// `None` if the previous process has queued it.
+    /// When the change was queued. `None` if the previous process queued it.
     joined: Option<Instant>,
-    /// Its share of [`BYTES_MAX`].
+    /// The length of the change's file, which counts against [`BYTES_MAX`].
     bytes: u64,
 }
 
-/// All times are on the clock for leases.
+/// The write-back queue and its lease. All times come from the runtime's lease clock.
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: VecDeque<Waiting>,
-    /// The sum over the waiting changes.
+    /// The total length of the queued files.
     bytes: u64,
     /// The number of the newest change.
     last: u64,
-    /// 0 if there is none.
+    /// The number of the first change inherited from the previous process, or 0 if there is none.
     first_inherited: u64,
-    /// Somebody waits for the changes up to this number.
+    /// A call is waiting for the changes up to this number, so they are sent without delay.
     awaited: u64,
-    /// The cluster may have heard of the changes up to this number.
+    /// Sending has begun for the changes up to this number, so the cluster may know them.
     begun: u64,
-    /// The newest waiting change of each path, and of the entries of each directory.
+    /// The number of the newest queued change at each path. `last_in` has the same for the entries of each directory.
     last_at: HashMap<String, u64>,
     last_in: HashMap<String, u64>,
     lease: Lease,
     lease_number: u64,
-    /// Whether it takes no further lease.
+    /// Whether write-back has ended, so that no new lease is requested.
     is_closed: bool,
     paused_until: HashMap<String, Instant>,
 }
@@ -165,29 +169,31 @@ impl Queue {
         self.last
     }
 
-    /// The change that must have been sent before another one joins. A full queue makes room for a whole run.
+    /// The number of the change that must be sent before another change fits into the queue. It is rounded up, so that
+    /// a full queue frees a whole run at once.
     pub(super) fn last_without_room(&self) -> u64 {
         (self.last + 1).saturating_sub(CHANGES_MAX).next_multiple_of(RUN_MAX as u64)
     }
 
-    /// Whether a file of this length can join.
+    /// Whether a file of this length fits into the queue.
     pub(super) fn has_room_for(&self, length: u64) -> bool {
         self.bytes.saturating_add(length) <= BYTES_MAX
     }
 
-    /// The newest change that the master must have before it is asked about a path; 0 if there is none.
+    /// The number of the newest queued change that affects a path, or 0. It must be sent before the master is asked
+    /// about the path.
     pub(super) fn last_touching(&self, path: &str) -> u64 {
         let own = (!self.is_empty()).then(|| trim(path));
         let on_the_way = successors(own, |path| Some(path.rsplit_once('/')?.0)).flat_map(|path| self.last_at.get(path));
         on_the_way.chain(own.and_then(|path| self.last_in.get(path))).copied().max().unwrap_or(0)
     }
 
-    /// Whether the changes up to a number have left.
+    /// Whether the changes up to a number have been sent.
     pub(super) fn has_sent(&self, number: u64) -> bool {
         self.waiting.front().is_none_or(|first| number < first.queued.number)
     }
 
-    /// Ends the rest of the changes up to a number.
+    /// Makes the changes up to `number` due for sending at once.
     pub(super) fn hasten(&mut self, number: u64) {
         self.awaited = self.awaited.max(number);
     }
@@ -220,7 +226,8 @@ impl Queue {
         self.waiting.push_back(waiting);
     }
 
-    /// The changes to send next: one, or a run of files. Otherwise how long the first one still rests, if there is one.
+    /// Returns the next changes to send: a single change, or a run of files. `Err` holds the time until the first
+    /// change is due, or `None` if the queue is empty.
     pub(super) fn next_run(&mut self, now: Instant) -> Result<Vec<Queued>, Option<Duration>> {
         let newest = self.waiting.back().and_then(|waiting| waiting.joined);
         let rest = |waiting: &Waiting| match waiting.joined.zip(newest) {
@@ -240,15 +247,16 @@ impl Queue {
         Ok(self.waiting.iter().take(count).map(|waiting| waiting.queued.clone()).collect())
     }
 
-    /// Whether a file can still get another name without the cluster. Only the newest change can: the cluster then
-    /// skips one state of the tree, but gets none that the tree never had.
+    /// Whether a queued file can be renamed within the queue. That is safe only for the newest change: the cluster then
+    /// skips one state of the tree, but never sees a state that did not exist.
     pub(super) fn can_rename(&self, id: NodeId) -> bool {
         self.waiting.back().is_some_and(|Waiting { queued, .. }| {
             matches!(queued.change, Change::Publish(file) if file == id) && queued.number > self.begun
         })
     }
 
-    /// Gives that file a [free](Queue::is_free) name in its directory. Returns its change and slot, to be saved again.
+    /// Gives the most recently queued file a [free](Queue::is_free) name in its directory. Returns its change and slot,
+    /// to be saved again.
     pub(super) fn rename_newest(&mut self, path: &str) -> (Queued, usize) {
         let mut newest = self.waiting.pop_back().expect("it can be renamed");
         let old = core::mem::replace(&mut newest.queued.path, path.to_owned());
@@ -264,7 +272,7 @@ impl Queue {
         renamed
     }
 
-    /// Empties the changes of the attributes of a directory, which has turned out to be another host's.
+    /// Cancels the queued attribute changes of a directory, after it turns out that another host created the directory.
     pub(super) fn spare_attributes(&mut self, path: &str) {
         for Waiting { queued, .. } in self.waiting.iter_mut().filter(|waiting| waiting.queued.path == path) {
             if let Change::SetAttributes(attributes) = &mut queued.change {
@@ -290,7 +298,7 @@ impl Queue {
         slot
     }
 
-    /// Whether a change of a path can join.
+    /// Whether the lease covers a path, so that a change of the path can be queued.
     pub(super) fn covers(&self, path: &str, now: Instant) -> bool {
         self.held(now).is_some_and(|held| held.tops.iter().any(|top| is_at_or_below(trim(path), top)))
     }
@@ -309,7 +317,7 @@ impl Queue {
         }
     }
 
-    /// Takes the answer to a request for a tree, which was sent at `sent`.
+    /// Records the master's answer to a request to lease a tree. The request was sent at `sent`.
     pub(super) fn note_answer(&mut self, (number, step): (u64, &WriteLeaseStep), is_granted: bool, sent: Instant) {
         let top = trim(step.path().unwrap_or_default()).to_owned();
         match (&mut self.lease, step) {
@@ -321,11 +329,11 @@ impl Queue {
             _ if is_granted => {}
             _ => self.pause([top], sent),
         }
-        // Also after a refusal: the master may have granted it without an answer.
+        // Use up the number even after a failure, because the master may have granted the lease and its reply was lost.
         self.lease_number = self.lease_number.max(number);
     }
 
-    /// Takes the answer to a poll that was sent at `sent`.
+    /// Records the answer to a poll that was sent at `sent`.
     pub(super) fn note_poll(&mut self, standing: LeaseStanding, sent: Instant, now: Instant) {
         let is_empty = self.is_empty();
         let Lease::Held(held) = &mut self.lease else { return };
@@ -377,7 +385,7 @@ impl Queue {
         }
     }
 
-    /// Takes a listing that has begun at `began`, under the lease with this number.
+    /// Caches the names from a listing that started at `began`, if the lease with this number is still held.
     pub(super) fn note_listing(
         &mut self,
         number: u64,
@@ -392,7 +400,7 @@ impl Queue {
         }
     }
 
-    /// Call this before anything may appear at a path.
+    /// Marks a name as taken. Call this before anything may be created at the path.
     pub(super) fn note_name(&mut self, path: &str) {
         self.names_beside(path).map(|names| names.insert(split(path).1.to_owned()));
     }
@@ -406,7 +414,7 @@ impl Queue {
         held.known.get_mut(split(path).0)?.names.as_mut()
     }
 
-    /// Call this before a directory moves to or from a path.
+    /// Forgets the cached names at and below `top`. Call this before a directory moves to or from that path.
     pub(super) fn forget_tree(&mut self, top: &str) {
         if let Lease::Held(held) = &mut self.lease {
             held.known.retain(|directory, _| !is_at_or_below(directory, top));
@@ -427,7 +435,7 @@ impl Queue {
         self.known(path, now).is_some_and(|known| known.is_new)
     }
 
-    /// Whether the mount knows more of a directory than the master.
+    /// Whether a cached directory has queued changes that the master does not know yet.
     pub(super) fn is_ahead_at(&self, directory: &str, now: Instant) -> bool {
         self.known(directory, now).is_some() && self.last_touching(directory) > 0
     }
@@ -448,7 +456,7 @@ mod tests {
 
     const LENGTH: u64 = 100;
 
-    /// With a lease on `/a`, which has the file `old`.
+    /// A queue with a lease on `/a`, which contains the file `old`.
     fn leased(now: Instant) -> Queue {
         let mut queue = Queue::default();
         let Need::Lease(number, step) = queue.need_of("/a", now) else { panic!("it has no lease") };

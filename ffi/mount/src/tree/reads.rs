@@ -1,7 +1,8 @@
-//! Reads. The client fetches ahead of them, as it does for every interface.
+//! Reads of open files. Read-ahead is done by the client, as for every other interface.
 //!
-//! Within its sync interval the master may open a version that another program has replaced. Other clients switch to the new one at
-//! their first read. A program on a mount has seen the length by then, and would cut the new content at it. So the open makes that read.
+//! Within its sync interval, the master may open a version that another program has already replaced. Other clients
+//! switch to the new version at their first read. On a mount that is too late: the program has seen the old length, and
+//! would cut the new content off there. So the open makes the first read itself.
 
 use super::editor::Editor;
 use super::nodes::Node;
@@ -15,9 +16,10 @@ use citius_wire::FileKey;
 use rustix::io::Errno;
 use std::sync::Arc;
 
-/// An open reads a file up to this length as a whole, as the kernel would next, so its under-store gets no further request.
+/// An open reads all of a file up to this length, so that the kernel's following read needs no further request to the
+/// under-store.
 const WHOLE_FILE_BYTES_MAX: u64 = 512 << 10;
-/// Up to this length it keeps the content for the first read, so the worker gets none either.
+/// Up to this length, the open also keeps the content, so that the first read needs no request to a worker.
 const KEPT_BYTES_MAX: u64 = 128 << 10;
 
 /// The whole content of a small file, from its open until its first read.
@@ -26,12 +28,12 @@ pub(super) struct Preread {
     bytes: Vec<u8>,
 }
 
-/// The reads of a file that the kernel has sent. It answers further reads from its page cache, and does not tell the
-/// mount.
+/// Counts the bytes of a file that the kernel has read. It is used to estimate the reads from the page cache, which the
+/// mount never sees.
 #[derive(Default)]
 pub(super) struct KernelPages {
     pub(super) given_bytes: u64,
-    /// Whether it has asked for bytes since the file was opened.
+    /// Whether the kernel has asked for bytes since the file was opened.
     pub(super) has_missed: bool,
 }
 
@@ -44,8 +46,8 @@ impl Vfs {
         }
     }
 
-    /// An estimate for a handle that is being closed. If the kernel has not asked for anything, the handle counts as
-    /// having read all that the kernel has, like one that is passed through.
+    /// Estimates how many bytes a closing handle has read from the page cache. If the kernel sent no read, the handle
+    /// is assumed to have read everything cached, as is assumed for passthrough.
     pub fn bytes_read_in_kernel(&self, id: NodeId, handle: Handle) -> u64 {
         let is_served =
             |node: &&Node| !handle.can_write() && !node.kernel_pages.has_missed && node.record.backing.is_none();
@@ -83,7 +85,8 @@ impl Vfs {
         }
         let mut file = self.edit(id).await?;
         match file.opened()?.read(offset, length).await {
-            // These bytes are no longer cached or stored. If another host has only appended, its version has them too.
+            // The open version is no longer cached or stored. Retry with the newest version, which has the same bytes
+            // if another host only appended.
             Err(error) if error.errno() == Errno::STALE => {
                 Box::pin(file.revalidate(Occasion::Stat)).await?;
                 file.opened()?.read(offset, length).await
@@ -105,11 +108,13 @@ impl Vfs {
 }
 
 impl Editor<'_> {
-    /// Whether a first read finds that the version just opened has left its under-store. The client then opens the new one next.
+    /// Makes a first read, and returns whether the version just opened is gone from its under-store. If so, the next
+    /// open gets the new version.
     pub(super) async fn is_replaced_in_store(&mut self) -> Result<bool> {
         let Some(file) = self.opened()?.published().await?.cloned() else { return Ok(false) };
         let info = file.info();
-        // Without a sync interval, the master has just asked the under-store.
+        // No check is needed for an unpersisted file, or with a sync interval of 0, where the master has just asked the
+        // under-store.
         if info.persistence != Persistence::Persisted
             || self.vfs.store_mount(info.mount).await?.is_none_or(|mount| mount.sync_interval_ms == 0)
         {
@@ -120,7 +125,7 @@ impl Editor<'_> {
         if read.is_ok() && info.length <= KEPT_BYTES_MAX {
             *self.content.preread.lock() = Some(Preread { version: info.version, bytes });
         }
-        // Other failures are left to the reads of the program, which may make none.
+        // Other errors do not fail the open. The program gets them if it reads.
         Ok(read.is_err_and(|error| matches!(error.status(), Status::VersionChanged | Status::NotFound)))
     }
 }

@@ -1,4 +1,4 @@
-//! A copy of the table of nodes in a file in memory, from which the next process of a mount goes on.
+//! A copy of the node table in a memfd, from which the next server process of a mount restores its state.
 //!
 //! ```text
 //!  page:  | slot | slot | … of one size |       the first slot has the Header, the next USERS_MAX a UserClient each
@@ -6,7 +6,8 @@
 //!  head:  | 3 flags | 4 bits: 32-byte units that the slot is shorter than 512 | 9 bits: length, 0 if free |
 //! ```
 //!
-//! A slot of 512 bytes has the archive of a Record, or of what its flags say. A shorter one has a dormant node.
+//! A slot of 512 bytes holds a serialized `Record`, unless its flags name another type. A shorter slot holds a dormant
+//! node.
 //!
 //! No slot crosses a page, so a process that is killed has written all of it or nothing. A node that moves gets its
 //! new slot before it frees the old one. Empty pages are given back to the system.
@@ -25,7 +26,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// It also covers the format of saved drafts.
+/// The format version of the saved nodes and the saved drafts.
 const VERSION: u32 = 7;
 const SLOT_BYTES: usize = 512;
 const SLOT_UNIT_BYTES: usize = 32;
@@ -53,10 +54,10 @@ pub(super) struct UserClient {
     pub(super) client: ClientId,
 }
 
-/// A request that may have taken effect without an answer to its call.
+/// A request to the cluster that may have taken effect although the kernel's call has not been answered.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unanswered {
-    /// The last one that has changed a name in a directory. The kernel allows one such call at a time.
+    /// The last request that has changed a name in a directory. The kernel allows one such call at a time.
     Naming { call: u64, request: Request },
     /// The write that is publishing the draft of a file.
     Publication { write: FileKey, length: u64 },
@@ -66,9 +67,9 @@ pub(super) enum Unanswered {
 pub(super) enum Request {
     /// A mkdir, delete or rename. Some calls take several steps.
     Change { step: u8, id: (ClientId, Serial) },
-    /// The write of a link.
+    /// The write that creates the file of a link or symlink.
     Write(FileKey),
-    /// A mkdir or delete that has joined the queue, or was just about to.
+    /// A mkdir or delete that was added to the write-back queue, or was about to be.
     Queued,
 }
 
@@ -77,9 +78,9 @@ pub(super) enum Request {
 pub(super) enum Usage {
     #[default]
     Plain,
-    /// Like a log or a database, whose readers must see changes.
+    /// The file is used like a log or a database, whose readers must see changes.
     Mutable,
-    /// The same, and some of its readers have seen appends that have moved since (`moved_appends`).
+    /// Like `Mutable`, and some of its readers have seen appends that have moved since (`moved_appends`).
     Overtaken,
 }
 
@@ -87,65 +88,65 @@ pub(super) enum Usage {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) id: NodeId,
-    /// Its directory and its name. `None` for the root, and once it is deleted or replaced.
+    /// The node's parent directory and name. `None` for the root, and after the node is deleted or replaced.
     pub(super) place: Option<(NodeId, String)>,
-    /// The place that it has lost to a newer version. A bind mount still leads to the node, and its locks are still
-    /// those of that path.
+    /// The parent and name that a newer version has taken over. A bind mount may still lead to this node, and the
+    /// node's locks still apply to that path.
     pub(super) former_place: Option<(NodeId, String)>,
-    /// How often the kernel has been told of it.
+    /// The FUSE lookup count.
     pub(super) lookups: u64,
     pub(super) metadata: Metadata,
     /// The version that was opened or published last.
     pub(super) version: Option<FileVersion>,
-    /// That of its open file.
+    /// The stable id of the open file.
     pub(super) stable_id: Option<StableId>,
-    /// The user that its open file acts for.
+    /// The user whose permissions the open file uses.
     pub(super) file_uid: u32,
-    /// The user that holds all its locks at the master.
+    /// The user that holds all of the file's locks at the master.
     pub(super) locks_uid: u32,
     pub(super) handles: u32,
-    /// Those of the handles that can write.
+    /// The number of writable handles.
     pub(super) writers: u32,
     /// Whether one of the writers may do more than append.
     pub(super) has_editors: bool,
-    /// Whether its open file has acted for more than one user.
+    /// Whether more than one user has shared the open file.
     pub(super) has_several_users: bool,
-    /// The ids of its last calls of these kinds.
+    /// The call ids of the last open, release and rename. They keep a resent call from being applied twice.
     pub(super) opened_by: u64,
     pub(super) released_by: u64,
     pub(super) renamed_by: u64,
-    /// That of the last write that was published.
+    /// The call id of the last write that was published.
     pub(super) written_by: u64,
-    /// The number of the file that its draft is saved in.
+    /// The number of the file that the node's draft is saved in.
     pub(super) saved_as: Option<u64>,
     pub(super) unanswered: Option<Unanswered>,
-    /// Grows when a draft is lost. Older handles can write no more.
+    /// Incremented when a draft is lost. Handles from an older epoch can no longer write.
     pub(super) epoch: u16,
-    /// Whether some of its content is only in this mount.
+    /// Whether some of the file's content exists only in this mount.
     pub(super) is_private: bool,
-    /// Whether its last draft was lost, so that it must not get another name.
+    /// Whether the last draft was lost. If so, renaming or linking the file fails.
     pub(super) has_failed: bool,
-    /// Whether a lock was asked for since it was opened.
+    /// Whether a lock was asked for since the file was opened.
     pub(super) uses_locks: bool,
-    /// Whether the master has granted it a lock that it has not given up.
+    /// Whether this mount holds a lock on the file at the master.
     pub(super) has_locks: bool,
     /// Whether the kernel may have pages of another version.
     pub(super) has_stale_pages: bool,
-    /// The file that all of its handles are passed through to.
+    /// The backing file that all handles of the node are passed through to.
     pub(super) backing: Option<BackingId>,
     pub(super) usage: Usage,
-    /// Whether the kernel was ever allowed to cache it, or its listing, under a lease.
+    /// Whether the kernel was ever allowed to cache the node, or its listing, under a lease.
     pub(super) was_leased: bool,
     pub(super) stage: Stage,
 }
 
 impl Record {
-    /// A copy that needs no allocation.
+    /// A copy without the two names, which needs no allocation.
     pub(super) fn without_places(&self) -> Self {
         Self { place: None, former_place: None, ..*self }
     }
 
-    /// Also counts the handle of the queue.
+    /// Sets the stage and adjusts `handles`, because the queue counts as one handle of a queued file.
     pub(super) fn set_stage(&mut self, stage: Stage) {
         let handles_of = |stage| u32::from(stage == Stage::Queued);
         self.handles = self.handles.saturating_sub(handles_of(self.stage)) + handles_of(stage);
@@ -160,17 +161,17 @@ impl Record {
         self.usage = self.usage.max(Usage::Mutable);
     }
 
-    /// Whether the end of this process would lose some of its content.
+    /// Whether the end of this process would lose some of the file's content.
     pub(super) fn is_unsaved(&self) -> bool {
         self.is_private && self.saved_as.is_none()
     }
 
-    /// Whether it is open for writing, but only to append.
+    /// Whether the file is open for writing, but only to append.
     pub(super) fn has_only_appenders(&self) -> bool {
         self.writers > 0 && !self.has_editors
     }
 
-    /// Whether its handles go on with the newest version at each lock.
+    /// Whether the file's handles switch to the newest version whenever a lock is taken.
     pub(super) fn follows_locks(&self) -> bool {
         self.uses_locks && self.backing.is_none()
     }
@@ -179,7 +180,8 @@ impl Record {
 pub(super) struct SavedNodes {
     file: File,
     slots: Slots,
-    /// By directory: the name after which its listings are split (`directories`), with its slot.
+    /// For each split directory, the name after which its listings are split and the slot of that name. See
+    /// `directories`.
     splits: HashMap<NodeId, (String, usize)>,
 }
 
@@ -192,7 +194,7 @@ pub(super) struct Inheritance {
     pub(super) queued: Vec<(usize, Queued)>,
 }
 
-/// The slots of nodes.
+/// The nodes that an earlier process saved, with their slots.
 #[derive(Default)]
 pub(super) struct InheritedNodes {
     pub(super) records: Vec<(usize, Record)>,
@@ -200,7 +202,7 @@ pub(super) struct InheritedNodes {
 }
 
 impl SavedNodes {
-    /// Reads the file. If it is empty, `client` starts the mount.
+    /// Reads the saved state. An empty file means a new mount, and gets a header that names `client`.
     pub(super) fn open(file: File, client: ClientId) -> io::Result<(Self, Inheritance)> {
         let mut bytes = vec![0; file.metadata()?.len() as usize];
         file.read_exact_at(&mut bytes, 0)?;
@@ -230,7 +232,7 @@ impl SavedNodes {
         Ok((saved, left))
     }
 
-    /// `None` if this release cannot read the slot.
+    /// Decodes one saved slot. Returns `None` if this release cannot read it.
     fn inherit(&mut self, slot: usize, head: u16, content: &[u8], left: &mut Inheritance) -> Option<()> {
         if slot == 0 {
             let header = rkyv::from_bytes::<Header, rancor::Failure>(content).ok();
@@ -260,13 +262,14 @@ impl SavedNodes {
         self.slots.allocate(SLOT_BYTES)
     }
 
-    /// Returns the slot that the node has now. Budget: one system call, and two if it was dormant.
+    /// Saves a record, and returns its slot, which may have changed. Budget: one system call, or two if the node was
+    /// dormant.
     pub(super) fn save(&mut self, slot: usize, record: &Record) -> usize {
         let archive = rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, Vec::with_capacity(SLOT_BYTES));
         self.replace(slot, SLOT_BYTES, &archive.expect(OUT_OF_MEMORY))
     }
 
-    /// Returns the slot that the node has now; `None` if that would be no shorter.
+    /// Saves a node in dormant form, and returns its new slot. Returns `None` if that would save no space.
     pub(super) fn save_dormant(&mut self, slot: usize, node: &Dormant) -> Option<usize> {
         let packed = node.pack()?;
         let slot_bytes = (2 + packed.len()).next_multiple_of(SLOT_UNIT_BYTES).max(SLOT_BYTES_MIN);
@@ -295,7 +298,8 @@ impl SavedNodes {
         self.splits.get(&directory).map(|(name, _)| name.as_str())
     }
 
-    /// Sets that name, unless the directory has one. Returns the one that holds.
+    /// Sets the name after which a directory's listings are split, unless one is already set. Returns the name in
+    /// effect.
     pub(super) fn split_after(&mut self, directory: NodeId, name: &str) -> &str {
         if !self.splits.contains_key(&directory) {
             let slot = self.allocate();
@@ -311,7 +315,8 @@ impl SavedNodes {
         }
     }
 
-    /// Saves a change in the slot that it has, or in a new one. Returns that slot; `None` if it is too long for one.
+    /// Saves a queued change in `slot` or in a new slot, and returns the slot. Returns `None` if the change does not
+    /// fit.
     pub(super) fn save_queued(&mut self, queued: &Queued, slot: Option<usize>) -> Option<usize> {
         let mut archive = Vec::with_capacity(SLOT_BYTES);
         let flags = if append_archive(queued, &mut archive) == Layout::Plain { 0 } else { HAS_TABLE };
@@ -331,7 +336,8 @@ impl SavedNodes {
         self.clear_if_unused(slot - slot % PAGE_BYTES);
     }
 
-    /// Afterwards the page takes no memory, and can have slots of any size.
+    /// Punches a hole for a page without used slots. The page then takes no memory, and can be reused for slots of any
+    /// size.
     fn clear_if_unused(&self, page_start: usize) {
         if self.slots.size_of(page_start) == 0 {
             let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;

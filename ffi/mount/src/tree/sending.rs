@@ -1,10 +1,11 @@
 //! Sends the queue of a mount with write-back, and keeps and returns its lease.
 //!
-//! Nobody can be told of a failure any more. So a change is repeated until the cluster takes or refuses it, and a file
-//! whose name is refused gets another one. The usual cause is another host that has gone on while this one was silent.
+//! Queued changes are already acknowledged, so a failure cannot be returned to the program. Each change is retried
+//! until the cluster accepts or refuses it, and a file whose name is refused is stored under another name. Refusals
+//! usually mean that another host made changes while this one was unreachable.
 //!
-//! Budget: the files of a run share their creates and the sync of the journal. Then each change costs one log entry, in
-//! a row, which is what keeps their order.
+//! Budget: the files of a run are created in one batch and share a journal sync. Each change then costs one log entry.
+//! The entries are written one after another, which preserves their order.
 
 use super::editor::Editor;
 use super::queue::{Change, Queued, Stage};
@@ -19,11 +20,13 @@ use core::time::Duration;
 use futures::future::{join, join_all};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
-/// A mount whose queue has been stuck for this long falls silent, so that other hosts can go on.
+/// A mount whose queue has been stuck for this long stops renewing its lease, so that other hosts can proceed.
 const STUCK_MAX: Duration = Duration::from_secs(20);
-/// A name that is busy for this long is another host's. An earlier attempt of this one may hold it for a minute.
+/// A name that stays busy for this long is taken to belong to another host. An earlier attempt by this mount can keep
+/// it busy for only a minute.
 const BUSY_MAX: Duration = Duration::from_secs(90);
-/// A file of this length may never fit into a journal that has refused it, so it goes straight to its under-store.
+/// If the journals have no room for a file of at least this length, it goes straight to its under-store, because it may
+/// never fit.
 const UNJOURNALED_BYTES_MIN: u64 = 4 << 20;
 /// The number of a lease that a process has taken over.
 const INHERITED_LEASE: u64 = 0;
@@ -31,15 +34,15 @@ const INHERITED_LEASE: u64 = 0;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     First,
-    /// An earlier one may have taken effect.
+    /// A retry. An earlier attempt may have taken effect.
     Repeated,
-    /// The same, and a file that finds its name busy gives it up.
+    /// A retry in which the file gets a conflict name if its own name is still busy.
     LastForName,
-    /// The same as `Repeated`, after the journals had no room.
+    /// A retry after the journals had no room. A large file goes straight to its under-store.
     WithoutJournal,
 }
 
-/// Whether the same change would meet the same answer again.
+/// Whether the error is a definite refusal, which a retry would only repeat.
 pub(super) fn is_refusal(status: Status) -> bool {
     use Status::*;
     let is_about_names = matches!(status, NotFound | AlreadyExists | NotEmpty | NotADirectory | IsADirectory);
@@ -48,7 +51,8 @@ pub(super) fn is_refusal(status: Status) -> bool {
 }
 
 impl Vfs {
-    /// Never returns. Cancelling it loses a file, unless the mount [has no queued changes](Vfs::has_queued_changes).
+    /// Sends queued changes and maintains the write lease. Never returns. Cancelling it can lose a file, unless the
+    /// mount [has no queued changes](Vfs::has_queued_changes).
     pub async fn write_back(&self) {
         let keep_leases = async {
             loop {
@@ -59,13 +63,15 @@ impl Vfs {
         join(Box::pin(self.keep_sending()), Box::pin(keep_leases)).await;
     }
 
-    /// Returns the lease of a mount that ends. [`Vfs::write_back`] must have sent all, and have been dropped.
+    /// Gives the write lease back at shutdown. [`Vfs::write_back`] must have sent the whole queue, and its future must
+    /// have been dropped.
     pub async fn return_lease(&self) {
         self.end_write_back();
         self.hold_lease().await;
     }
 
-    /// Takes the lease of the previous process. If this fails, that lease ends by itself, and delays this process too.
+    /// Takes over the write lease of the previous process. If that fails, this process has to wait for the lease to
+    /// expire, like other hosts.
     pub(super) async fn inherit_lease(&self) {
         if self.queue().is_returning()
             && let Err(error) = self.ask_for_lease(INHERITED_LEASE, WriteLeaseStep::Inherit).await
@@ -74,7 +80,8 @@ impl Vfs {
         }
     }
 
-    /// Renews the lease until it is to be returned and nothing depends on it, and returns it.
+    /// Renews the lease until it must be returned. Then sends the queue, announces the open new files to the master,
+    /// and gives the lease back.
     async fn hold_lease(&self) {
         let Some(number) = self.queue().lease_number() else { return };
         let settle = async {
@@ -85,7 +92,7 @@ impl Vfs {
             let open: Vec<_> = self.nodes.lock().open().map(|node| (node.record.id, node.record.stage)).collect();
             let unannounced = open.into_iter().filter(|(_, stage)| *stage == Stage::Unannounced);
             let announce = |(id, _)| async move {
-                // One that has been closed meanwhile needs nothing.
+                // Retry until the file is announced, or has been closed.
                 while let Ok(mut file) = self.edit(id).await
                     && file.announce().await.is_err()
                 {
@@ -96,7 +103,7 @@ impl Vfs {
             join_all(unannounced.map(announce)).await;
         };
         race(Box::pin(settle), Box::pin(self.keep_renewing(number))).await;
-        // If the master does not hear of it, the lease ends by itself.
+        // Ignore errors: if the request is lost, the lease expires by itself.
         drop(self.ask_for_lease(number, WriteLeaseStep::Return).await);
         self.queue().end_lease();
     }
@@ -160,7 +167,7 @@ impl Vfs {
             let now = self.lease_time();
             if failing_since.is_none() {
                 tracing::warn!(path = queued.path, %error, "cannot send a change yet; it is kept, and later ones wait");
-                // They may have the room that it needs.
+                // Withdraw the later files of the run, because they may hold the space that this change needs.
                 for later in later {
                     if let Some(draft) = self.queued_file(later).await.as_mut().and_then(Editor::draft_if_any) {
                         draft.withdraw_publication().await;
@@ -181,14 +188,15 @@ impl Vfs {
         *self.write_back.failure.lock() = None;
     }
 
-    /// `None` if it is another change, or the previous process has published the file.
+    /// Locks the file of a queued publication. `None` for other kinds of change, or if the previous process has
+    /// published the file.
     async fn queued_file(&self, queued: &Queued) -> Option<Editor<'_>> {
         let Change::Publish(id) = queued.change else { return None };
         let stage = self.nodes.lock().get(id).ok()?.record.stage;
         if stage == Stage::Queued { self.edit_even_if_queued(id).await.ok() } else { None }
     }
 
-    /// An error asks for another attempt.
+    /// Sends one queued change. An error means that the caller must retry.
     async fn send(&self, queued: &Queued, attempt: Attempt) -> Result<()> {
         let path = &queued.path;
         let sent = match &queued.change {
@@ -214,13 +222,13 @@ impl Vfs {
         Ok(())
     }
 
-    /// Tells the log, and the next fsync of a directory.
+    /// Logs a refused change, and makes the next fsync of a directory fail with the same message.
     fn report(&self, text: &str) {
         tracing::warn!("{text}");
         *self.write_back.refusal.lock() = Some(Error::lost(text));
     }
 
-    /// Also makes the directories above it, if another host has removed them.
+    /// Creates a directory, and also its parents if another host has removed them.
     async fn make_directory(
         &self,
         path: &str,
@@ -272,7 +280,8 @@ impl Editor<'_> {
         Err(error.into())
     }
 
-    /// Gives a file the name of a conflict. If it has one already, it goes up by one directory. Returns its new path.
+    /// Gives the file a conflict name, and returns its new path. A file that already has a conflict name moves up one
+    /// directory.
     async fn move_aside(&mut self) -> Result<String> {
         let vfs = self.vfs;
         let place = {

@@ -1,12 +1,12 @@
-//! Divides the pages of the saved file into slots. All slots of a page have the same size. Pure.
+//! Divides the pages of the saved file into slots. All slots of a page have the same size. This module does no I/O.
 
 use std::collections::BTreeSet;
 
 pub(super) const PAGE_BYTES: usize = 4096;
-/// A page has at most as many slots as `Page::used` has bits.
+/// The smallest slot. A page can have only as many slots as `Page::used` has bits.
 pub(super) const SLOT_BYTES_MIN: usize = PAGE_BYTES / u64::BITS as usize;
 
-/// A slot is named by its offset in the file.
+/// The allocator of slots. A slot is identified by its offset in the file.
 #[derive(Default)]
 pub(super) struct Slots {
     pages: Vec<Page>,
@@ -46,7 +46,7 @@ impl Slots {
         self.set(slot / PAGE_BYTES, if page.used == 0 { Page::default() } else { page });
     }
 
-    /// 0 if its page is empty.
+    /// The size of a slot in bytes, or 0 if its page is empty.
     pub(super) fn size_of(&self, slot: usize) -> usize {
         self.pages.get(slot / PAGE_BYTES).map_or(0, |page| page.slot_bytes)
     }

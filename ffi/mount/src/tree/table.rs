@@ -10,19 +10,19 @@ use super::saved::SavedNodes;
 use std::cell::{OnceCell, RefCell};
 use std::collections::{HashMap, VecDeque};
 
-/// Nodes that are awake without being in use.
+/// Once more than this many nodes are awake, the oldest unused ones become dormant.
 const AWAKE_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
 
 pub(super) struct Table {
     by_id: HashMap<NodeId, Kept>,
-    /// The awake nodes, the oldest first, and some that have been removed.
+    /// The ids of the awake nodes, oldest first. Some of them may belong to nodes that were removed since.
     awake: RefCell<VecDeque<NodeId>>,
     pub(super) saved: SavedNodes,
 }
 
 struct Kept {
     slot: usize,
-    /// Empty while it is dormant.
+    /// The node in memory. The cell is empty while the node is dormant.
     node: OnceCell<Box<Node>>,
 }
 
@@ -49,7 +49,7 @@ impl Table {
         }))
     }
 
-    /// Call [`Table::save`] after a change of its record.
+    /// Returns a node for changing. The caller must call [`Table::save`] if it changes the node's record.
     pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut Node> {
         self.get(id)?;
         Some(self.by_id.get_mut(&id)?.node.get_mut()?)

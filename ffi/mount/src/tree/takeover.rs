@@ -1,7 +1,8 @@
-//! Open files outlive the process of their mount, with the changes that were not published yet.
+//! Lets open files and their unpublished changes survive a restart of the mount's server process.
 //!
-//! Each call saves the draft, then the record of its node, and only then answers. The kernel sends a call without an answer to the next process
-//! again, which may find it undone or done. Most can simply be repeated. These cannot:
+//! Each call saves the draft, then the record of its node, and only then answers. The kernel resends unanswered calls
+//! to the next process, and they may or may not have taken effect. Most calls can simply be repeated. The following
+//! need more care:
 //!
 //! | call | the next process |
 //! |---|---|
@@ -12,7 +13,8 @@
 //! | a create | discards the draft, which no program has seen |
 //! | `O_EXCL` | finds the name still reserved for the mount, and takes it again |
 //!
-//! The record says which saved draft is valid. A draft without one, or whose fate is unknown, fails like one whose write has failed.
+//! The node's record names the valid saved draft. If a draft was not saved, or the outcome of its publication is
+//! unknown, it fails as after a write error.
 
 use super::editor::Editor;
 use super::nodes::{Node, Nodes};
@@ -26,7 +28,8 @@ use citius_client::{Error, FileKey, PathChange, SavedDraft, SpoolSpace, Status, 
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 
-/// Authors that are saved with a draft. If it has more, the close of any writer publishes it.
+/// The most writing processes that are saved with a draft. If there are more, any writer's close publishes the restored
+/// draft.
 const AUTHORS_MAX: usize = 64;
 
 /// The part of a node that changes with each write. It is saved with the draft, and not in the record.
@@ -41,13 +44,13 @@ struct Note {
 /// A publication that has succeeded, although the previous process has not heard of it.
 struct Published {
     write: FileKey,
-    /// The key that the file has got.
+    /// The key of the published version.
     key: FileKey,
     length: u64,
 }
 
 impl Node {
-    /// Takes the draft that its record names, if that can be read.
+    /// Loads the saved draft that the node's record names. Returns `None` if there is none or it cannot be read.
     pub(super) fn inherit_draft(&mut self, space: &SpoolSpace) -> Option<()> {
         let saved = SavedDraft::load(&space.for_user(self.record.file_uid), self.record.saved_as?)?;
         let note = rkyv::from_bytes::<Note, rancor::Failure>(saved.note()).ok()?;
@@ -58,7 +61,7 @@ impl Node {
         Some(())
     }
 
-    /// `None` if it is no longer open.
+    /// Serializes the `Note` that is saved with the draft. Returns `None` if the file is no longer open.
     fn note(&self) -> Option<Vec<u8>> {
         let authors =
             if self.authors.len() > AUTHORS_MAX { vec![None] } else { self.authors.iter().copied().collect() };
@@ -68,7 +71,7 @@ impl Node {
 }
 
 impl Nodes {
-    /// The nodes with a saved draft, and the numbers of these.
+    /// Maps each node that has a saved draft to the number of the draft's file.
     pub(super) fn saved_drafts(&self) -> BTreeMap<NodeId, u64> {
         self.table().awake().filter_map(|node| Some((node.record.id, node.record.saved_as?))).collect()
     }
@@ -88,12 +91,12 @@ impl NameChange<'_> {
         matches!(self.sent, Some(Request::Change { step, .. }) if step >= wanted)
     }
 
-    /// Whether the previous process may have queued it.
+    /// Whether the previous process may have queued this change.
     pub(super) fn was_queued(&self) -> bool {
         matches!(self.sent, Some(Request::Queued))
     }
 
-    /// Whether the previous process has got the call too. It is then not queued.
+    /// Whether the previous process had already received the call. Resent calls are never queued.
     pub(super) fn is_resent(&self) -> bool {
         self.call.is_resent
     }
@@ -102,7 +105,8 @@ impl NameChange<'_> {
         self.note(Request::Queued);
     }
 
-    /// Executes a step, or returns the result that it had. The queue must have been sent.
+    /// Executes a step, or returns its original result if the previous process executed it. The write-back queue must
+    /// have been sent first.
     pub(super) async fn execute(
         &self,
         step: u8,
@@ -123,7 +127,7 @@ impl NameChange<'_> {
             .map_err(|error| error.with_path(path))
     }
 
-    /// Whether the previous process has written its file.
+    /// Whether the previous process has already written the file of this link or symlink.
     pub(super) async fn is_written(&self) -> Result<bool> {
         let Some(Request::Write(write)) = self.sent else { return Ok(false) };
         let unknown = |error| Error::new(Status::Aborted, format!("the link may or may not have been made: {error}"));
@@ -157,7 +161,8 @@ impl Vfs {
         );
     }
 
-    /// Goes on with the drafts of the previous process. The first call for each would do so too, but new files should get their paths back soon.
+    /// Resumes all drafts of the previous process. Each would also be resumed at its first use, but new files should
+    /// reclaim their paths promptly.
     pub async fn resume_drafts(&self) {
         let saved = self.nodes.lock().saved_drafts();
         let resume = |(id, _)| async move {
@@ -170,7 +175,7 @@ impl Vfs {
         }
     }
 
-    /// The holds of the previous process end soon, and the master would then evict these files.
+    /// Reopens the open scratch files. Otherwise the master could evict them once the previous process's holds expire.
     async fn reopen_scratch_files(&self) {
         let open: Vec<_> = self.nodes.lock().open().map(|node| node.record.id).collect();
         let mounts = if open.is_empty() { Vec::new() } else { self.scratch_mounts().await };
@@ -182,7 +187,7 @@ impl Vfs {
             if let Ok(mut file) = self.edit(id).await
                 && let Ok(tracked) = file.tracked()
             {
-                // The next read reports a failure.
+                // Ignore errors here, because the next read reports them.
                 drop(tracked.content().await);
             }
         }
@@ -210,7 +215,7 @@ impl Editor<'_> {
         self.draft_if_any()?.save(|| vfs.nodes.lock().get(id).ok()?.note())
     }
 
-    /// Goes on with a file that the previous process has opened, if it is one.
+    /// Restores the open file of the node, if the previous process had it open.
     pub(super) async fn resume(&mut self) -> Result<()> {
         let vfs = self.vfs;
         let record = self.record()?;
@@ -220,7 +225,7 @@ impl Editor<'_> {
         if record.handles == 0 || record.version.is_none() {
             return Ok(());
         }
-        // The file must still be closed if its user is gone.
+        // Fall back to the caller if the file's user no longer exists, so that the file can still be closed.
         let user = vfs.for_user(record.file_uid).await.unwrap_or_else(|_| vfs.clone());
         self.find_last_path(&user, &record).await?;
         if vfs.last_path(self.id).is_some() {
@@ -233,7 +238,8 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Asks all questions before it takes the saved draft, so it can be cancelled. A failure ends the draft: the call may be a write.
+    /// Restores a saved draft. It queries the cluster before taking the draft from the node, so it can be cancelled. An
+    /// error fails the draft, because the current call may be a write that would be missing.
     async fn resume_changes(&mut self, record: &Record) -> Result<()> {
         let vfs = self.vfs;
         let (user, published) = match vfs.for_user(record.file_uid).await {
@@ -254,7 +260,8 @@ impl Editor<'_> {
             }
             Ok(None) if held_path && record.stage == Stage::Direct => drop(draft.take_path_again().await),
             Ok(None) => {}
-            // At worst it is published twice, the second time as a conflict.
+            // Keep a write-back file despite the error. At worst it is published twice, the second time under a
+            // conflict name.
             Err(_) if record.stage != Stage::Direct => {}
             Err(error) => {
                 let error = draft.fail(Error::new(Status::Aborted, error.to_string()));

@@ -1,10 +1,11 @@
 //! Decides how an open file goes on when another host has published a new version.
 //!
-//! The kernel keeps one set of pages for each node, so all its handles have one version. They follow appends, and locks
-//! bring them to the newest version. After any other change they keep theirs, and the name goes to a new node with the
-//! same inode number.
+//! The kernel has one page cache per node, so all handles of a node see the same version. The handles follow appends,
+//! and switch to the newest version at each lock. After any other change they keep their version, and the name moves to
+//! a new node with the same inode number.
 //!
-//! Budget: while a program watches an open file, a `stat` for each attribute timeout; none under a lease.
+//! Budget: while a program watches an open file, the mount sends one `stat` per attribute timeout, or none under a
+//! lease.
 
 use super::editor::{Editor, detach_if_moved};
 use super::nodes::Node;
@@ -20,18 +21,19 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 use std::sync::Arc;
 
-/// The longest wait of `fstat`, or of a read at the end of a file, for news. Cached files stay readable without a
-/// master.
+/// How long an `fstat`, or a read at the end of a file, waits to learn of a newer version. The limit keeps cached files
+/// readable without a master.
 const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Within this time after an open, `fstat` only asks for the length of what the program is about to read.
+/// An `fstat` this soon after an open does not fail for a replaced file, because the program probably just wants the
+/// length before reading.
 const FIRST_STAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason for asking for the metadata of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatPurpose {
-    /// A program, which may be watching the file for changes.
+    /// A program has called `stat`, and may be watching the file for changes.
     Inquiry,
-    /// The kernel, which needs the length for a read or a seek.
+    /// The kernel needs the length for a read or a seek.
     Length,
 }
 
@@ -43,12 +45,12 @@ pub(super) enum Occasion {
     Lock,
 }
 
-/// The result of that comparison.
+/// The result of comparing a node with the newest version at its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
     /// The node still stands for the file at its path.
     Current,
-    /// It keeps an older version, and its name has gone to another node.
+    /// The node keeps an older version, and its name has gone to another node.
     Replaced,
     Gone,
 }
@@ -57,7 +59,7 @@ pub(super) enum Standing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Response {
     Follow,
-    /// They keep their version and the name, until an open, a lock or a publication decides.
+    /// The handles keep their version and the name, until an open, a lock or a publication decides.
     Wait,
     GiveWay,
 }
@@ -75,10 +77,11 @@ impl Response {
     fn to(news: News, record: &Record, occasion: Occasion) -> Self {
         match occasion {
             _ if record.backing.is_some() => Self::GiveWay,
-            // This may be another file, which only one of the users may read.
+            // Without a stable id, the newer version may be a different file that not all of the users may read.
             _ if record.has_several_users && record.stable_id.is_none() => Self::GiveWay,
             Occasion::Lock => Self::Follow,
-            // An edit that was prepared on the shorter version would overwrite the added bytes unnoticed.
+            // Follow appends only if nobody writes at offsets. An edit based on the shorter version would silently
+            // overwrite the added bytes.
             _ if news.is_longer_version && !record.has_editors => Self::Follow,
             Occasion::Stat if record.writers > 0 || record.uses_locks => Self::Wait,
             // The next appends go to the newest version, and all processes of the mount must see them.
@@ -97,7 +100,8 @@ impl Vfs {
         let stale_now =
             || self.nodes.lock().get(id).ok().and_then(|node| Some((stale(node)?, Arc::clone(&node.content))));
         let Some((_, content)) = stale_now() else { return };
-        // A second refresh would make the kernel ignore the length that the first caller is asking for by then.
+        // Let only one caller refresh. A second refresh would make the kernel ignore the new length that the first
+        // caller is fetching.
         let _turn = content.refreshing.lock().await;
         let Some((before, _)) = stale_now() else { return };
         self.nodes.lock().table().peek(id, |node| node.is_refreshed.set(node.record.follows_locks()));
@@ -112,8 +116,8 @@ impl Vfs {
         Some((offset, *self.read(id, None, offset, 1).await.ok()?.as_ref().first()?))
     }
 
-    /// The metadata of a file that is open, and that nobody edits. It follows appends. After a replacement an inquiry
-    /// gets `ESTALE`, because the old metadata would tell `tail -F` for ever that nothing has changed.
+    /// Returns the metadata of a file that is open only for reading or appending, and follows other hosts' appends. If
+    /// the file was replaced, a program's `stat` gets `ESTALE`, because `tail -F` would otherwise never notice.
     pub(super) async fn watch(&self, id: NodeId, purpose: StatPurpose) -> Result<Entry> {
         let is_recent = |time: Option<_>, age_max| time.is_some_and(|time| self.age(time) < age_max);
         let is_due = !is_recent(self.nodes.lock().get(id)?.compared_at, self.config.attribute_timeout);
@@ -165,7 +169,7 @@ impl Editor<'_> {
         }
         if self.tracked()?.version() != known.version && Box::pin(self.is_replaced_in_store()).await? {
             *self.open = None;
-            // The kernel has the time of the old version.
+            // Invalidate the kernel's cache, which has the modification time of the old version.
             self.vfs.nodes.lock().update(self.id, |node| node.record.has_stale_pages = true)?;
             return Box::pin(self.switch_to_newest(Occasion::Open)).await;
         }

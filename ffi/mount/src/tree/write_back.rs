@@ -1,11 +1,12 @@
 //! Write-back: under a write lease, the mount answers creates, closes of new files, mkdirs and deletes by itself, and
 //! queues them. The newest file can still be renamed. `queue` has the rules, and `sending` empties it.
 //!
-//! Any other change waits until the queue is empty, and a question to the master for the changes that it concerns. So
-//! the cluster only ever has states that the tree has had. A call may wait for the queue with an open file locked,
-//! unless that file is queued.
+//! Any other change waits until the queue is empty, and a query to the master waits for the queued changes that affect
+//! it. So the cluster only sees states that the local tree has had. A call may wait for the queue while it has an open
+//! file locked, unless that file is queued.
 //!
-//! Budget: a request and a listing for the first change in a directory that the mount has not made. No other request.
+//! Budget: the first change in a directory costs a lease request and a listing, unless the mount created the directory.
+//! Later changes are queued without a request.
 
 use super::editor::Editor;
 use super::nodes::Node;
@@ -24,12 +25,12 @@ use std::sync::Once;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 
-/// New files in a directory with more entries are not queued.
+/// The most names cached per directory. New files in larger directories are not queued.
 const KNOWN_NAMES_MAX: usize = 2048;
-/// A longer path may not fit into the slot of a saved change.
+/// The longest path that is queued. A longer path might not fit into the slot of a saved change.
 const PATH_BYTES_MAX: usize = 320;
 
-/// A mount without write-back recommends it after this many creates and deletes within this time.
+/// A mount without write-back recommends turning it on after this many creates and deletes within `BRISK_PERIOD`.
 const BRISK_CHANGES: u32 = 300;
 const BRISK_PERIOD: Duration = Duration::from_secs(30);
 
@@ -38,12 +39,12 @@ const BRISK_PERIOD: Duration = Duration::from_secs(30);
 pub(super) struct Pace(Option<(Instant, u32)>);
 
 impl Pace {
-    /// Once it is, it stays so.
+    /// Whether changes have come fast enough to recommend write-back. Once true, this stays true.
     pub(super) fn is_brisk(&self) -> bool {
         self.0.is_some_and(|(_, changes)| changes >= BRISK_CHANGES)
     }
 
-    /// Returns whether this change has made it brisk.
+    /// Counts a change, and returns whether it is the one that reaches `BRISK_CHANGES`.
     fn note_change(&mut self, now: Instant) -> bool {
         if self.is_brisk() {
             return false;
@@ -54,18 +55,19 @@ impl Pace {
     }
 }
 
-/// The queue, and what its users wait for.
+/// The write-back queue, with the locks and notifications around it.
 pub(super) struct WriteBack {
-    /// Locked before the nodes.
+    /// Lock this before the table of nodes.
     queue: Mutex<Queue>,
-    /// Notified when the lease changes, and when changes leave or become due.
+    /// Notified when the lease changes, and when queued changes are sent or become due.
     pub(super) changed: Notify,
-    /// Shared by the calls that make unannounced files. The return of the lease waits for them.
+    /// Read-locked by calls that create files without telling the master. The lease is returned only after those calls
+    /// finish.
     pub(super) creating: RwLock<()>,
     asking: tokio::sync::Mutex<()>,
-    /// Why the first change has not left, with the time of its first failure.
+    /// The error that keeps the first queued change from being sent, and when that change first failed.
     pub(super) failure: Mutex<Option<(Error, Instant)>>,
-    /// Why the last change was given up, until a directory is synced.
+    /// The error of the last change that the cluster refused. The next fsync of a directory reports and clears it.
     pub(super) refusal: Mutex<Option<Error>>,
     pub(super) pace: Mutex<Pace>,
     warning: Once,
@@ -86,7 +88,8 @@ impl WriteBack {
     }
 }
 
-/// Whether every under-store takes a path. No program would hear of a later refusal.
+/// Whether every kind of under-store accepts this path. Only such paths are queued, because a later refusal would not
+/// reach the program.
 fn is_plain(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or_default();
     path.len() <= PATH_BYTES_MAX
@@ -107,12 +110,13 @@ impl Vfs {
         self.write_back.changed.notify_waiters();
     }
 
-    /// Whether the fsync of a directory has anything to do.
+    /// Whether write-back is on. Without it, the fsync of a directory has nothing to do.
     pub fn writes_back(&self) -> bool {
         self.config.writes_back
     }
 
-    /// The fsync of a directory. Fails once if a change was undone, or a file got another name, since the last one.
+    /// Handles the fsync of a directory by sending the queue. Fails if a change was undone, or a file got a conflict
+    /// name, since the previous call.
     pub async fn sync_directory(&self) -> Result<()> {
         self.wait_for_queue().await?;
         self.write_back.refusal.lock().take().map_or(Ok(()), Err)
@@ -128,13 +132,14 @@ impl Vfs {
         self.wait_until_sent(last).await
     }
 
-    /// Returns when it has those that concern a path.
+    /// Waits until the master has all queued changes that affect a path.
     pub(super) async fn wait_for_path(&self, path: &str) -> Result<()> {
         let last = self.queue().last_touching(path);
         self.wait_until_sent(last).await
     }
 
-    /// Fails only if sending has failed too, and the time limit has passed.
+    /// Waits until the changes up to `number` are sent. It times out only if sending is failing, not if it is merely
+    /// slow.
     pub(super) async fn wait_until_sent(&self, number: u64) -> Result<()> {
         while !self.queue().has_sent(number) {
             let config = self.client().config();
@@ -167,7 +172,8 @@ impl Vfs {
         Ok(Box::pin(self.root.client.write_lease(WriteLeaseId { holder: self.holder, number }, step)).await?)
     }
 
-    /// Whether a new entry can be queued. The lease is not returned while the guard exists.
+    /// Returns a guard if the creation of `path` can be queued. The write lease is kept for as long as the guard
+    /// exists.
     pub(super) async fn claim_name(&self, parent: NodeId, path: &str) -> Result<Option<RwLockReadGuard<'_, ()>>> {
         // Only the master can apply a default ACL.
         let has_acl = self.nodes.lock().get(parent)?.record.metadata.has_acl;
@@ -212,7 +218,8 @@ impl Vfs {
             return Ok(false);
         };
         let seen = version.filter(|_| kind != FileType::Directory);
-        // Another host may have deleted it just before the lease began.
+        // Do not queue the delete of a name that is already free: another host may have deleted it just before the
+        // lease began.
         let can_queue = self.lease_directory(parent).await?
             && !self.queue().is_free(path, self.lease_time())
             && match kind {
@@ -233,8 +240,8 @@ impl Vfs {
         Ok(is_queued)
     }
 
-    /// Gives the file that was queued last a free name in its directory, if it can. Returns it locked, so that it is
-    /// not sent before the caller has moved its node. After a crash in between, it is sent under its old name.
+    /// Tries to rename the most recently queued file to a free name in its directory. Returns the file locked, so that
+    /// it is not sent before the caller has moved its node. After a crash in between, it is sent under its old name.
     pub(super) async fn rename_queued(&self, (parent, name): (NodeId, &str), path: &str) -> Result<Option<Editor<'_>>> {
         let source = self.nodes.lock().child(parent, name).map(|node| node.record.id);
         let Some(id) = source.filter(|id| self.queue().can_rename(*id) && is_plain(path)) else { return Ok(None) };
@@ -252,14 +259,15 @@ impl Vfs {
         Ok(Some(file))
     }
 
-    /// Queues the attributes of a directory that the mount has just made, as tar sets them, if it is one.
+    /// Queues a change of attributes if the path is a directory that this mount has just created, as tar does. Returns
+    /// whether it was queued.
     pub(super) async fn queue_attributes(&self, id: NodeId, path: &str, attributes: &Attributes) -> Result<bool> {
         Ok(self.queue().is_new_directory(path, self.lease_time())
             && self.lease_directory(id).await?
             && self.push(path, Change::SetAttributes(attributes.clone())))
     }
 
-    /// Whether a path has a directory whose node is newer than what the master would say of it.
+    /// Whether `path` is a directory with queued changes, so that its node is more current than the master's metadata.
     pub(super) fn is_ahead_of_master(&self, path: &str) -> bool {
         self.queue().is_ahead_at(path, self.lease_time())
     }
@@ -288,13 +296,13 @@ impl Vfs {
         true
     }
 
-    /// Gets a lease on a directory, learns its names, and waits for room in the queue. Returns whether it has all that.
-    /// The kernel has locked the directory, so no name in it changes meanwhile.
+    /// Gets a lease on a directory, learns its names, and waits for room in the queue. Returns whether changes there
+    /// can now be queued. The kernel has locked the directory, so no name in it changes meanwhile.
     async fn lease_directory(&self, id: NodeId) -> Result<bool> {
         if !self.config.writes_back {
             let could = self.config.kernel_checks_modes && !self.config.acts_for_callers;
             if could && self.write_back.pace.lock().note_change(self.now()) {
-                // Scratch directories have no write leases.
+                // Do not recommend write-back for scratch directories, which have no write leases.
                 if self.is_in_any(id, &self.scratch_mounts().await) {
                     *self.write_back.pace.lock() = Pace::default();
                     return Ok(false);
@@ -348,7 +356,7 @@ impl Vfs {
         let began = self.lease_time();
         let Some(lease) = self.queue().lease_number() else { return Ok(()) };
         self.wait_for_path(path).await?;
-        // Drafts first: one that is published meanwhile would be in neither list.
+        // Collect the drafts before listing. In the other order, a draft published in between would be in neither list.
         let mut names: HashSet<_> = self.nodes.lock().drafts_in(id).map(|(name, _)| name.to_owned()).collect();
         let mut published = self.client().list_from(path, "", Some(KNOWN_NAMES_MAX as u64 + 1))?;
         while let Some(info) = published.next().await.transpose()? {
@@ -364,7 +372,7 @@ impl Editor<'_> {
         Ok(self.vfs.nodes.lock().get(self.id)?.record.stage)
     }
 
-    /// Leaves a new file to the queue after its close, if it can. Returns whether the queue has it.
+    /// Queues the publication of a closed new file, if possible. Returns whether the file is in the queue.
     pub(super) async fn queue_publication(&mut self) -> Result<bool> {
         let vfs = self.vfs;
         let stage = self.stage()?;
@@ -379,14 +387,15 @@ impl Editor<'_> {
             return Ok(false);
         };
         draft.keep_from_replacing();
-        // Its program has seen this time, and git and make would take a later one for a change.
+        // Keep the modification time that the program has seen. git and make would treat a later time as a change.
         let modified = Some(Time::from_ns(record.metadata.modified_ns));
         draft.set_attributes(Attributes { modified, ..Attributes::default() }).await?;
         self.update_node();
         Ok(self.record()?.saved_as.is_some() && vfs.push(&path, Change::Publish(self.id)))
     }
 
-    /// Writes to an unannounced file without the cluster, if it can. Otherwise announces it, and returns false.
+    /// Writes only to the spool if the master does not know the file yet and there is room. Otherwise announces the
+    /// file to the master, and returns false.
     pub(super) async fn write_unannounced(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<bool> {
         if self.stage()? == Stage::Direct {
             return Ok(false);
@@ -412,7 +421,7 @@ impl Editor<'_> {
         Box::pin(vfs.wait_for_queue()).await.map_err(|error| self.fail_draft(error))
     }
 
-    /// Makes an error of the queue final for the draft.
+    /// Fails the draft permanently with an error from the queue, and returns that error.
     pub(super) fn fail_draft(&mut self, error: Error) -> Error {
         if let Some(draft) = self.draft_if_any() {
             draft.fail(citius_client::Error::new(Status::TimedOut, error.to_string()));
@@ -420,7 +429,8 @@ impl Editor<'_> {
         error
     }
 
-    /// Gives an unannounced file its path in the cluster, as an ordinary create does. A refusal is left to its close.
+    /// Tells the master about an unannounced file and takes its path, as an ordinary create does. If the master
+    /// refuses, the file's close reports that.
     pub(super) async fn announce(&mut self) -> Result<()> {
         if self.stage()? != Stage::Unannounced {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The store against a real `citius local`.
+//! Tests the store against a real `citius local`.
 
 #![allow(clippy::unwrap_used)]
 

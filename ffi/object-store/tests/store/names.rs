@@ -1,4 +1,4 @@
-//! Directories, mounts and long listings.
+//! Tests directories, mounts and long listings.
 
 use crate::server::{Server, content, locations};
 use futures::TryStreamExt as _;

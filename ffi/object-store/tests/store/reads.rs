@@ -1,4 +1,4 @@
-//! Which reads are mapped and which are copied, and reads of files that change.
+//! Tests which reads are mapped and which are copied, and reads of files that change.
 
 use crate::server::{MIB, Server, content, pattern};
 use bytes::Bytes;

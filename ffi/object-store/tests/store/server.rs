@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 pub(crate) const MIB: u64 = 1 << 20;
-/// Far more than the start needs on any machine.
+/// The time limit for the server's start, which is far more than it should need.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster in one process with 256 MiB, and folders mounted at `/data` and `/other`. It is killed at the end of the test.

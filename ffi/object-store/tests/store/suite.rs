@@ -6,7 +6,8 @@ use citius_object_store::CitiusStore;
 use object_store::path::Path;
 use object_store::{Error, integration};
 
-/// Runs the functions, each below a root of its own, since some expect an empty store. Returns their number.
+/// Runs the suite's test functions and returns their number. Each gets its own root, because some expect an empty
+/// store.
 async fn run_suite(store: CitiusStore) -> usize {
     let mut count = 0;
     macro_rules! run {

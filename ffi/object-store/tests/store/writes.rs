@@ -1,4 +1,4 @@
-//! Concurrent writers, and uploads whose parts are dropped or left behind.
+//! Tests concurrent writers, and uploads whose parts are dropped or left behind.
 
 use crate::server::{MIB, Server, content, locations, pattern};
 use citius_client::{Config, MountOptions, Status};

@@ -11,7 +11,10 @@ from citius.filesystem import CitiusFileSystem, _entry, _raise_unless_missing
 
 
 def _in_thread(method):
-    """A coroutine that runs a blocking method, with its checks. Those of fsspec take names for patterns, and move by copying."""
+    """Wraps a blocking method as a coroutine that runs in a thread.
+
+    This keeps the method's safety checks. fsspec's own coroutines treat names as patterns, and move files by copying.
+    """
 
     @functools.wraps(method)
     async def run(self, *args, batch_size=None, **kwargs):
@@ -92,7 +95,10 @@ class AsyncCitiusFileSystem(CitiusFileSystem, AsyncFileSystem):
 
 
 class _Driver:
-    """Connects native calls to the futures of one loop. It and the loop refer to each other only while a call is in flight."""
+    """Connects native calls to the futures of one event loop.
+
+    The driver and the loop refer to each other only while a call is in flight, so an idle loop can be collected.
+    """
 
     def __init__(self, calls: Calls):
         self._calls = calls

@@ -1,4 +1,4 @@
-"""The calling frames, for what wrappers know and do not pass on."""
+"""Inspects the call stack, to find information that wrapper libraries do not pass on."""
 
 import sys
 from collections.abc import Iterator
@@ -6,7 +6,7 @@ from types import FrameType
 
 
 def callers(module: str | None = None) -> Iterator[FrameType]:
-    """The frames of this thread from the inside out; with a `module`, only its own."""
+    """Yields this thread's frames, innermost first. If `module` is given, yields only that module's frames."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
         if module is None or frame.f_globals.get("__name__") == module:

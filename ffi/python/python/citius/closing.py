@@ -1,7 +1,7 @@
-"""Tells a deliberate close from the cleanup of a program that has failed or has forgotten its file.
+"""Distinguishes a deliberate close from the cleanup after a program has failed or forgotten its file.
 
-Wrappers such as `io.TextIOWrapper`, `fsspec.open` and the writers of pandas and pyarrow call `close()` in both cases, without
-passing on the reason. So it is read from the interpreter: the exception that is being handled, and the calling frames.
+Wrappers such as `io.TextIOWrapper`, `fsspec.open` and the writers of pandas and pyarrow call `close()` in both cases,
+without passing on the reason. So the reason is inferred from the exception that is being handled and the call stack.
 """
 
 import dis
@@ -16,7 +16,7 @@ from citius.destructors import is_in_arrow_destructor
 
 # In `async with`, the wait for `__aexit__` is at most this many instructions after its call.
 AWAIT_INSTRUCTIONS_MAX = 3
-# Instructions that the next one does not follow.
+# Instructions after which execution never falls through to the next instruction.
 ENDS_OF_FLOW = {"RERAISE", "RAISE_VARARGS", "JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT"}
 # Functions of `sys` and `os` that end the program.
 EXITS = {"exit", "_exit", "abort"}
@@ -30,16 +30,20 @@ class Reason(enum.Enum):
     DELIBERATE = enum.auto()
     # A `with` block ends by an exception.
     FAILED_BLOCK = enum.auto()
-    # The same, but nobody will see the exception: a generator is closed, or the program exits with success.
+    # Like FAILED_BLOCK, but nobody will see the exception: a generator is closed, or the program exits with success.
     ABANDONED_BLOCK = enum.auto()
-    # A `finally` block runs for an exception, or an `except` block that raises one or exits.
+    # The close is in a `finally` block that runs for an exception, or in an `except` block that raises or exits.
     FAILED_PROGRAM = enum.auto()
-    # The file or its wrapper is collected.
+    # The file or its wrapper is being garbage-collected.
     COLLECTED = enum.auto()
 
 
 class Opening:
-    """What the program was doing when it opened a file. It may write whole files while it cleans up, such as a last checkpoint."""
+    """Records the exceptions and the finalizer that were already active when a file was opened.
+
+    They do not count as a failure at the close, because a program may write whole files during its cleanup, such as a
+    last checkpoint.
+    """
 
     def __init__(self):
         self._is_in_finalizer = _is_in_finalizer()
@@ -73,7 +77,7 @@ def reason_of_upload() -> Reason:
     """Why the calling code uploads files. The caches of fsspec write a local file, and upload it at any close."""
     if not any(frame.f_code.co_name in UPLOADS for frame in callers("fsspec.implementations.cached")):
         return Reason.DELIBERATE
-    # The opening is not known, but the end of a `with` block is told whether the block has failed.
+    # There is no `Opening` for these files, but the arguments of `__exit__` show whether a `with` block has failed.
     for frame in itertools.takewhile(_is_of_file_system, callers()):
         if frame.f_code.co_name == "__exit__":
             names, rest, _, values = inspect.getargvalues(frame)
@@ -105,9 +109,10 @@ def _reason_of_block(error: BaseException) -> Reason:
 
 
 def _reason_in_handler(frame: FrameType) -> Reason:
-    """A close is deliberate if the program can go on after its handler, as with `except EOFError: file.close()`.
+    """Classifies a close inside an exception handler.
 
-    Only the bytecode shows that: such a handler reaches POP_EXCEPT, and `finally` does not.
+    The close is deliberate if the program can continue after the handler, as with `except EOFError: file.close()`. Only
+    the bytecode shows that: such a handler reaches POP_EXCEPT, and a `finally` block does not.
     """
     code = list(dis.get_instructions(frame.f_code))
     indexes = {instruction.offset: index for index, instruction in enumerate(code)}

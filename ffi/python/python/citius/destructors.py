@@ -1,7 +1,8 @@
-"""Finds out whether a destructor closes a file through Arrow. No frame of Python shows that, so the native stack is searched.
+"""Detects that a destructor is closing a file through Arrow, by searching the native stack.
 
-Arrow's buffered and compressed streams close their file when they are destroyed, through `arrow::io::internal::CloseFromDestructor`
-(cpp/src/arrow/io/interfaces.cc). And Arrow does not pass on that a wrapper of `io` is being collected.
+Python's frames do not show this. Arrow's buffered and compressed streams close their file when they are destroyed,
+through `arrow::io::internal::CloseFromDestructor` (cpp/src/arrow/io/interfaces.cc). Arrow also hides that an `io`
+wrapper around its stream is being garbage-collected.
 """
 
 import collections
@@ -12,7 +13,7 @@ import sys
 import threading
 import typing
 
-# Between the destructor and this module are the interpreter, ctypes and a few nested streams.
+# How many native frames are searched. They must cover the interpreter, ctypes and a few nested streams.
 FRAMES_MAX = 64
 SYMBOLS = (b"CloseFromDestructor", b"PyObject_CallFinalizer")
 
@@ -24,8 +25,9 @@ class _SymbolInfo(ctypes.Structure):
 
 
 _libc = ctypes.CDLL(None)
-# The collector of cycles has no public symbol, so its callbacks record the details of each phase: of all threads, with the
-# last phase at the end, and of this thread. They are built-in methods, because a function of Python would swallow Ctrl-C.
+# The cycle collector has no public symbol to search for, so gc callbacks record when it starts and stops. `_phases`
+# covers all threads and has the latest phase last, and `_own_phases` covers this thread. The callbacks are built-in
+# methods, because a Python function would swallow Ctrl-C.
 _phases: collections.OrderedDict[str, object] = collections.OrderedDict(stop=None)
 _own_phases = threading.local()
 gc.callbacks.extend([_own_phases.__setattr__, _phases.__setitem__, typing.cast(typing.Any, _phases.move_to_end)])
@@ -40,7 +42,7 @@ def is_in_arrow_destructor() -> bool:
     return any(map(_is_destructor, frames[: _libc.backtrace(frames, FRAMES_MAX)]))
 
 
-# dladdr searches all symbols of a library.
+# The results are cached, because dladdr searches all symbols of a library.
 @functools.lru_cache(maxsize=4096)
 def _is_destructor(address: int) -> bool:
     info = _SymbolInfo()

@@ -1,7 +1,8 @@
-"""Refuses a copy or move that reaches its own sources by another path: a second mount, a link, or the mounted folder itself.
+"""Refuses a copy or move whose target is one of its own sources under another path.
 
-Nothing in the metadata says that two paths lead to one directory, and a faithful copy has the same names, sizes and times. So these
-only raise a suspicion. The proof is a marker that is made in the one directory and appears in the other.
+That can happen through a second mount, a link, or the mounted folder itself. Metadata cannot prove that two paths are
+the same directory, because an exact copy has the same names, sizes and times. So when the metadata matches, a marker is
+created in one directory and looked for in the other.
 """
 
 import errno
@@ -15,7 +16,7 @@ from fsspec.implementations.local import LocalFileSystem
 
 from citius.selection import ancestors
 
-# Failures after which a path is not compared. The copy reports them if they concern it.
+# A path that fails with one of these errors is not compared. If the error matters, the copy itself reports it.
 UNREADABLE = (FileNotFoundError, NotADirectoryError, PermissionError)
 
 
@@ -31,8 +32,8 @@ def check(source_fs, target_fs, pairs: list[tuple[str, str]]) -> None:
 
 
 def _later_sources(source_fs, target_fs, pairs):
-    """The targets that look like a later source: the directories of both, and what would happen."""
-    # Sources are looked at only when a target of their name exists.
+    """Yields (target directory, source directory, problem) for each target that looks like a later source."""
+    # To save requests, a source is examined only if a target with the same name exists.
     unseen, later = defaultdict(list), defaultdict(lambda: defaultdict(list))
     for source, target in reversed(pairs):
         name = posixpath.basename(target)
@@ -45,7 +46,7 @@ def _later_sources(source_fs, target_fs, pairs):
 
 
 def _own_trees(source_fs, target_fs, pairs):
-    """The directories that look like one above their target: that one, the directory, and what would happen.
+    """Yields (ancestor, source, problem) for each source directory that looks like an ancestor of its target.
 
     A directory that moves as a whole is checked by the master.
     """
@@ -58,7 +59,7 @@ def _own_trees(source_fs, target_fs, pairs):
 
 
 def _find_same(fs, directory: str, other_fs, others) -> str | None:
-    """The one of the `others` that is `directory`."""
+    """Returns the path in `others` that is the same directory as `directory`, or None."""
     name = f".overlap-{uuid.uuid4().hex}"
     marker = posixpath.join(directory, name)
     try:
@@ -74,7 +75,7 @@ def _find_same(fs, directory: str, other_fs, others) -> str | None:
 
 
 def _looks(fs, path: str) -> tuple | None:
-    """What all paths to an entry show alike."""
+    """Returns an entry's modification time and size, which are the same through every path to the entry."""
     try:
         info = fs.info(path)
     except UNREADABLE:

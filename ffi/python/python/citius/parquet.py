@@ -1,9 +1,10 @@
 """Read-ahead for pyarrow's scans of Parquet files.
 
-pyarrow asks S3 for many column chunks at once, but a Python file for one after the other, so each would wait for the under-store. Once
-a read has waited, the footer tells which columns it was for, and the workers fetch these in the row groups that follow.
+pyarrow reads many column chunks from S3 at once, but reads a Python file one chunk at a time, so each chunk would wait
+for the under-store. After a slow read, this module uses the footer to find out which columns are being read, and has
+the workers fetch those columns in the following row groups.
 
-The client's own read-ahead cannot do that: it sees only offsets, and these ranges follow from the footer.
+The client's own read-ahead cannot do that, because it sees only offsets and does not know the footer.
 """
 
 import bisect
@@ -15,13 +16,13 @@ from citius import _citius
 MAGIC, TRAILER_BYTES = b"PAR1", 8
 # A read that takes this long, besides the time to copy it, has waited for an under-store.
 WAIT_SECONDS_MIN, COPIED_BYTES_PER_SECOND = 0.008, 200e6
-# The most that is fetched ahead of a read, and so in vain if a filter skips the next row groups.
+# The limits of read-ahead. This much is fetched in vain if a filter skips the next row groups.
 ROW_GROUPS_AHEAD_MAX, BYTES_AHEAD_MAX = 16, 64 << 20
-# pyarrow reads across smaller holes.
+# Ranges with a gap of up to this size are merged, because pyarrow reads across such gaps too.
 HOLE_BYTES_MAX = 8192
-# Larger footers take longer to walk than their scan could gain.
+# A file with more column chunks gets no read-ahead, because walking its footer would cost more than it saves.
 CHUNKS_MAX = 50_000
-# The files of a directory belong to one scan until none has waited for this long.
+# Reads in a directory count as one scan until none of them has been slow for this many seconds.
 SCAN_TIMEOUT = 1.0
 
 
@@ -45,13 +46,13 @@ class ArrowReader:
 
     def __init__(self, reader: _citius.Reader, path: str):
         self._reader, self._directory, self._size = reader, posixpath.dirname(path), reader.size()
-        # Start, end, row group and column of each chunk, in order. Empty if the file is no Parquet.
+        # The sorted (start, end, row group, column) of each column chunk. Empty if the file is not Parquet.
         self._chunks: list[tuple[int, int, int, int]] | None = None
         self._requested: set[int] = set()
         self._scan: Scan | None = None
 
     def read(self, offset: int, length: int):
-        """Returns a buffer of pyarrow's pool, whose pages exist already."""
+        """Reads into a buffer from pyarrow's memory pool, whose pages are already faulted in."""
         import pyarrow
 
         end = max(offset, min(offset + length, self._size))
@@ -97,7 +98,7 @@ class ArrowReader:
             metadata = pyarrow.parquet.read_metadata(pyarrow.BufferReader(footer))
         except (pyarrow.ArrowException, OSError):
             return []
-        # The footer of a file with encrypted columns ends with a signature.
+        # Skip files with encrypted columns, which are recognized by a signature at the end of the footer.
         is_plain = metadata.serialized_size == length - TRAILER_BYTES
         if not is_plain or metadata.num_row_groups * metadata.num_columns > CHUNKS_MAX:
             return []

@@ -1,7 +1,7 @@
-"""Which files the arguments of `rm`, `mv`, `copy`, `get` and `put` select, and where each one goes.
+"""Decides which files the arguments of `rm`, `mv`, `copy`, `get` and `put` select, and where each file goes.
 
-fsspec takes every path with `*`, `?` or `[` for a pattern, so `x[1]` is `x1`. Here a name that exists is never a pattern. The functions
-take the file system as an argument, because one side of `get` and `put` is local.
+fsspec treats every path with `*`, `?` or `[` as a pattern, so `x[1]` matches `x1`. Here, a name that exists is never a
+pattern. The functions take the file system as an argument, because one side of `get` and `put` is local.
 """
 
 import errno
@@ -19,9 +19,10 @@ def is_list(paths) -> bool:
 
 
 def expand(fs, paths, recursive=False, maxdepth=None, *, removes=False) -> list[str]:
-    """Names and matches, and if `recursive` all that is below them. `maxdepth` counts as in fsspec, where a pattern takes one level.
+    """Expands names and patterns into sorted paths, including everything below them if `recursive` is set.
 
-    For an operation that `removes` them, brackets are not a pattern: a second `rm("run[1]")` must not find `run1`.
+    `maxdepth` counts as in fsspec, where a pattern uses up one level. If the operation `removes` the paths, brackets
+    are not treated as a pattern, because a repeated `rm("run[1]")` must not delete `run1`.
     """
     if maxdepth is not None and maxdepth < 1:
         raise ValueError("maxdepth must be at least 1")
@@ -52,13 +53,16 @@ def outermost(paths: list[str]) -> list[str]:
 
 
 def plan_copy(source_fs, source, target_fs, target, recursive, maxdepth, *, removes=False) -> list[tuple[str, str]]:
-    """Source and target of each file and directory, by https://filesystem-spec.readthedocs.io/en/latest/copying.html."""
+    """Returns the source and the target of each file and directory to copy.
+
+    The rules are those of https://filesystem-spec.readthedocs.io/en/latest/copying.html.
+    """
     if is_list(source) and is_list(target):
         return list(zip(map(source_fs._strip_protocol, source), map(target_fs._strip_protocol, target), strict=True))
     paths = expand(source_fs, source, recursive, maxdepth, removes=removes)
     if not is_list(source) and (not recursive or maxdepth is not None):
         if recursive and not is_list(target) and _pattern(source_fs, source_fs._strip_protocol(source)) is None:
-            # The files keep their places below the directory, also if there is only one.
+            # Pair before dropping the directories, so that even a single file keeps its relative path.
             return [each for each in pair(source_fs, source, paths, target_fs, target) if not source_fs.isdir(each[0])]
         paths = [path for path in paths if not source_fs.isdir(path)]
     return pair(source_fs, source, paths, target_fs, target)
@@ -108,8 +112,12 @@ def plan_within(fs, pairs: list[tuple[str, str]]) -> list[tuple[str, str]]:
 
 
 def _pattern(fs, path: str, removes: bool = False) -> str | None:
-    """The pattern that `path` stands for, or None if it is a name. Directories that exist are names also within a pattern."""
-    # The keys of a mapper are names. A subclass of the mapper would not do: `fsspec.get_mapper` and pickles make fsspec's own.
+    """Returns the glob pattern for `path`, or None if it is a literal name.
+
+    Leading directories that exist are taken literally, even within a pattern.
+    """
+    # The keys of an fsspec mapper are always literal. The mapper is detected on the call stack, because
+    # `fsspec.get_mapper` and unpickling would bypass a subclass.
     if not glob.has_magic(path) or any(callers("fsspec.mapping")):
         return None
     literal = path

@@ -10,7 +10,7 @@ use s3s::dto::{
     HeadBucketOutput, ListBucketsInput, ListBucketsOutput,
 };
 
-/// Buckets in one answer, as in S3.
+/// The most buckets in one response, as in S3.
 const BUCKETS_MAX: i32 = 10_000;
 
 impl Calls {
@@ -50,7 +50,8 @@ impl Calls {
         Ok(HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() })
     }
 
-    /// Succeeds for an existing bucket, as in the region us-east-1. rclone sends this before its uploads.
+    /// Creates a bucket. As in us-east-1, this succeeds if the bucket exists. rclone sends this call before its
+    /// uploads.
     pub(super) async fn create_bucket(&self, input: CreateBucketInput) -> Result<CreateBucketOutput> {
         let path = bucket_path(&input.bucket)?;
         if self.find_bucket(&input.bucket).await.is_err() {

@@ -1,4 +1,5 @@
-//! Deletes. A directory that only puts have implied vanishes with its last entry, as a prefix does in S3.
+//! Deletes objects. A directory that was only created implicitly by puts disappears with its last entry, like a prefix
+//! in S3.
 
 use super::Calls;
 use super::reads::{Object, precondition_failed};
@@ -17,7 +18,7 @@ use s3s::dto::{
 use s3s::{S3Error, S3Request, S3Response};
 use std::collections::BTreeSet;
 
-/// Keys in one request, as in S3.
+/// The most keys in one `DeleteObjects` request, as in S3.
 const KEYS_MAX: usize = 1000;
 pub(super) const DELETES_IN_FLIGHT_MAX: usize = 32;
 
@@ -55,7 +56,8 @@ impl Calls {
         Exchange::of(&extensions).allow_padding();
         let (bucket, mut objects) = (&input.bucket, input.delete.objects.into_iter().enumerate().collect::<Vec<_>>());
         let delete = |(index, object)| async move { (index, self.delete(bucket, &object).await, object) };
-        // Directories follow their entries. The answer is in the order of the request, on which some clients rely.
+        // Delete directories after their entries. Then restore the request's order in the response, because some
+        // clients rely on it.
         let mut directories: Vec<_> = objects.extract_if(.., |(_, object)| object.key.ends_with('/')).collect();
         directories.sort_by(|one, other| other.1.key.cmp(&one.1.key));
         let files = stream::iter(objects).map(delete).buffer_unordered(DELETES_IN_FLIGHT_MAX);
@@ -82,7 +84,7 @@ impl Calls {
         }))
     }
 
-    /// Returns the directory that has lost an entry. A missing key is no error.
+    /// Deletes one key, and returns its parent directory if something was deleted. A missing key is not an error.
     async fn delete(&self, bucket: &str, object: &ObjectIdentifier) -> Result<Option<NamespacePath>> {
         check_version(object.version_id.as_deref())?;
         let key = Key::parse(bucket, &object.key)?;
@@ -92,7 +94,7 @@ impl Calls {
             Box::pin(self.delete_file(&key, object)).await
         };
         match deleted {
-            // The under-store may have an object whose name Citius cannot use.
+            // An invalid name does not count as deleted, because the under-store may have an object with that name.
             Err(error) if error.is_absent() && error.status() != Some(Status::InvalidName) => Ok(None),
             Err(error) if error.status() == Some(Status::VersionChanged) => Err(precondition_failed()),
             deleted => deleted.map(|()| key.path.parent()),
@@ -117,7 +119,8 @@ impl Calls {
         if matches { Ok(object) } else { Err(precondition_failed()) }
     }
 
-    /// A directory with entries only stops being a key, and is implied by them from then on.
+    /// Deletes a key that ends with a slash. If the directory still has entries, it stays, but is marked as implicit
+    /// and no longer listed as a key.
     async fn delete_marker(&self, key: &Key, object: &ObjectIdentifier) -> Result<()> {
         let Object { info, properties, .. } = self.open_if_matching(key, object).await?;
         if !properties.is_empty() {
@@ -125,7 +128,7 @@ impl Calls {
         }
         match self.client.delete_directory(key.path.as_str()).await {
             Err(error) if error.status() == Status::NotEmpty => {
-                // If this fails, the directory only stays after its last entry.
+                // A failure is harmless: the directory then remains after its last entry is deleted.
                 drop(self.set_properties(info, vec![(IMPLIED_PROPERTY.to_owned(), Some(String::new()))]).await);
                 Ok(())
             }
@@ -133,11 +136,11 @@ impl Calls {
         }
     }
 
-    /// Deletes a directory and those above it, below the bucket, as far as they are empty and implied. One that stays
-    /// is listed as a key, so a client can delete it.
+    /// Deletes a directory and its ancestors within the bucket, as long as they are empty and were created implicitly.
+    /// An empty directory that remains is listed as a key, so a client can delete it.
     pub(super) async fn prune(&self, mut directory: Option<NamespacePath>) {
         while let Some(path) = directory.filter(|path| path.parent_str().is_some_and(|parent| parent != "/")) {
-            // Unlike the delete, a listing does not hold up the writers of a directory.
+            // Check with a listing first, because attempting the delete would hold up the directory's writers.
             let Ok(mut listing) = self.client.list_from(path.as_str(), "", Some(1)) else { return };
             if listing.next().await.is_some() || self.client.prune_directory(path.as_str()).await.is_err() {
                 return;

@@ -1,8 +1,9 @@
 //! Passes the parts of an upload on to the under-store while further ones arrive.
 //!
-//! The endpoint that gets the first parts begins a tentative write of the object, and appends them in order. If it also
-//! gets the completion, and that begins with the same parts, only the rest is left to do. Nothing depends on this: the
-//! parts stay until the completion, which can always begin anew.
+//! The endpoint that receives the first parts starts a tentative write of the object (a *head start*), and appends the
+//! parts in order. If the same endpoint gets a completion that begins with those parts, only the remaining parts have
+//! to be written. This is only an optimization: all parts are kept until the completion, which can always start from
+//! scratch.
 //!
 //! Budget: the store gets the bytes twice if the head start is of no use, as when another endpoint gets the completion.
 
@@ -16,9 +17,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// The least length of a part in S3, but for the last one.
+/// S3's minimum length for every part except the last.
 const PART_BYTES_MIN: u64 = 5 << 20;
-/// Each write holds a block of its worker's memory.
+/// The most tentative writes in progress. Each holds a block of its worker's memory.
 const WRITES_MAX: usize = 4;
 /// A head start is given up after this time without a part.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,7 +35,7 @@ enum Event {
     Completion(oneshot::Sender<HeadStart>),
 }
 
-/// A tentative write, and the attempts at the parts that it has.
+/// A tentative write of an object, and the attempt ids of the parts appended to it so far.
 struct HeadStart {
     writer: AsyncWriter,
     parts: Vec<UploadId>,
@@ -47,7 +48,7 @@ impl Default for HeadStarts {
 }
 
 impl Calls {
-    /// Takes a part that the log has.
+    /// Hands a part that the master has recorded to the upload's background task, and starts that task if needed.
     pub(super) fn pass_on(&self, upload: &Upload, part: Part) {
         let mut uploads = self.head_starts.uploads.lock();
         if part.length >= PART_BYTES_MIN && !uploads.contains_key(&upload.name.id) {
@@ -64,7 +65,8 @@ impl Calls {
         self.head_starts.uploads.lock().remove(&upload);
     }
 
-    /// Gives the tentative write the terms of the completion, if it fits. Returns it with the number of its parts.
+    /// Takes over the tentative write if it matches the completion, and gives it the completion's terms. Returns the
+    /// writer and the number of parts already written.
     pub(super) async fn take_head_start(
         &self,
         upload: UploadId,
@@ -85,7 +87,8 @@ impl Calls {
         None
     }
 
-    /// A tentative write has made none, because listings must not show an unfinished upload.
+    /// Creates the parent directories of the object. A tentative write does not create them, because listings must not
+    /// show an unfinished upload.
     async fn make_directory_of(&self, target: &Target) -> Result<()> {
         let Some(directory) = target.key.path.parent_str() else { return Ok(()) };
         match self.client.stat(directory).await {
@@ -104,12 +107,13 @@ impl Calls {
         if let Some(HeadStart { writer, .. }) = head_start {
             let directory = writer.path().parent();
             Box::pin(writer.abort()).await;
-            // The write may have kept it from vanishing with its last key.
+            // Prune the directory now, because the open write may have kept it from being removed with its last key.
             self.prune(directory).await;
         }
     }
 
-    /// Runs until the completion asks for the write, or until that is of no use.
+    /// Appends parts as they arrive. Returns the reply channel when the completion asks for the write, or `None` after
+    /// an error or a timeout.
     async fn pass_parts_on(
         &self,
         upload: &Upload,
@@ -119,7 +123,8 @@ impl Calls {
         let mut waiting = BTreeMap::new();
         let mut _turn = None;
         loop {
-            // The completion must not wait for all parts that the store is behind: it cannot send blanks yet.
+            // Stop as soon as an event arrives. A completion must not wait here for long, because it cannot send
+            // keep-alive padding to its client yet.
             while let Some(HeadStart { writer, parts }) = head_start
                 && events.is_empty()
                 && !events.is_closed()
@@ -132,7 +137,8 @@ impl Calls {
                 Event::Part(part) => drop(waiting.insert(usize::from(part.number), part)),
                 Event::Completion(completion) => return Some(completion),
             }
-            // One part gains nothing, and is often completed much later.
+            // Start only once there are two parts. A single-part upload gains nothing, and is often completed much
+            // later.
             if head_start.is_none() && waiting.len() > 1 && waiting.contains_key(&1) {
                 _turn = Some(self.head_starts.writes.try_acquire().ok()?);
                 let writer = self.begin_tentatively(upload).await.ok()?;

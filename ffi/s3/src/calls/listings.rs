@@ -11,11 +11,11 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto::{self, CommonPrefix, EncodingType, Object};
 use std::time::Instant;
 
-/// Entries of a page, as in S3.
+/// The most entries in one page, as in S3.
 const ENTRIES_MAX: i32 = 1000;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'*');
 pub(super) const STORAGE_CLASS: &str = "STANDARD";
-/// It follows all uploads of a path.
+/// An id that sorts after all uploads of a path.
 pub(super) const LAST_UPLOAD: UploadId = UploadId([u8::MAX; 16]);
 
 /// The parameters that all listings share.
@@ -41,7 +41,7 @@ pub(super) fn entries_max(wanted: Option<i32>) -> Result<i32> {
 }
 
 impl PageRequest {
-    /// `texts` are prefix, delimiter and marker.
+    /// Validates the parameters of a listing. `texts` holds the prefix, the delimiter and the marker.
     fn new(texts: [Option<String>; 3], count: Option<i32>, encoding: Option<&EncodingType>) -> Result<Self> {
         if encoding.is_some_and(|encoding| encoding.as_str() != EncodingType::URL) {
             return Err(refusal!(InvalidArgument, "the only encoding-type is url"));
@@ -70,7 +70,8 @@ impl Calls {
         while request.entries_max > 0
             && let Some(Listed { key, info }) = listing.next().await?
         {
-            // Each directory takes a request to the under-store, so a page with many of them may end early.
+            // End a slow page early, at a directory boundary, because each directory costs a request to the
+            // under-store.
             let is_late = |last: &String| {
                 parent_of(last) != parent_of(&key) && request.query.delimiter != "/" && began.elapsed() > ANSWER_TIMEOUT
             };
@@ -148,7 +149,7 @@ impl Calls {
         })
     }
 
-    /// Each object has the one version `null`, as in a bucket without versioning.
+    /// Lists each object with the single version `null`, as in a bucket without versioning.
     pub(super) async fn list_object_versions(
         &self,
         input: dto::ListObjectVersionsInput,

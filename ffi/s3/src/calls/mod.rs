@@ -36,12 +36,13 @@ use tokio::sync::Semaphore;
 
 #[derive(Clone)]
 pub(crate) struct Calls {
-    /// With the rights of the request.
+    /// A client with the permissions of the request's sender.
     pub(crate) client: AsyncClient,
-    /// With all rights, for the files of parts. They lie in the root of their mount, where no user may touch them.
+    /// A client with full permissions, for the files of multipart uploads. They are in the root of their mount, where
+    /// users may not access them.
     parts: AsyncClient,
     pub(crate) meter: Arc<TrafficMeter>,
-    /// The budget of the copied pieces of downloads.
+    /// Limits how many copied pieces all downloads hold in memory.
     pieces: Arc<Semaphore>,
     metadata: Arc<MetadataCache>,
     head_starts: Arc<HeadStarts>,
@@ -63,7 +64,7 @@ impl Calls {
         }
     }
 
-    /// These calls with the rights of the user who has signed a request.
+    /// Returns the handlers with the permissions of the user who has signed a request.
     fn of<T>(&self, request: &S3Request<T>) -> Cow<'_, Self> {
         match request.extensions.get::<Arc<Caller>>() {
             Some(caller) => Cow::Owned(Self { client: caller.client.clone(), account: caller.account, ..self.clone() }),
@@ -72,14 +73,15 @@ impl Calls {
     }
 }
 
-/// The calls of an endpoint without HTTP, signatures and threads, with the rights of `client`. For the simulator; they
-/// need a tokio runtime.
+/// The calls of an endpoint without HTTP, signatures and threads, with the rights of `client`. The simulator uses them.
+/// They need a tokio runtime.
 pub fn calls_only(client: AsyncClient) -> Arc<dyn s3s::S3> {
     Arc::new(Calls::new(client, 1, TrafficMeter::new(citius_wire::Interface::S3, None)))
 }
 
-/// Implements the trait by the methods of the same names. Those with `headers` get the whole request. A call about a feature that
-/// is `off` has one answer for every bucket that exists.
+/// Implements `s3s::S3` by forwarding to the methods of the same names. `plain` methods get the parsed input, and
+/// `headers` methods get the whole request. `off` calls are about disabled features, and give a fixed answer for any
+/// existing bucket.
 macro_rules! calls {
     (
         plain { $($plain:ident: $plain_input:ident -> $plain_output:ident,)* }

@@ -1,5 +1,5 @@
-//! Gets and heads. The first piece is read before the answer begins, so its failure gets an error document, and a replaced file a
-//! second attempt. A later failure cuts the connection.
+//! `GetObject` and `HeadObject`. The first piece is read before the response starts, so that a failure gets a proper
+//! error document and a replaced file can be retried. A later failure closes the connection.
 //!
 //! Budget: under a lease, a get from a mapped block sends no message and copies no byte.
 
@@ -28,17 +28,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Versions that a get tries, if the file keeps being replaced.
+/// The most versions that a get tries to read if the file keeps being replaced.
 const VERSIONS_MAX: u32 = 8;
-/// A client that takes longer for a piece gets copies from then on, so that it keeps no block from being evicted.
+/// If a client takes longer than this to receive a piece, it gets copies instead of mapped views, so that it does not
+/// pin blocks in memory.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One version of an object.
 pub(super) struct Object {
     pub(super) info: FileInfo,
-    /// At first only those that the masters keep.
+    /// The object's metadata. Initially it has only the properties that the masters keep, and not those in the bucket.
     pub(super) properties: Properties,
-    /// `None` for a directory.
+    /// The open file, or `None` for a directory.
     pub(super) file: Option<AsyncFile>,
     etag: ETag,
 }
@@ -51,7 +52,7 @@ pub(super) struct Conditions<'a> {
     pub(super) if_unmodified_since: &'a Option<Timestamp>,
 }
 
-/// Copied bytes on their way to a client, with their share of the budget.
+/// Copied bytes on their way to a client, and the permit that counts them against `PIECES_MAX`.
 struct Piece {
     bytes: Vec<u8>,
     _share: Option<OwnedSemaphorePermit>,
@@ -108,12 +109,13 @@ macro_rules! describe {
 }
 
 impl Object {
-    /// False if the client has this version already.
+    /// Evaluates the conditions of a read. Returns false if the client already has this version.
     ///
     /// # Errors
-    /// If the client wants another one.
+    /// `PreconditionFailed` if the client requires another version.
     pub(super) async fn is_modified(&mut self, conditions: Conditions<'_>) -> Result<bool> {
-        // A file gets another version when it is persisted. A download in ranges goes on under its first ETag.
+        // A file gets a new version when it is persisted. Accept the old ETag, so that a download in ranges can
+        // continue.
         if let (Some(ETagCondition::ETag(etag)), Some(file)) = (conditions.if_match, &self.file)
             && *etag != self.etag
             && let Some(earlier) = version_of(etag)
@@ -123,7 +125,7 @@ impl Object {
         }
         let matches = |condition: &ETagCondition| condition.as_etag().is_none_or(|etag| etag.weak_cmp(&self.etag));
         let is_same = |etag: &Option<ETagCondition>, since: &Option<Timestamp>| {
-            // Dates of HTTP have whole seconds.
+            // Round the time down, because HTTP dates have whole seconds.
             etag.as_ref()
                 .map(matches)
                 .or_else(|| since.as_ref().map(|since| timestamp(self.info.modified_ms / 1000 * 1000) <= *since))
@@ -134,7 +136,7 @@ impl Object {
         Ok(is_same(conditions.if_none_match, conditions.if_modified_since) != Some(true))
     }
 
-    /// Adds all metadata that its bucket has now, with the tags.
+    /// Adds the object's current metadata and tags from its bucket.
     pub(super) async fn with_stored_metadata(mut self) -> Result<Self> {
         if let Some(file) = &self.file {
             self.properties =
@@ -147,7 +149,8 @@ impl Object {
         decode_parts(find(&self.properties, PARTS)?, self.info.length)
     }
 
-    /// The bytes that are asked for, unless all are; and the number of parts, if one is asked for.
+    /// Returns the requested byte range, or `None` for the whole object. If a part was requested, also returns the
+    /// number of parts.
     pub(super) fn select(
         &self,
         range: Option<dto::Range>,

@@ -16,7 +16,7 @@ impl Calls {
         Ok(self.client.change_objects(ObjectChange::SetProperties { path: info.path, version, changes }).await?)
     }
 
-    /// Returns the empty output of a call.
+    /// Sets or removes one property, and returns an empty output for the call.
     async fn set<T: Default>(&self, info: FileInfo, name: &str, value: Option<String>) -> Result<T> {
         self.set_properties(info, vec![(name.to_owned(), value)]).await.map(|()| T::default())
     }
@@ -119,7 +119,7 @@ fn full_control() -> Vec<Grant> {
     vec![Grant { grantee: Some(grantee), permission: Some(Permission::from_static(Permission::FULL_CONTROL)) }]
 }
 
-/// Accepts a policy that changes nothing. `access` has checked those in headers.
+/// Accepts an ACL policy only if it changes nothing. ACLs given in headers have already been checked by `access`.
 fn keep_acl<T: Default>(policy: Option<AccessControlPolicy>) -> Result<T> {
     let essence = |grants: Vec<Grant>| {
         Vec::from_iter(grants.into_iter().map(|grant| (grant.grantee.and_then(|grantee| grantee.id), grant.permission)))

@@ -1,8 +1,9 @@
 //! Multipart uploads. The log has each upload and its list of parts, so any worker takes any request.
 //!
-//! A part does not tell its offset, so it is a hidden `async-through` file: safe in the journals, and deleted before it would be
-//! persisted, unless the upload is slow. The completion copies the parts into the object, within the cache; `head_starts`
-//! begins that early. A part that is copied within a bucket is a hidden object, and the bucket copies it again.
+//! The offset of a part is unknown until the completion, so each part is stored as a hidden `async-through` file. It is
+//! safe in the journals, and is normally deleted before it would be persisted. The completion copies the parts into the
+//! object within the cache, which `head_starts` begins early. A part that is copied within a bucket becomes a hidden
+//! object, which the bucket copies again at the completion.
 
 use super::Calls;
 use super::deletes::DELETES_IN_FLIGHT_MAX;
@@ -115,7 +116,8 @@ impl Calls {
         Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result, ..Default::default() }))
     }
 
-    /// `None` if the bytes must be read and written instead, which also finds the reason of a failure.
+    /// Tries to create a part by a server-side copy. After `None` the caller reads and writes the bytes instead, which
+    /// also reports any real error.
     async fn copy_part_in_store(
         &self,
         upload: &Upload,
@@ -133,7 +135,8 @@ impl Calls {
         Some(Part { length: range.end - range.start, digest: crc.finalize(), ..part })
     }
 
-    /// Each attempt has a file of its own, so a retry never waits for the request that its client has given up.
+    /// Creates the file for a part. Each attempt gets its own file, so a retry never waits for a request that the
+    /// client has abandoned.
     async fn begin_part(&self, upload: &Upload, number: i32, write_type: WriteType) -> Result<(Part, AsyncWriter)> {
         let Ok(number @ 1..=PART_NUMBER_MAX) = u16::try_from(number) else {
             return Err(refusal!(InvalidArgument, "parts have the numbers 1 to {PART_NUMBER_MAX}"));
@@ -180,10 +183,11 @@ impl Calls {
         }))
     }
 
-    /// The phase of an upload whose completion has failed. The object that has failed a condition may be that of an earlier attempt,
-    /// which the store has and the log has not yet. So this waits for the writer of the path.
+    /// Returns the phase of an upload whose completion has failed. After a failed precondition it first waits for the
+    /// path's writer, because the object in the way may come from an earlier attempt that the master has not recorded
+    /// yet.
     async fn phase_after(&self, name: UploadName, error: &Error) -> Result<UploadPhase> {
-        if matches!(error, Error::Refused(it) if *it.code() == s3s::S3ErrorCode::PreconditionFailed) {
+        if matches!(error, Error::Refused(refusal) if *refusal.code() == s3s::S3ErrorCode::PreconditionFailed) {
             let is_free = || async {
                 match self.client.writers(&name.path).await?.iter().any(|writer| writer.path == name.path) {
                     true => Err(citius_client::Error::new(Status::FileBusy, "another request is writing the object")),
@@ -258,7 +262,7 @@ impl Calls {
         append_file(writer, self.open_part(upload, part).await?, shortcuts).await
     }
 
-    /// Verifies the checksum of a completion, if it has one that those of its parts do not prove.
+    /// Verifies the completion's checksum by reading all parts, unless the checksums of the parts already prove it.
     async fn check_content(&self, upload: &Upload, parts: &[&Part], headers: &HeaderMap) -> Result<()> {
         let Some((algorithm, given)) = checksum_of_content(headers, parts) else { return Ok(()) };
         let mut hasher = (algorithm.start)();
@@ -296,7 +300,7 @@ impl Calls {
         Ok(())
     }
 
-    /// Can be repeated, as a completion can.
+    /// Aborts an upload and deletes its parts. Like a completion, it is idempotent.
     async fn abort(&self, name: UploadName) -> Result<()> {
         let (upload, parts) = self.client.upload(name.clone(), true).await.map_err(unless_ended)?;
         if upload.phase != UploadPhase::Aborted {
@@ -339,14 +343,15 @@ impl Calls {
         if found.0.phase == UploadPhase::Open { Ok(found) } else { Err(no_such_upload()) }
     }
 
-    /// The expiry deletes the files that this misses: replaced parts, and those of requests that have failed.
+    /// Deletes the files of these parts. Replaced parts and the files of failed requests are deleted later, when the
+    /// upload expires.
     async fn delete_parts(&self, upload: &Upload, parts: Vec<Part>) {
         let delete =
             |part: Part| async move { drop(self.parts.delete(&upload.path_of_part(part.attempt), false).await) };
         stream::iter(parts).for_each_concurrent(DELETES_IN_FLIGHT_MAX, delete).await;
     }
 
-    /// Every endpoint does this, and each step can be repeated.
+    /// Periodically cleans up expired uploads. Every endpoint does this, which is safe because each step is idempotent.
     pub(crate) async fn keep_expiring_uploads(&self, timeout: Duration) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL.min(timeout)).await;
@@ -367,7 +372,7 @@ impl Calls {
             }
             let (directories, mut result): (BTreeSet<_>, _) =
                 (ended.iter().map(|upload| upload.directory.clone()).collect(), Ok(()));
-            // One under-store that is down must not keep the others' uploads.
+            // Continue after an error, so that one unreachable under-store does not block the cleanup of the others.
             for directory in directories {
                 let own = ended.extract_if(.., |upload| upload.directory == directory).collect();
                 result = result.and(self.forget_uploads(&directory, own).await);
@@ -397,14 +402,16 @@ impl Calls {
     }
 }
 
-/// The time, so that the uploads of a key are listed in the order of their starts, and 80 random bits.
+/// Makes an id from the current time and 80 random bits, so that the uploads of a key are listed in the order in which
+/// they started.
 fn new_id() -> Result<UploadId> {
     let mut id = (u128::from(now_ms()) << 80).to_be_bytes();
     getrandom::fill(&mut id[6..]).map_err(|error| refusal!(InternalError, "no random numbers: {error}"))?;
     Ok(UploadId(id))
 }
 
-/// It depends only on the content, because an attempt that its client has given up may arrive after the retry.
+/// The ETag of a part. It depends only on the content, because an abandoned attempt may arrive after its retry and
+/// replace it.
 fn etag_of(part: &Part) -> ETag {
     etag(format_args!("{:016x}{:016x}", u64::from_be_bytes(part.digest), part.length))
 }
@@ -459,7 +466,8 @@ fn digest_of(chosen: &[CompletedPart]) -> [u8; 16] {
     digest
 }
 
-/// The checksum of a completion, unless it is that of the checksums of its parts, which are verified already.
+/// Returns the completion's checksum if it must be verified against the content. A matching composite of the parts'
+/// checksums needs no such check.
 fn checksum_of_content<'a>(headers: &'a HeaderMap, parts: &[&Part]) -> Option<(Algorithm, &'a [u8])> {
     let (algorithm, given) = ALGORITHMS
         .into_iter()

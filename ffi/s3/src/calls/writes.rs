@@ -26,7 +26,7 @@ pub(super) struct Target {
     pub(super) options: CreateOptions,
 }
 
-/// Whether a write may take ways that can fail where sending all of its bytes would not.
+/// Whether a write may use server-side copies, which can fail where sending all bytes would succeed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shortcuts {
     Allowed,
@@ -83,15 +83,18 @@ impl Calls {
         })
     }
 
-    /// An exclusive write waits for another writer too: it must not report an object that may never exist.
+    /// Creates the writer, after waiting for any other writer of the path. An exclusive write waits too, because the
+    /// other write may fail and leave the key free.
     pub(super) async fn create(&self, Target { key, terms, options }: &Target) -> Result<AsyncWriter> {
         let created =
             Box::pin(self.client.in_turn(|| self.client.create_with(key.path.as_str(), *options, terms))).await;
-        // Only a write that expects an object may find its key missing.
+        // `NotFound` is a valid answer only for a write that expects an existing object. Other writes should be
+        // retried.
         created.map_err(|error| if options.parents { retry_if_missing(error.into()) } else { error.into() })
     }
 
-    /// Explains the failure of a write, and removes the directories that it may have made.
+    /// Turns the result of a write into an ETag or an S3 error. After a failure, it removes the directories that the
+    /// write may have created.
     pub(super) async fn conclude(&self, target: &Target, written: Result<FileKey>) -> Result<ETag> {
         let error = match written {
             Ok(version) => {
@@ -208,7 +211,7 @@ impl Calls {
             target.terms.sources = self.client.sources_of_copy(file).await?;
         }
         let is_onto_itself = target.key.path.as_str() == source.info.path && source.file.is_some();
-        // Only a new object changes the metadata in a bucket.
+        // Metadata can be changed in place only in a mounted folder. In a bucket, the object must be rewritten.
         let is_in_folder = source.info.persistence == Persistence::Persisted
             && !source.file.as_ref().is_some_and(AsyncFile::is_in_bucket);
         let etag = if target.key.is_directory {
@@ -229,7 +232,8 @@ impl Calls {
         Ok(S3Response::new(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }))
     }
 
-    /// The under-store copies if it can, which also keeps the encryption and the metadata that only it knows.
+    /// Copies an object, on the server side if possible, which preserves the encryption and metadata that only the
+    /// under-store knows.
     async fn copy(&self, source: Option<AsyncFile>, target: &Target, exchange: &Exchange) -> Result<FileKey> {
         let (Target { key, terms, options }, client) = (target, &self.client);
         if let Some(file) = source.as_ref().filter(|file| *file.path() != key.path) {
@@ -277,7 +281,7 @@ pub(super) async fn append(
     mut inspect: impl FnMut(&[u8]),
 ) -> Result<()> {
     while reader.remaining() > 0 {
-        // A mapped block could keep the memory that the writer waits for.
+        // Read copies instead of views, because a mapped block could pin the memory that the writer is waiting for.
         let bytes = reader.next(false, PIECE_BYTES).await.map_err(|error| retry_if_changed(error.into()))?;
         inspect(bytes.as_ref());
         Box::pin(writer.append(bytes.as_ref())).await?;
@@ -285,7 +289,7 @@ pub(super) async fn append(
     Ok(())
 }
 
-/// Publishes a file that was filled without an error. Otherwise its path is free again when this returns.
+/// Publishes the file if `filled` is `Ok`. Otherwise aborts the write, which frees its path.
 pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<FileKey> {
     let closed = match filled {
         Ok(()) => Box::pin(writer.close()).await.map_err(Error::from),
@@ -297,13 +301,14 @@ pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<Fil
     closed.map(|written| written.version).map_err(retry_if_missing)
 }
 
-/// A write has missed a directory, a mount or a worker's state that was there a moment ago. No client would repeat a
-/// 404.
+/// Turns the `NotFound` of a write into a retryable error, because clients do not retry a 404. It means that a
+/// directory, a mount or a worker's state has just disappeared.
 fn retry_if_missing(error: Error) -> Error {
     if error.status() == Some(Status::NotFound) { retry_if_changed(error) } else { error }
 }
 
-/// Another client has changed something that the call had found. That must not look like a failed condition.
+/// Turns the error from another client's concurrent change into a retryable 503, so that it does not look like a failed
+/// precondition.
 pub(super) fn retry_if_changed(error: Error) -> Error {
     match error {
         Error::Cluster(error) if matches!(error.status(), Status::VersionChanged | Status::NotFound) => {
@@ -321,7 +326,8 @@ fn is_replaced(directive: Option<&str>) -> Result<bool> {
     }
 }
 
-/// A form has its options in fields, where neither `access` nor [`Payload`] sees them.
+/// Refuses unsupported options in a POST form. They are in form fields, where neither `access` nor [`Payload`] sees
+/// them.
 fn check_form_fields(S3Request { input, method, .. }: &S3Request<PutObjectInput>) -> Result<()> {
     if method != http::Method::POST {
         return Ok(());

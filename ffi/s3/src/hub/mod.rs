@@ -1,9 +1,9 @@
-//! The reading part of the protocol of the Hugging Face Hub, for programs that take a name and no path. All answers
-//! come from the mounts of `hf://`, with the rights of the caller. `docs/models.md` is the guide.
+//! The read-only part of the Hugging Face Hub's API, for programs that load a model by name instead of by path. All
+//! answers come from the mounts of `hf://`, with the rights of the caller. `docs/models.md` is the guide.
 //!
 //! | file | contents |
 //! |---|---|
-//! | this one | tokens |
+//! | `mod` | derives and checks tokens |
 //! | `route` | the URLs of the Hub |
 //! | `snapshot` | finds the directory of a revision, and lists it |
 //! | `download` | sends a file, and verifies it on the way |
@@ -29,13 +29,13 @@ use serde_json::{Value, json};
 use snapshot::{Depth, Snapshot};
 use std::sync::Arc;
 
-/// The path of this protocol at an endpoint. S3 allows no bucket of this name.
+/// The URL prefix of the Hub API on an endpoint. It cannot collide with a valid S3 bucket name.
 pub const HUB_PATH: &str = "/.hub";
-/// The beginning of the tokens of this protocol.
+/// The prefix of the tokens for the Hub API.
 pub const HUB_TOKEN_PREFIX: &str = "citius_";
 
-/// The value of `HF_TOKEN` for an access key, with which it ends. Programs pass that variable around freely, so it does
-/// not reveal the secret, and only reads mounts of the Hub.
+/// Derives the `HF_TOKEN` for an access key. The token is valid for as long as the key. Programs pass that variable
+/// around freely, so the token does not reveal the key's secret, and can only read Hub mounts.
 pub fn hub_token(key_id: &str, secret: &Secret) -> Secret {
     let derived =
         blake3::Hash::from(blake3::derive_key("Citius 2026 token of the Hub's protocol", secret.expose().as_bytes()));

@@ -15,7 +15,7 @@ pub(super) enum Refusal {
     NotMounted(Repository),
     NoRepository(Repository),
     NoRevision(Repository),
-    /// With the commit, under which the client remembers that.
+    /// The file does not exist. The value is the commit, under which the client caches this answer.
     NoEntry(String),
     WrongRange,
     TooManyEntries,
@@ -53,7 +53,7 @@ impl Refusal {
             Self::TooManyEntries => {
                 (400, "", "the repository has too many files for one answer: read it through `citius fuse`".into())
             }
-            // For any other refusal, the client would blame the network.
+            // Report `GatedRepo`, because the client shows any other refusal as a network error.
             Self::Denied(message) => (403, "GatedRepo", message.clone()),
             Self::Failed(message) => (502, "", message.clone()),
         };

@@ -12,7 +12,7 @@ use percent_encoding::percent_decode_str;
 pub(super) struct Route {
     pub(super) repository: Repository,
     pub(super) call: Call,
-    /// The path in the repository, which never leaves it.
+    /// The path within the repository. It is validated so that it cannot escape the repository.
     pub(super) path: String,
 }
 

@@ -1,9 +1,10 @@
 //! The directory that has a revision of a repository.
 //!
 //! Clients ask for a branch once, and then for its commit. Blocks are cached by path, so both must lead to the same
-//! directory: that of a branch which is kept at this commit, and else `NAME@COMMIT`.
+//! directory. That is the branch's directory if the branch is at this commit, and `NAME@COMMIT` otherwise.
 //!
-//! Invariant: an update can move the branch at any time. So each answer checks the commit after all else.
+//! Invariant: an update can move the branch at any time. So each answer checks, as its last step, that the commit is
+//! unchanged.
 
 use super::refusal::{Refusal, Result};
 use crate::error::Error;
@@ -29,8 +30,8 @@ pub(super) enum Depth {
 }
 
 impl<'a> Snapshot<'a> {
-    /// Tries the mounts that could have it, the oldest first, so that a new mount changes no answer. Neither must an
-    /// outage, because the next mount may be at another commit.
+    /// Finds a revision in the Hub mounts, oldest mount first, so that adding a mount changes no answer. An outage of
+    /// one mount fails the search, because the next mount may be at another commit.
     pub(super) async fn find(client: &'a AsyncClient, repository: &Repository) -> Result<Self> {
         let mut mounts = client.mounts().await?;
         mounts.sort_by_key(|mount| mount.mount);

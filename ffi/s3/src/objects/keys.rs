@@ -1,9 +1,11 @@
 //! Lists a tree as S3 lists a bucket: in the byte order of the keys.
 //!
-//! That is not the order of a walk. The directory `a` precedes the file `a.txt`, but its keys begin with `a/`, which follows it. So
-//! a directory is deferred until a later name has been seen. A directory is a key itself, `a/`, if it is empty or has properties.
+//! Key order differs from the order of a tree walk. The directory `a` precedes the file `a.txt`, but its keys begin
+//! with `a/`, which follows it. So a directory is deferred until a later name has been seen. A directory is a key
+//! itself, `a/`, if it is empty or has properties.
 //!
-//! Budget: one listing for each directory and each 1,000 of its entries. To begin in the middle of a directory costs a few stats.
+//! Budget: one listing request per 1,000 entries of each directory. Starting in the middle of a directory also costs a
+//! few stats.
 
 use citius_client::{AsyncClient, EntryKind, Error, FileInfo, NamespacePath, Status};
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, UPLOAD_FILE_PREFIX};
@@ -11,14 +13,15 @@ use futures::future::{join, join_all};
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::collections::VecDeque;
 
-/// Directories that are listed at the same time, after some with at most `SMALL_ENTRIES_MAX` entries.
+/// The most sibling directories that are listed ahead in parallel. That happens only while directories have at most
+/// `SMALL_ENTRIES_MAX` entries.
 const DIRECTORIES_AHEAD_MAX: usize = 32;
 const SMALL_ENTRIES_MAX: usize = 100;
 
-/// The keys to list. An empty text sets no limit.
+/// Selects the keys to list. An empty field has no effect.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyQuery {
-    /// Their beginning, which may end within a name.
+    /// The prefix of the keys, which may end in the middle of a name.
     pub(crate) prefix: String,
     /// Keys that contain this after the prefix are grouped.
     pub(crate) delimiter: String,
@@ -31,15 +34,16 @@ pub(crate) struct KeyQuery {
 pub(crate) struct Listed {
     /// The key, or the common prefix of a group.
     pub(crate) key: String,
-    /// `None` for a group.
+    /// The metadata of the key, or `None` for a common prefix.
     pub(crate) info: Option<FileInfo>,
 }
 
-/// The keys below a directory. It holds a few pages of names for each level of the tree, and no connection.
+/// A listing of the keys below a directory. It holds a few pages of names for each level of the tree, and no
+/// connection.
 pub(crate) struct KeyListing {
     client: AsyncClient,
     top: NamespacePath,
-    /// Its `after` is the last entry that was returned.
+    /// The query. Its `after` field advances to the last entry that was returned.
     query: KeyQuery,
     stack: Vec<Directory>,
     is_started: bool,
@@ -47,18 +51,19 @@ pub(crate) struct KeyListing {
 
 #[derive(Default)]
 struct Directory {
-    /// Empty, or it ends with a slash.
+    /// The key of the directory. It is empty for the top directory, and otherwise ends with a slash.
     key: String,
     page: VecDeque<FileInfo>,
     /// The name after which the next page begins; `None` at the end.
     more_after: Option<String>,
-    /// Each name begins with the one before it, so the last has the lowest key.
+    /// Subdirectories whose keys are not due yet. Each name is a prefix of the next one, so the last has the lowest
+    /// key.
     deferred: Vec<FileInfo>,
-    /// Whether it is a key itself.
+    /// Whether the directory itself is listed as a key.
     is_key: bool,
-    /// Directories in it that were opened together with an earlier one.
+    /// Subdirectories that were opened ahead, together with an earlier sibling.
     ahead: Vec<Directory>,
-    /// How many to open next time. It grows while they are small.
+    /// How many subdirectories to open ahead next time. The number grows while they turn out to be small.
     ahead_max: usize,
 }
 
@@ -71,7 +76,7 @@ impl KeyQuery {
 }
 
 impl KeyListing {
-    /// A directory that does not exist has no keys.
+    /// Starts a listing below `top`. If that directory does not exist, the listing is empty.
     pub(crate) fn new(client: AsyncClient, top: NamespacePath, query: KeyQuery) -> Self {
         Self { client, top, query, stack: Vec::new(), is_started: false }
     }
@@ -125,7 +130,7 @@ impl KeyListing {
         Ok(None)
     }
 
-    /// Descends into a directory. Returns whether that is a key itself.
+    /// Descends into a directory. Returns whether the directory itself is listed as a key.
     async fn enter(&mut self, key: &str) -> Result<bool, Error> {
         let known =
             self.stack.last_mut().and_then(|parent| parent.ahead.extract_if(.., |frame| frame.key == key).next());
@@ -144,7 +149,7 @@ impl KeyListing {
         let (directory, siblings) = join(self.open(key), join_all(opens)).await;
         let directory = directory?;
         if let Some(parent) = self.stack.last_mut() {
-            // One that has failed is opened again in its turn.
+            // Drop the siblings that failed to open. They are opened again when the listing reaches them.
             parent.ahead = siblings.into_iter().flatten().collect();
             let is_small = directory.page.len() <= SMALL_ENTRIES_MAX;
             parent.ahead_max = if is_small { DIRECTORIES_AHEAD_MAX.min(4 * parent.ahead_max + 2) } else { 0 };
@@ -175,10 +180,10 @@ impl KeyListing {
         Ok(directory)
     }
 
-    /// Returns false if the directory has vanished, or is closed.
+    /// Reads the next page of a directory. Returns false if the directory is gone, or the caller may not read it.
     async fn read_page(&self, directory: &mut Directory) -> Result<bool, Error> {
         let Some(after) = directory.more_after.take() else { return Ok(true) };
-        // Only a listing without a limit is cached.
+        // Ask for the first page without a limit, because the client caches only such listings.
         let limit = (!after.is_empty()).then_some(LIST_PAGE_ENTRIES_MAX as u64);
         let listing = self.client.list_from(&format!("{}/{}", self.top, directory.key), &after, limit)?;
         let Some(page) =
@@ -193,8 +198,8 @@ impl KeyListing {
         Ok(true)
     }
 
-    /// S3 cannot report a part of a listing as refused, so that part is left out. Only the directory that the prefix
-    /// names must be open.
+    /// Treats missing and forbidden entries as absent, because S3 cannot refuse just a part of a listing. A permission
+    /// error is kept only for the directory that the prefix names.
     fn unless_hidden<T>(&self, key: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Err(error) if error.status() == Status::PermissionDenied && !self.query.prefix.starts_with(key) => Ok(None),
@@ -224,7 +229,7 @@ impl Directory {
         keys.filter(|key| key.starts_with(prefix)).collect()
     }
 
-    /// The entry with the lowest key; `None` if that depends on the next page, or at the end.
+    /// Takes the entry with the lowest key. Returns `None` at the end, or if the next page is needed to decide.
     fn take_next(&mut self) -> Option<(String, FileInfo)> {
         loop {
             let is_due = |info: &mut FileInfo| match self.page.front() {
@@ -243,7 +248,8 @@ impl Directory {
     }
 }
 
-/// The names, in order, that a listing after `name` leaves out although their keys may follow it.
+/// Returns, in order, the names that a directory listing after `name` skips although their keys may sort later. For
+/// `a.txt` they are `a` and `a.txt`.
 fn skipped_names(name: &str) -> impl Iterator<Item = &str> {
     let ends = name.match_indices(|character| character < '/').map(|(at, _)| at).chain([name.len()]);
     ends.filter(|end| *end > 0).map(|end| &name[..end])

@@ -11,27 +11,29 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// Objects whose metadata is kept. Most have none, and take about 100 bytes.
+/// The most objects whose metadata is cached. Most objects have no metadata, and take about 100 bytes.
 const OBJECTS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
-/// Metadata that is longer is not kept, which bounds the memory.
+/// The longest metadata that is cached for an object. This bounds the cache's memory.
 const METADATA_BYTES_MAX: usize = 512;
-/// How long an answer whose content is there waits for its metadata. A bucket that takes longer counts as away.
+/// How long a response whose content is ready waits for the metadata. A bucket that takes longer is considered down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same while it counts as away, and for how long it does.
+/// The shorter wait that applies while a bucket is considered down, which lasts for up to `OUTAGE_AGE_MAX`.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(200);
 const OUTAGE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// An object keeps its version if another program writes the same bytes with other metadata, but not its time. And a
-/// change through Citius shows in the properties that the masters keep.
+/// The cached metadata of one version. Metadata can change while the version stays the same, so the entry is also
+/// compared by modification time, which shows rewrites by other programs, and by the masters' properties, which show
+/// changes through Citius.
 struct Kept {
-    /// `None` for an object that this endpoint has just written.
+    /// The modification time and properties with which the metadata was fetched. `None` if this endpoint has just
+    /// written the object.
     seen_with: Option<(u64, Properties)>,
     metadata: Properties,
 }
 
 pub(crate) struct MetadataCache {
     kept: Mutex<LruCache<FileKey, Kept>>,
-    /// When a bucket has last given no metadata, unless it has given some since.
+    /// When each mount's bucket began to fail metadata requests. A successful request removes the entry.
     outages: Mutex<HashMap<MountId, Instant>>,
 }
 
@@ -92,7 +94,8 @@ impl MetadataCache {
         Ok(metadata)
     }
 
-    /// Records an object whose metadata the masters have in full.
+    /// Records an object that this endpoint has just written. The masters have all its metadata, so the bucket need not
+    /// be asked.
     pub(crate) fn note_written(&self, version: FileKey) {
         lock(&self.kept).put(version, Kept { seen_with: None, metadata: Properties::new() });
     }

@@ -3,7 +3,8 @@
 use citius_client::{AsyncFile, Error, ReadBytes};
 use core::ops::Range;
 
-/// Bytes of one view. They are verified at their first use, without a pause for other tasks.
+/// The longest view. Its checksums are verified at first use without yielding, so a longer view would stall other
+/// tasks.
 const VIEW_BYTES_MAX: u64 = 2 << 20;
 /// The first piece of a long range is short, so that it arrives early.
 const FIRST_PIECE_BYTES_MAX: usize = 128 << 10;
@@ -19,7 +20,7 @@ pub(crate) struct RangeReader {
 }
 
 impl RangeReader {
-    /// The part of `range` past the end of the file is ignored.
+    /// Creates a reader. The part of `range` past the end of the file is ignored.
     pub(crate) fn new(file: AsyncFile, range: Range<u64>) -> Self {
         let info = file.info();
         Self {
@@ -36,7 +37,8 @@ impl RangeReader {
         self.rest.end.saturating_sub(self.rest.start)
     }
 
-    /// The next bytes; none only at the end. A view keeps its whole block in the worker's memory, so a slow reader should not map.
+    /// Returns the next bytes, which are empty only at the end. A slow reader should not set `may_map`, because a view
+    /// pins its whole block in the worker's memory.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].

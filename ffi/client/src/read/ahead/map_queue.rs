@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-/// Blocks that may wait for a task.
+/// The most blocks that may wait in the queue.
 const QUEUE_MAX: usize = 16;
-/// Blocks mapped at the same time.
+/// The most blocks that are mapped at the same time.
 const TASKS_MAX: usize = 3;
 
 /// The queue of blocks to map.
@@ -37,13 +37,13 @@ impl MapQueue {
             return;
         }
         state.queue.push_back(Job { file: Arc::downgrade(file), index });
-        // Without a task there is no readahead; reads work all the same.
+        // If no task can be started, only read-ahead is lost. The reads themselves still work.
         if state.tasks < TASKS_MAX && file.client.config.runtime.spawn(Arc::clone(self).run()).is_ok() {
             state.tasks += 1;
         }
     }
 
-    /// Ends when the queue is empty.
+    /// Maps queued blocks until the queue is empty.
     fn run(self: Arc<Self>) -> futures::future::BoxFuture<'static, ()> {
         Box::pin(async move {
             while let Some(job) = self.take_job() {

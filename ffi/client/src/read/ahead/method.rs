@@ -7,16 +7,17 @@
 
 use citius_wire::units::wastes_pages;
 
-/// Bytes read at once, or sequentially, from which on mapping is worthwhile.
+/// Mapping a block pays off once this many bytes are read in one call or in sequence.
 pub(crate) const MAP_BYTES_MIN: u64 = 256 << 10;
-/// Reads of one block from which on mapping is worthwhile.
+/// Mapping a block pays off after this many reads of it.
 const MAP_READS_MIN: u32 = 4;
-/// The rest of a block is fetched when one part in this many was read.
+/// The rest of a block is fetched once `1 / COMPLETE_DIVISOR` of it has been read.
 const COMPLETE_DIVISOR: u64 = 4;
-/// The same for sequential reads, from the second one on. Until then the store is nearly idle.
+/// Replaces `COMPLETE_DIVISOR` from the second read of a sequence on. Sequential readers fetch the block earlier,
+/// because the under-store is nearly idle until they do.
 const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
 
-/// Reads from which on a small file is worth a page of its own.
+/// After this many reads, a small file is worth moving to its own page so that it can be mapped.
 const SMALL_FILE_READS_MIN: u32 = 256;
 
 /// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to whole pages of
@@ -36,7 +37,7 @@ pub(crate) struct BlockRead {
     pub(crate) sequence_bytes: u64,
     /// Requests to the worker for this block so far, including this one.
     pub(crate) reads: u32,
-    /// Bytes that they requested.
+    /// The total number of bytes in all requests for this block so far.
     pub(crate) read_bytes: u64,
 }
 
@@ -68,9 +69,10 @@ impl BlockRead {
         if is_long_sequence || self.length >= fetch_bytes_min {
             return ReadMethod::CompleteAndMap;
         }
-        // Repeated for every further quarter, in case the earlier fetch was lost.
+        // Ask for the rest of the block again after every further quarter, in case the earlier fetch was lost.
         let completes = self.read_bytes / fetch_bytes_min > (self.read_bytes - self.length) / fetch_bytes_min;
-        // Other readers may have completed the block since. Asking before every read would cost a message each time.
+        // Other readers may have completed the block. Check only after 4, 8, 16, ... reads, because each check costs a
+        // message.
         if completes || self.reads.is_power_of_two() {
             ReadMethod::MapIfComplete { completes }
         } else {

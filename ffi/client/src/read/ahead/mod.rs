@@ -1,4 +1,5 @@
-//! Read-ahead within a file, for every interface. Workers guess nothing, because a shard sees only its own blocks.
+//! Read-ahead within a file, for every interface. The client does the predicting, because a worker's shard sees only
+//! the reads of its own blocks.
 //!
 //! | file | contents |
 //! |---|---|
@@ -6,10 +7,10 @@
 //! | `method` | decides whether a reader on the worker's host waits for its whole block, and maps it (pure) |
 //! | `map_queue` | maps the blocks that lie ahead, in the background |
 //!
-//! Failures are left to the reads that follow.
+//! Read-ahead ignores errors. They show up when the bytes are read.
 //!
-//! Budget: a read of mapped, verified bytes costs nothing here. Any other takes one lock, and a long sequence sends one
-//! request for each 16 MiB.
+//! Budget: a read of mapped, verified bytes costs nothing here. Any other read takes one lock, and a long sequence
+//! sends one request for each 16 MiB.
 
 pub(crate) mod map_queue;
 pub(crate) mod method;
@@ -27,7 +28,7 @@ use citius_wire::{LoadReason, Persistence, ReadType};
 use core::ops::Range;
 use std::sync::Arc;
 
-/// A window takes at most one of this many parts of the workers' memory.
+/// The read-ahead window is limited to the workers' memory divided by this number.
 const MEMORY_PARTS: u64 = 4;
 
 impl AsyncFile {
@@ -48,7 +49,8 @@ impl FileState {
         let index = version.block_index(read.start);
         let blocks_ahead = u64::from(self.client.config.readahead_blocks);
         let horizon = (u64::from(index) + 1 + blocks_ahead) * u64::from(version.info.block_bytes);
-        // The first read of a client comes before its first ring.
+        // At a client's first read, the ring has not been fetched yet, so the workers' memory is unknown and reads as
+        // 0.
         let horizon = match self.client.memory_bytes() {
             0 => horizon,
             memory_bytes => horizon.min(read.end + memory_bytes / MEMORY_PARTS),
@@ -62,7 +64,7 @@ impl FileState {
             self.send_in_background(vec![Tracked::new(LoadRequest::at_owner(index, LoadReason::Speculative))]);
         }
         if !forecast.ahead.is_empty() {
-            // The receiver of a stream may be slow, and a mapping keeps its block in memory.
+            // Do not map ahead for a stream: its receiver may be slow, and a mapping pins its block in memory.
             if !matches!(outlook, Outlook::StreamedUntil(_)) {
                 self.map_blocks(version, index + 1, forecast.ahead.end);
             }
@@ -71,7 +73,8 @@ impl FileState {
         forecast.sequence_bytes
     }
 
-    /// The same after a read from mapped memory. Only the first read of each grain is seen, so it stands for the grain.
+    /// As `note_read`, for a read from mapped memory. Only the first read of each grain is recorded, so it counts as a
+    /// read of the whole grain.
     #[inline]
     pub(crate) fn note_mapped_read(self: &Arc<Self>, version: &Version, read: Range<u64>, touch: Touch) {
         if touch == Touch::First {
@@ -80,8 +83,8 @@ impl FileState {
         }
     }
 
-    /// Maps the blocks from `first` on that end by the offset `end`. For the blocks of other hosts that makes extra
-    /// copies.
+    /// Queues for mapping the blocks from index `first` up to the offset `end`. Mapping a block that another host owns
+    /// makes an extra copy on this host.
     fn map_blocks(self: &Arc<Self>, version: &Version, first: u32, end: u64) {
         let routes = self.client.rings.newest();
         if !self.client.config.map || routes.as_ref().is_some_and(|routes| routes.local_member().is_none()) {
@@ -89,7 +92,7 @@ impl FileState {
         }
         let beyond = if end >= version.info.length { version.block_count() } else { version.block_index(end) };
         for index in (first..beyond).filter(|index| !version.is_mapped(*index)) {
-            // A short last block is not worth mapping, but without it this host would not have the whole file.
+            // A short last block is not worth mapping, except to copy it here so that this host has the whole file.
             let is_copy = || routes.as_ref().is_some_and(|routes| version.local_copier(routes, index).is_some());
             if u64::from(version.block_length(index)) >= method::MAP_BYTES_MIN || is_copy() {
                 self.client.map_queue.push(self, index);

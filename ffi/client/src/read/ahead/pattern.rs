@@ -1,4 +1,4 @@
-//! Tells from the reads of an open file what will be read next. Pure.
+//! Predicts the next reads of an open file from its earlier reads. This module does no I/O.
 //!
 //! | the reads | what is fetched |
 //! |---|---|
@@ -9,47 +9,50 @@
 use core::ops::Range;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The window moves in steps, because under-stores bill each request. The longest is a worker's largest request.
+/// The read-ahead window advances in steps of at least this size, because under-stores bill each request.
+/// `STEP_BYTES_MAX` is the largest request that a worker sends.
 const STEP_BYTES_MIN: u64 = 256 << 10;
 const STEP_BYTES_MAX: u64 = 16 << 20;
-/// A sequence of fewer reads may be a single page fault, so its window is only as long as itself.
+/// A sequence is steady after this many reads. A shorter one may come from a single page fault, so read-ahead goes only
+/// as far as the sequence is long.
 const STEADY_READS_MIN: u64 = 5;
-/// The window of a steady sequence is twice its length, and at least this.
+/// The smallest read-ahead window of a steady sequence. Above it, the window is twice the length of the sequence.
 const STEADY_WINDOW_BYTES_MIN: u64 = 1 << 20;
 /// A steady sequence of this length is probably a scan. Its window is 16 times its length.
 const SCAN_BYTES_MIN: u64 = 8 << 20;
-/// The window in a range that is streamed. Workers go on fetching it if the receiver gives up.
+/// The read-ahead window within a streamed range. Workers fetch this much in vain if the receiver gives up.
 const STREAM_WINDOW_BYTES: u64 = 32 << 20;
-/// Sequences of one file that are followed.
+/// The most concurrent sequences of reads that are tracked per file.
 const SEQUENCES_MAX: usize = 8;
-/// The requests of a POSIX mount overtake each other: by this many requests, and by at most this many bytes.
+/// Reads from a POSIX mount arrive out of order. A read still continues a sequence if it is within this many read
+/// lengths of the sequence's end, and within `REORDERED_BYTES_MAX`.
 const REORDERED_READS_MAX: u64 = 4;
 const REORDERED_BYTES_MAX: u64 = 4 << 20;
-/// Reads are random after this many jumps back over a quarter of the file. Shuffled records get there after about 30
-/// reads, and a scan of some columns never does.
+/// Access counts as random after this many backward jumps of over a quarter of the file. Reading shuffled records
+/// reaches that after about 30 reads, while a scan of some columns never does.
 const JUMPS_BACK_MIN: u32 = 8;
 
-/// The caller's knowledge of the bytes that follow a read.
+/// Describes what the caller knows about the bytes that follow a read.
 #[derive(Clone, Copy)]
 pub(crate) enum Outlook {
     Unknown,
-    /// The same call needs them up to this offset.
+    /// The same call needs the following bytes up to this offset.
     NeededUntil(u64),
-    /// They are streamed up to this offset, and no further.
+    /// The following bytes are streamed up to this offset, and no further.
     StreamedUntil(u64),
 }
 
-/// The conclusion from one read.
+/// The read-ahead decision after one read.
 pub(super) struct Forecast {
-    /// The bytes to fetch now; mostly none.
+    /// The range to fetch now, which is usually empty.
     pub(super) ahead: Range<u64>,
-    /// The length of the sequence that the read continues, with that read; 0 if it continues none.
+    /// The length of the sequence including this read, or 0 if the read continues no sequence.
     pub(super) sequence_bytes: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Pattern {
-    /// The latest first.
+    /// The tracked sequences, most recently used first.
     sequences: VecDeque<Sequence>,
     last_miss: u64,
     misses: u64,
@@ -64,7 +67,7 @@ struct Sequence {
     reads: u64,
     read_bytes: u64,
     fetched_until: u64,
-    /// The end of the last call. Its reads of further blocks do not show that the program reads on.
+    /// The end offset of the program's last call. A call that spans several blocks counts as one read of the sequence.
     needed_until: u64,
 }
 
@@ -92,7 +95,7 @@ impl Pattern {
         self.misses += 1;
         let is_jump_back = offset + file_bytes / 4 < core::mem::replace(&mut self.last_miss, offset);
         self.jumps_back = self.jumps_back.saturating_add(is_jump_back.into());
-        // By then the misses have cost as many requests as the whole file would.
+        // Fetch whole blocks only once the misses have cost as many requests as fetching the whole file would.
         let are_many = self.misses >= file_bytes / STEP_BYTES_MAX;
         self.jumps_back >= JUMPS_BACK_MIN && are_many && self.fetched_blocks.insert(block)
     }
@@ -143,7 +146,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// The fetches for reads of 1 MiB, in MiB.
+    /// Reads 1 MiB at each offset, and returns the ranges that are fetched ahead, in MiB.
     fn fetches(offsets_mib: impl Iterator<Item = u64>, outlook: Outlook) -> Vec<Range<u64>> {
         let mut pattern = Pattern::default();
         let all = offsets_mib.map(|at| pattern.record(&(at * MIB..(at + 1) * MIB), outlook, (at + 256) * MIB).ahead);

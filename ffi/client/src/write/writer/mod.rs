@@ -7,8 +7,8 @@
 //!                          └─► Commit at the workers, then Complete (async-through; each block goes to two workers)
 //! ```
 //!
-//! A small file stays in the buffer until it is closed. Then one request does all that is asked of a worker (`put`).
-//! Bytes that another file has already need not be sent (`reuse`).
+//! A small file stays in the buffer until it is closed, and is then sent to each worker in a single request (see
+//! `put`). Bytes that another file already has need not be sent (see `reuse`).
 //!
 //! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it, the
 //! master discards the file, and no reader ever sees a part of it.
@@ -91,12 +91,14 @@ pub struct AsyncWriter {
     buffer: Vec<u8>,
     length: u64,
     reused: Reused,
-    /// Whether all of its content is with the workers, so that only the master is left to tell.
+    /// Whether the workers have all of the content, so that closing only has to tell the master.
     is_with_workers: bool,
     failed: Option<Error>,
-    /// Set during each step, so that it stays set if one is cancelled. Nobody knows then which bytes were written.
+    /// Set while a step runs, so that it stays set if the step is cancelled. It is then unknown which bytes were
+    /// written.
     is_interrupted: bool,
-    /// After `copies`: the worker must not receive data once the master has discarded the file.
+    /// Declared after `copies` so that it is dropped later: workers must not receive data once the master has discarded
+    /// the file.
     unfinished: Unfinished,
 }
 
@@ -115,7 +117,7 @@ impl AsyncClient {
     /// As [`AsyncClient::create`], with a condition, attributes and properties. They cost no further request.
     ///
     /// # Errors
-    /// Also as [`WriteTerms`] and [`AsyncClient::set_attributes`] say.
+    /// As `create`, and as described for [`WriteTerms`] and [`AsyncClient::set_attributes`].
     pub async fn create_with(
         &self,
         path: &str,
@@ -165,8 +167,12 @@ impl AsyncClient {
             if write_type != WriteType::AsyncThrough {
                 break unfinished::create(&client, operation, Status::is_retryable).await;
             }
-            // Each attempt has a new serial, because the master accepts only the recent ones of a client.
-            match unfinished::create(&client, operation.clone(), |it| it.is_retryable() && it != Status::Busy).await {
+            // Each attempt has a new serial, because the master accepts only a client's recent serials.
+            match unfinished::create(&client, operation.clone(), |status| {
+                status.is_retryable() && status != Status::Busy
+            })
+            .await
+            {
                 Err(full) if full.status() == Status::Busy && full.address().is_none() => {
                     backlog.wait(full.with_path(&path)).await?
                 }
@@ -184,7 +190,8 @@ impl AsyncClient {
         });
         let (routes, lease) = match prepared {
             Ok(prepared) => prepared,
-            // A ring is kept as long as a file uses it. `NotFound` would say that the directory is missing.
+            // The master keeps a ring while a file uses it, so a missing ring means that the write was aborted. The
+            // caller would mistake `NotFound` for a missing directory.
             Err(error) if error.status() == Status::NotFound => {
                 let message = "the write was aborted just after it had begun: create the file again";
                 return Err(Error::new(Status::Aborted, message).with_path(&path));
@@ -221,7 +228,7 @@ impl AsyncClient {
     /// As [`AsyncClient::create`], [`AsyncWriter::append`] and [`AsyncWriter::close`].
     pub async fn write_file(&self, path: &str, content: &[u8], options: CreateOptions) -> Result<Written, Error> {
         let mut writer = self.create(path, options).await?;
-        // Its failure is final, so `close` reports it, and discards the file.
+        // The writer remembers a failed append, so `close` reports the error and discards the file.
         drop(writer.append(content).await);
         writer.close().await
     }
@@ -248,10 +255,11 @@ impl AsyncClient {
         self.copy_in_store_with(from, to, options, &terms, should_continue).await
     }
 
-    /// As [`AsyncClient::copy_in_store`], with terms.
+    /// As [`AsyncClient::copy_in_store`], with a condition, attributes and properties for the copy.
     ///
     /// # Errors
-    /// Also as [`WriteTerms`] says, but a condition that fails gives `Conflict`: `VersionChanged` is about the source.
+    /// As `copy_in_store` and [`WriteTerms`], except that a failed condition gives `Conflict`, because `VersionChanged`
+    /// refers to the source.
     pub async fn copy_in_store_with(
         &self,
         from: &AsyncFile,
@@ -274,7 +282,8 @@ impl AsyncClient {
         from.0.with_version(self.0.transfer_deadline(), copy, |_| false).await
     }
 
-    /// `refused` is the version that the under-store has last found changed.
+    /// Has the under-store copy one version. `refused` remembers the last version that the store reported as changed,
+    /// which is not tried again.
     async fn copy_version(
         &self,
         source: &Version,
@@ -286,7 +295,8 @@ impl AsyncClient {
         let is_stored = info.persistence == Persistence::Persisted && options.write_type.is_persisted_at_close();
         let unsupported = || Error::new(Status::Unsupported, "the under-store cannot copy the file: read and write it");
         let dir = to.parent().filter(|_| is_stored && *refused.lock() != Some(source.key())).ok_or_else(unsupported)?;
-        // If the directory cannot be used, creating the file reports it.
+        // If the directory is unusable, return `Unsupported`. The caller then creates the file itself and gets the real
+        // error.
         let mounts = [info.mount, Box::pin(self.mount_around(dir, options.parents)).await.ok_or_else(unsupported)?];
         if self.0.mounts_without_copy.lock().contains(&mounts) || !self.share_a_store(mounts).await? {
             self.0.mounts_without_copy.lock().insert(mounts);
@@ -300,7 +310,7 @@ impl AsyncClient {
         let copied = writer.close().await;
         match copied.as_ref().map_err(Error::status) {
             Err(Status::Unsupported) => drop(self.0.mounts_without_copy.lock().insert(mounts)),
-            // If the store repeats this for the version that the master sees, another attempt is useless.
+            // Remember the refused version: if the master still reports it as current, another attempt would fail too.
             Err(Status::VersionChanged) => *refused.lock() = Some(source.key()),
             _ => {}
         }
@@ -322,7 +332,7 @@ impl AsyncClient {
             return Ok(true);
         }
         let mounts = self.mounts().await?;
-        let find = |id| mounts.iter().find(|it| it.mount == id);
+        let find = |id| mounts.iter().find(|info| info.mount == id);
         Ok(find(from).zip(find(to)).is_some_and(|(from, to)| from.shares_bucket_with(to)))
     }
 }
@@ -370,8 +380,7 @@ impl AsyncWriter {
 
     /// Completes the file. When this returns, the data is where the write type requires it, and readers see the file.
     ///
-    /// Waits until then, for at most [`Config::transfer_timeout`](crate::Config::transfer_timeout) while nothing
-    /// completes.
+    /// Gives up after [`Config::transfer_timeout`](crate::Config::transfer_timeout) without progress.
     ///
     /// # Errors
     /// The first failure of this writer. The file is then not acknowledged. It is discarded, unless it was already
@@ -386,17 +395,18 @@ impl AsyncWriter {
         self.created.write_type
     }
 
-    /// For a write with terms: whether its path has no file.
+    /// Whether the path had no file when the write began. This is known only for a write with terms.
     pub fn is_new_file(&self) -> bool {
         self.created.is_new_file
     }
 
-    /// Whether it was created as [tentative](WriteTerms::is_tentative), and the masters know what that means.
+    /// Whether the write was created as [tentative](WriteTerms::is_tentative), and the masters support that.
     pub fn is_tentative(&self) -> bool {
         self.created.is_tentative
     }
 
-    /// Replaces the terms of the write. Its object keeps the metadata of the old ones if it has got bytes already.
+    /// Replaces the terms of the write. If the upload has already begun, the object keeps the metadata of the old
+    /// terms.
     ///
     /// # Errors
     /// As [`WriteTerms`] says; `Aborted` if the write has ended.
@@ -432,7 +442,7 @@ impl AsyncWriter {
         Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
     }
 
-    /// Does all of the close of an unpersisted file that no reader sees. The rest is one log entry.
+    /// Does every step of closing an unpersisted file except making it visible, which then takes one log entry.
     pub(crate) async fn prepare_close(&mut self) -> Result<(), Error> {
         self.check_failure()?;
         self.is_interrupted = true;
@@ -440,7 +450,7 @@ impl AsyncWriter {
         self.record_failure(result).await
     }
 
-    /// Makes all later calls fail, as a cancelled one does.
+    /// Makes all later calls fail, as if a call had been cancelled.
     pub(crate) fn mark_interrupted(&mut self) {
         self.is_interrupted = true;
     }
@@ -451,7 +461,8 @@ impl AsyncWriter {
         self.unfinished.discard().await;
     }
 
-    /// Has the under-store copy `source`. Nothing else can be written to the file; closing it reports a failure.
+    /// Has the under-store copy `source` as the whole content of the file. If the copy fails, `close` reports the
+    /// error.
     async fn copy(&mut self, source: &Version, should_continue: &impl Fn() -> bool) {
         debug_assert_eq!(self.length, 0);
         let Self { client, routes, created, lease, publisher, .. } = self;
@@ -474,7 +485,8 @@ impl AsyncWriter {
         if self.is_with_workers || self.length < u64::from(self.index) * u64::from(self.created.block_bytes) {
             return Err(Error::new(Status::InvalidArgument, "the file has all of its content: close it"));
         }
-        // The worker may have no room before other writers' blocks have reached their under-store.
+        // Use the long deadline, because the worker may have no room until other writers' blocks have reached their
+        // under-store.
         let deadline = self.client.transfer_deadline();
         self.block_filled += bytes.len() as u32;
         self.length += bytes.len() as u64;
@@ -485,14 +497,15 @@ impl AsyncWriter {
                 break;
             }
             if self.buffer.is_empty() && bytes.len() >= WRITE_PIECE_BYTES {
-                // These may be all bytes of a file that stays in memory. One frame tells the worker how much it needs.
+                // This write may be a whole `must-cache` file. Sending it in one frame tells the worker how much memory
+                // to allocate.
                 let is_whole = self.created.write_type == WriteType::MustCache
                     && self.length == bytes.len() as u64
                     && self.length <= TRANSFER_BYTES_MAX.into();
                 let (piece, rest) = bytes.split_at(if is_whole { bytes.len() } else { WRITE_PIECE_BYTES });
                 self.send(piece, true, deadline).await?;
                 bytes = rest;
-                // The worker may keep taking bytes for long.
+                // Let other tasks run, because this loop never waits while the worker keeps accepting bytes.
                 yield_now().await;
                 continue;
             }
@@ -509,7 +522,7 @@ impl AsyncWriter {
         Ok(())
     }
 
-    /// Whether the block is open, and takes bytes in pieces of any size.
+    /// Whether all copies of the current block are mapped, so that small writes need no buffering.
     fn is_mapped(&self) -> bool {
         !self.copies.is_empty() && self.copies.iter().all(BlockWriter::is_mapped)
     }
@@ -527,7 +540,8 @@ impl AsyncWriter {
         let is_large = *index > 0 || *block_filled >= created.block_bytes / 2;
         let use_map = use_map && is_large && client.config.map;
         for holder in replication::holders(routes, created, *index)? {
-            // A worker grants memory with the first bytes, and must have done so before the next one is asked.
+            // Workers grant memory when the first bytes arrive. Wait for the previous worker's grant before asking the
+            // next worker.
             if let Some(previous) = copies.last_mut() {
                 previous.flush(client, deadline).await?;
             }
@@ -552,7 +566,7 @@ impl AsyncWriter {
 
     /// Seals the current block and has it staged. The next write starts a new block.
     async fn end_block(&mut self) -> Result<(), Error> {
-        // The last writes of a block may have to wait for their turn, like all others.
+        // Use the long deadline, because the last writes of a block may have to wait for memory too.
         let deadline = self.client.transfer_deadline();
         self.flush_buffer(false, deadline).await?;
         if !self.reused.forget_unread() && self.copies.is_empty() {
@@ -590,7 +604,7 @@ impl AsyncWriter {
         }
     }
 
-    /// Ends the last block. Returns all of a small file instead.
+    /// Seals the last block. If the file is small enough for a single put, returns its content instead.
     async fn end_content(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let is_small = self.buffer.len() as u64 == self.length && self.buffer.len() <= PUT_BYTES_MAX;
         if self.block_filled > 0 && !is_small {
@@ -599,7 +613,8 @@ impl AsyncWriter {
         Ok(is_small.then(|| core::mem::take(&mut self.buffer)))
     }
 
-    /// `content` is all of a small file.
+    /// Publishes the file in its under-store. For a small file, `content` holds all of its bytes, which have not been
+    /// sent yet.
     async fn finish_in_store(&mut self, content: Option<Vec<u8>>, attributes: Attributes) -> Result<FileKey, Error> {
         let closing = Closing { attributes: attributes.clone(), metadata: self.created.metadata.take() };
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
@@ -642,7 +657,7 @@ impl AsyncWriter {
         self.failed.clone().map_or(Ok(()), Err)
     }
 
-    /// Ends a step. Its failure is final.
+    /// Records the result of a step. An error fails the writer permanently.
     async fn record_failure<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         let mut error = match result {
             Ok(result) => {
@@ -651,7 +666,7 @@ impl AsyncWriter {
             }
             Err(error) => error,
         };
-        // An aborted write may first show as a missing directory or ring.
+        // An aborted write may first show up as a missing directory or ring, so ask the master for the real reason.
         if error.status() == Status::NotFound
             && let Some(abort) = abort_reason(&self.client, self.created.file).await
         {

@@ -1,12 +1,12 @@
-//! Gives a file bytes that another one has, without sending them to where they are already.
+//! Lets a new file reuse bytes of another file, without sending them to a store or worker that already has them.
 //!
 //! | the other file | this one | who reuses them | unit |
 //! |---|---|---|---|
 //! | is in the same bucket | is persisted by its close | the bucket copies them | any long range |
 //! | is the pending version before it | is `async-through` | the workers' journals share them | a block, with its changes |
 //!
-//! Both are shortcuts that a store or a worker may refuse. That ends the writer like any failure, and the next one
-//! should get all bytes.
+//! A store or a worker may refuse either shortcut. The writer then fails, and the caller should retry with a new writer
+//! that sends all bytes.
 
 use super::AsyncWriter;
 use crate::error::Error;
@@ -19,9 +19,10 @@ use citius_wire::{
 };
 use core::ops::Range;
 
-/// Fewer bytes are sent faster than a store copies them.
+/// Ranges up to this size are faster to send than to have the store copy.
 const COPIED_BYTES_MIN: u64 = 1 << 20;
-/// The publisher answers for a range only when most of it is copied, and must do so in time.
+/// The longest range in one copy request. The publisher replies only when most of the range is copied, which must be
+/// before the deadline.
 const COPIED_BYTES_MAX: u64 = 1 << 30;
 const READ_BYTES_MAX: u64 = 4 << 20;
 const PATCHES_IN_FLIGHT_MAX: usize = 16;
@@ -30,9 +31,10 @@ const PATCHES_IN_FLIGHT_MAX: usize = 16;
 pub(super) struct Reused {
     /// The copied ranges that begin in the current block.
     ranges: Vec<CopiedRange>,
-    /// The content of the current block, as long as all of it is copied. Such a block is not written.
+    /// The source ranges of the current block, as long as the store copies all of it. Such a block is neither read nor
+    /// sent to a worker.
     unread: Vec<(AsyncFile, Range<u64>)>,
-    /// Blocks that their holders have not got yet.
+    /// Patched blocks that have not been sent to their workers yet.
     patches: Vec<BlockPatch>,
     has_any: bool,
 }
@@ -42,7 +44,7 @@ impl Reused {
         !self.unread.is_empty()
     }
 
-    /// Returns whether there were any.
+    /// Clears the unread ranges, and returns whether there were any.
     pub(super) fn forget_unread(&mut self) -> bool {
         !core::mem::take(&mut self.unread).is_empty()
     }
@@ -53,13 +55,13 @@ impl Reused {
 }
 
 impl AsyncWriter {
-    /// Whether it has got bytes by [`AsyncWriter::append_copy`] or [`AsyncWriter::append_patched`]. If it has failed, a
-    /// writer without them may succeed.
+    /// Whether this writer has reused bytes through [`AsyncWriter::append_copy`] or [`AsyncWriter::append_patched`]. If
+    /// such a writer fails, a new writer that sends all bytes may still succeed.
     pub fn has_reused(&self) -> bool {
         self.reused.has_any
     }
 
-    /// Whether its bucket can copy this many bytes of a file by itself.
+    /// Whether the bucket can copy this many bytes of `source` into this file on the server side.
     pub fn can_copy(&self, source: &AsyncFile, bytes: u64) -> bool {
         let info = source.info();
         (Some(info.mount), info.persistence) == (self.created.copies_within, Persistence::Persisted)
@@ -67,8 +69,8 @@ impl AsyncWriter {
             && self.reused.ranges.len() < COPIED_RANGES_MAX
     }
 
-    /// Appends a range of a file, which the bucket copies. The bytes are read only for a block that has others too, or
-    /// if the whole source is cached: the new file is then cached as well.
+    /// Appends a range of `source` by a server-side copy in the bucket. The bytes are also read in two cases: for a
+    /// block that contains new bytes too, and if the whole source is cached, so that the new file is cached as well.
     ///
     /// # Errors
     /// `InvalidArgument` unless [`AsyncWriter::can_copy`]. Otherwise as [`AsyncFile::read_at`] and [`AsyncWriter::append`].
@@ -79,8 +81,8 @@ impl AsyncWriter {
         self.record_failure(result).await
     }
 
-    /// The range in the file of the block that [`AsyncWriter::append_patched`] could make from `source` now. That must be
-    /// the pending version before this `async-through` file, and not small.
+    /// Returns the byte range of the next block, if [`AsyncWriter::append_patched`] can build it from `source`. This
+    /// write must be `async-through`, and `source` must be the file's previous version, still pending and not small.
     pub fn patchable_block(&self, source: &AsyncFile) -> Option<Range<u64>> {
         let (info, created) = (source.info(), &self.created);
         let is_patchable = (created.write_type, info.persistence) == (WriteType::AsyncThrough, Persistence::Pending)
@@ -90,12 +92,14 @@ impl AsyncWriter {
         is_patchable.then(|| self.length..self.length + u64::from(created.block_bytes))
     }
 
-    /// Appends the same block of `source` with changes, of which `bytes` is the content: at most 2 MiB in 4,096 ranges. Only
-    /// the file's last block may `end` early. All offsets are those of the file. The block is cached when it is read.
+    /// Appends the corresponding block of `source`, with the `changed` ranges replaced by `bytes`: at most 2 MiB in
+    /// 4,096 ranges. Only the file's last block may `end` early. All offsets are file offsets. The block is not cached
+    /// until it is read.
     ///
     /// # Errors
-    /// `InvalidArgument` unless that is an [`AsyncWriter::patchable_block`], or if workers have come or gone since `source`
-    /// was written; `NotFound` if it has been persisted meanwhile. A later call may be the one that returns these two.
+    /// `InvalidArgument` if the block is not an [`AsyncWriter::patchable_block`], or if workers have joined or left
+    /// since `source` was written; `NotFound` if `source` has been persisted meanwhile. The last two cases may be
+    /// reported by a later call.
     pub async fn append_patched(
         &mut self,
         source: &AsyncFile,
@@ -171,7 +175,8 @@ impl AsyncWriter {
         Ok(())
     }
 
-    /// Writes the beginning of the current block after all, because other bytes follow.
+    /// Reads and sends the copied start of the current block, which is needed now because new bytes follow in the same
+    /// block.
     pub(super) async fn send_unread(&mut self) -> Result<(), Error> {
         let unread = core::mem::take(&mut self.reused.unread);
         if !unread.is_empty() {
@@ -183,7 +188,7 @@ impl AsyncWriter {
         Ok(())
     }
 
-    /// The range must fit into the current block.
+    /// Reads a range of `source` and writes it. The range must fit into the current block.
     async fn send_range(&mut self, source: &AsyncFile, range: Range<u64>) -> Result<(), Error> {
         source.read_ahead(range.clone());
         let mut chunk = vec![0; (range.end - range.start).min(READ_BYTES_MAX) as usize];
@@ -200,7 +205,7 @@ fn capability_of(file: &AsyncFile) -> Attach {
     Attach { capability: file.0.pinned().access().capability.to_vec() }
 }
 
-/// False in doubt.
+/// Whether all blocks of the file are cached. Returns false if the workers cannot be asked.
 async fn is_cached(file: &AsyncFile) -> bool {
     let mut blocks = file.resident().await.unwrap_or_default();
     blocks.retain(|residence| residence.block.complete);

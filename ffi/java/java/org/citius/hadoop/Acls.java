@@ -14,14 +14,17 @@ import org.apache.hadoop.fs.permission.FsPermission;
 
 /** Converts between Hadoop's ACLs and those of the native library, which are text such as {@code user::rwx,group:ml:r-x}. */
 final class Acls {
-    // The kinds of a change, as in src/permissions.rs.
+    // The kinds of ACL change. The numbers must match src/permissions.rs.
     static final int MODIFY = 0;
     static final int REPLACE = 1;
     static final int REMOVE = 2;
 
     private Acls() {}
 
-    /** As in HDFS, the status lacks the entries that the mode shows. The user stands in for a missing owner or group. */
+    /**
+     * Builds Hadoop's ACL status. As in HDFS, it omits the entries that the mode already shows. A missing owner or
+     * group is reported as {@code user}.
+     */
     static AclStatus status(Record.Permissions found, String user) {
         FsPermission mode = new FsPermission((short) found.mode);
         AclStatus.Builder status = new AclStatus.Builder().setPermission(mode).stickyBit(mode.getStickyBit())
@@ -36,7 +39,7 @@ final class Acls {
         return status.addEntries(AclEntry.parseAclSpec(found.defaults.replaceAll("[^,]+", "default:$0"), true)).build();
     }
 
-    /** The entries of one scope, or null if there are none. */
+    /** Formats the entries of one scope as text, or returns null if there are none. */
     static String text(List<AclEntry> entries, AclEntryScope scope) throws IOException {
         StringJoiner text = new StringJoiner(",");
         for (AclEntry entry : entries) {

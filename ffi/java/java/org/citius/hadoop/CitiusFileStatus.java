@@ -15,7 +15,7 @@ final class CitiusFileStatus extends FileStatus implements EtagSource {
     private final long versionLow;
     private final boolean hasAcl;
 
-    /** The user stands in for an owner or a group that was never set. */
+    /** Builds a status. An owner or a group that was never set is reported as {@code user}. */
     CitiusFileStatus(Record.Entry entry, FsPermission permission, String user, Path path) {
         super(entry.length, entry.isDirectory, 1, entry.blockBytes, entry.modifiedMs, entry.accessedMs, permission,
                 entry.owner.isEmpty() ? user : entry.owner, entry.group.isEmpty() ? user : entry.group, path);
@@ -24,19 +24,19 @@ final class CitiusFileStatus extends FileStatus implements EtagSource {
         hasAcl = entry.hasAcl;
     }
 
-    /** The shell shows ACLs only if this is true. */
+    /** Whether the path has an ACL. Hadoop's shell shows ACLs only if this is true. */
     @Override
     public boolean hasAcl() {
         return hasAcl;
     }
 
-    /** Null for a directory, and in the listing of an under-store that lists no versions. */
+    /** Returns the file's version, or null for a directory or if the under-store's listing has no versions. */
     @Override
     public String getEtag() {
         return versionHigh == 0 && versionLow == 0 ? null : String.format("%016x%016x", versionHigh, versionLow);
     }
 
-    /** The same with the locations of the blocks. */
+    /** A status that has the locations of the file's blocks as well as its etag. */
     static final class Located extends LocatedFileStatus implements EtagSource {
         private static final long serialVersionUID = 1;
 

@@ -8,11 +8,16 @@ import org.apache.hadoop.fs.statistics.IOStatistics;
 import org.apache.hadoop.fs.statistics.StreamStatisticNames;
 import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
 
-/** Adds the interfaces of Hadoop to a {@link CitiusOutputStream}, which Flink also uses, without Hadoop. */
+/**
+ * Adds Hadoop's interfaces to a {@link CitiusOutputStream}, which lacks them so that Flink can use it without Hadoop.
+ */
 final class HadoopOutputStream extends FSDataOutputStream {
     private final CitiusOutputStream file;
     private final long start;
-    /** A new file only is on request. Spark flushes its event log all the time, and each time may cost the whole file. */
+    /**
+     * Whether hflush and hsync publish the file. For a new file this needs {@code fs.citius.syncable}, because Spark
+     * flushes its event log constantly, and each flush may upload the whole file.
+     */
     private final boolean isSyncable;
 
     HadoopOutputStream(CitiusOutputStream file, FileSystem.Statistics statistics, long start, boolean isSyncable) {
@@ -59,7 +64,7 @@ final class HadoopOutputStream extends FSDataOutputStream {
                 return !wasOpen;
             }
 
-            /** None: a master that is not told removes the remains when the lease ends. */
+            /** Always null: if the abort does not reach the master, the master cleans up when the lease expires. */
             @Override
             public IOException anyCleanupException() {
                 return null;

@@ -11,8 +11,9 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Where Hadoop's trash is. A file gets there by a rename, which cannot leave its mount. So the usual trash in the home
- * directory serves only its own mount, and every other mount has {@code MOUNT/.Trash/USER}, as an encryption zone of HDFS has.
+ * Locates Hadoop's trash directories. A file is moved to the trash by a rename, which cannot cross mounts. So the usual
+ * trash in the home directory serves only its own mount, and every other mount has {@code MOUNT/.Trash/USER}, like an
+ * encryption zone in HDFS.
  */
 final class TrashRoots {
     private static final Logger LOG = LoggerFactory.getLogger(TrashRoots.class);
@@ -37,7 +38,10 @@ final class TrashRoots {
         return mount.equals(mountOf(homeTrash.toUri().getPath())) ? homeTrash : new Path(trashOfAllUsers(mount), user);
     }
 
-    /** The roots that exist outside the home directories. A mount that fails is left out, so that the others are emptied. */
+    /**
+     * Lists the trash roots outside the home directories. A mount that fails is skipped, so that the trash of the other
+     * mounts can still be emptied.
+     */
     List<FileStatus> inMounts(boolean allUsers) {
         List<FileStatus> roots = new ArrayList<>();
         for (Record.Mount mount : mounts) {
