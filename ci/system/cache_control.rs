@@ -175,7 +175,8 @@ fn pinned_files_return_after_changes_of_the_ring_and_a_restart() {
     let cache = Cache::start(&["master"], tempfile::tempdir().unwrap());
     let (mut first, files) = (worker(&cache.citius), cache.files("/data/hot", 8));
     let client = cache.citius.client();
-    let wait_for_all = || wait_until(|| client.cached(files.iter()).ok(), |it| it.is_some_and(|it| it.files == 8));
+    let wait_for_all =
+        || wait_until(|| client.cached(files.iter()).ok(), |cached| cached.is_some_and(|cached| cached.files == 8));
     cache.citius.run(&["pin", "/data/hot"]);
     let _second = worker(&cache.citius);
     wait_for_all();

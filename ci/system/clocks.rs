@@ -1,4 +1,4 @@
-//! Wrong wall clocks end nothing early, and are a warning.
+//! A wrong wall clock makes nothing expire early, and causes a warning.
 
 use crate::bucket::Prefix;
 use crate::support::{Process, poll, put};
@@ -25,13 +25,13 @@ fn wait_for_warning(master: &Process, words: &[&str]) {
     });
 }
 
-/// Lets a short TTL end, and checks that no other has ended with it or before it.
+/// Lets a short TTL expire, and checks that no other TTL has expired.
 fn assert_only_short_ttl_ends(master: &Process) {
     master.run(&["mkdir", "/brief"]);
     master.run(&["ttl", "set", "/brief", "1ms", "--action", "delete"]);
     let client = master.client();
     let jobs =
-        poll("a TTL has ended", || Some(client.jobs().unwrap()).filter(|it| !it.is_empty()).ok_or(String::new()));
+        poll("a TTL has ended", || Some(client.jobs().unwrap()).filter(|jobs| !jobs.is_empty()).ok_or(String::new()));
     assert_eq!(jobs.into_iter().flat_map(|job| job.paths).collect::<Vec<_>>(), ["/brief"]);
 }
 
@@ -76,7 +76,7 @@ fn a_restart_with_a_wrong_clock_changes_only_the_times_that_are_shown() {
     assert_only_short_ttl_ends(&master);
 }
 
-/// The difference is small enough for the server to accept the signatures.
+/// The clock is only four minutes off, so that the S3 server still accepts the signatures.
 #[test]
 fn the_clock_of_an_under_store_shows_in_its_answers() {
     let (master, bucket) = (Process::start_in(&wrong_clock("+4m"), &MASTER), Prefix::new("store-clock"));

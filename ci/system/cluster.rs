@@ -107,8 +107,9 @@ fn files_are_spread_over_workers_and_readable_locally_and_remotely() {
         }
     }
     // Each worker owns some of the blocks.
-    let files = ["/data/must-cache-0", "/data/must-cache-1"].map(|it| cluster.client(Local::Never).open(it).unwrap());
-    let mut owners: Vec<_> = files.iter().flat_map(|it| it.resident().unwrap()).map(|it| it.worker).collect();
+    let files =
+        ["/data/must-cache-0", "/data/must-cache-1"].map(|path| cluster.client(Local::Never).open(path).unwrap());
+    let mut owners: Vec<_> = files.iter().flat_map(|file| file.resident().unwrap()).map(|block| block.worker).collect();
     assert_eq!(owners.len(), 16);
     owners.sort_unstable();
     owners.dedup();
@@ -264,7 +265,7 @@ fn join_of_a_worker_loses_no_data() {
             .as_array()
             .unwrap()
             .iter()
-            .filter_map(|it| it["counters"]["wrong_epochs"].as_u64())
+            .filter_map(|worker| worker["counters"]["wrong_epochs"].as_u64())
             .sum();
         if counted > 0 { Ok(()) } else { Err(cluster.to_string()) }
     });
@@ -283,7 +284,7 @@ fn new_worker_fetches_blocks_from_the_previous_owner() {
     }
     let sum = |cluster: &Cluster, counter: &str| -> u64 {
         let all = cluster.master.json(&["cluster"]);
-        all["workers"].as_array().unwrap().iter().filter_map(|it| it["counters"][counter].as_u64()).sum()
+        all["workers"].as_array().unwrap().iter().filter_map(|worker| worker["counters"][counter].as_u64()).sum()
     };
     let length: u64 = (0..FILES).map(|i| bytes(i).len() as u64).sum();
     let read_all = |cluster: &Cluster| {
@@ -379,11 +380,11 @@ fn killed_worker_loses_only_must_cache_files() {
     cut.append(&noise(SPREAD, 78)).unwrap();
     let owners_of = |path: &str| {
         let file = clients[1].open(path).unwrap();
-        file.locations(0..file.len()).unwrap().iter().map(|it| it.worker).collect::<Vec<_>>()
+        file.locations(0..file.len()).unwrap().iter().map(|location| location.worker).collect::<Vec<_>>()
     };
     let owners: Vec<_> = (0..FILES).map(|i| owners_of(&format!("/data/kept{i}"))[0]).collect();
     let spread = owners_of("/data/spread");
-    assert!(spread.iter().any(|it| *it != spread[0]), "25 blocks on one of two workers");
+    assert!(spread.iter().any(|worker| *worker != spread[0]), "25 blocks on one of two workers");
 
     let mut dying = cluster.workers.pop().unwrap();
     let id = std::fs::read_to_string(dying.home.join("worker")).unwrap();
@@ -511,7 +512,7 @@ fn suspended_worker_rejoins_with_its_files() {
         assert!(read(&cluster.client(local), "/data/kept") == noise(LENGTH, 1), "{local:?}");
     }
     let closed = cut.close();
-    assert_eq!(closed.as_ref().map_err(|it| it.status()), Err(Status::Aborted), "{closed:?}");
+    assert_eq!(closed.as_ref().map_err(|error| error.status()), Err(Status::Aborted), "{closed:?}");
     assert_eq!(client.stat("/data/cut").unwrap_err().status(), Status::NotFound);
     poll("the staged file of the write is removed", || {
         let left = files_below(cluster.data.path());

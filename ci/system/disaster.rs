@@ -17,7 +17,7 @@ fn start_worker(masters: &str, token: &str) -> Process {
     Process::start(&[&["worker", "--master", masters, "--token-file", token][..], &sizes].concat())
 }
 
-/// Mounts a folder in which pending files stay pending, because a file has the name of its folder for temporary files.
+/// Mounts a folder in which nothing can be persisted, because a plain file occupies the name of its staging folder.
 fn mount_refusing(master: &Process, dir: &Path, name: &str) {
     put(dir.join(name).join(STAGING), b"");
     master.run(&["mount", "add", &format!("/{name}"), &text(dir.join(name))]);
@@ -135,14 +135,14 @@ fn a_recovered_master_changes_no_bucket_while_former_requests_may_arrive() {
 fn a_backup_is_private_verified_and_can_lie_in_an_under_store() {
     let (dir, prefix) = (tempfile::tempdir().unwrap(), Prefix::new("backups"));
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
-    // More than one piece.
+    // Make the state large enough that the backup is sent in more than one piece.
     let (client, deep) = (master.client(), format!("/{:0240}", 0).repeat(14));
     let add_path = |number: usize| {
         std::fs::create_dir_all(master.home.join(format!("root{deep}/{number}"))).unwrap();
         let attributes = citius_client::Attributes { mode: Some(0o700), ..Default::default() };
         client.set_attributes(&format!("{deep}/{number}"), attributes).unwrap();
     };
-    // Concurrent changes share the syncs of the log.
+    // Use several threads for speed, because concurrent changes share the syncs of the log.
     std::thread::scope(|scope| {
         for first in 0..20 {
             scope.spawn(move || (first..400).step_by(20).for_each(add_path));

@@ -27,7 +27,7 @@ struct Requests {
 }
 
 impl Distant {
-    /// The directory `d` has `files` files of `length` bytes.
+    /// Starts a cluster on a bucket whose directory `d` has `files` files of `length` bytes.
     fn new(name: &str, (files, length): (usize, usize), flags: &[&str]) -> Self {
         let (prefix, local, listener) = (
             Prefix::new(name),
@@ -43,8 +43,8 @@ impl Distant {
                 let (store, sender) = (TcpStream::connect(&store).unwrap(), sender.clone());
                 relay(&store, &client, |_| {});
                 relay(&client, &store, move |line| {
-                    // Attribute objects are listed once in a sync interval, and stored behind. ffi/mount/tests counts
-                    // those.
+                    // Ignore requests for attribute objects, which are listed once per sync interval and written in the
+                    // background. ffi/mount/tests counts them.
                     if line.ends_with(" HTTP/1.1")
                         && !line.contains(ATTRIBUTES_TREE)
                         && sender.send(line.to_owned()).is_ok()
@@ -58,7 +58,8 @@ impl Distant {
         Self { local, prefix, lines }
     }
 
-    /// Those for `d` since the last call. Workers also check their access to the mount.
+    /// Counts the requests for the directory `d` since the last call. This leaves out the workers' checks of their
+    /// access to the mount.
     fn requests(&self) -> Requests {
         let mut requests = Requests::default();
         for line in self.lines.try_iter().filter(|line| line.replace("%2F", "/").replace(' ', "/").contains("/d/")) {
@@ -79,7 +80,7 @@ impl Distant {
         self.lines.try_iter().inspect(|line| println!("{line}")).filter(|line| !line.contains("uploads")).count()
     }
 
-    /// As in every new bucket at Amazon.
+    /// Disables object ACLs, as they are in every new bucket at Amazon.
     fn disable_acls(&self) {
         let rule = "<OwnershipControls><Rule><ObjectOwnership>BucketOwnerEnforced</ObjectOwnership></Rule></OwnershipControls>";
         self.prefix.configure("ownershipControls", rule);
@@ -91,7 +92,7 @@ impl Distant {
 
     fn wait_for_total(&self, name: &str, is_reached: impl Fn(u64) -> bool) {
         poll(name, || {
-            Some(self.total(name)).filter(|total| !is_reached(*total)).map_or(Ok(()), |it| Err(it.to_string()))
+            Some(self.total(name)).filter(|total| !is_reached(*total)).map_or(Ok(()), |total| Err(total.to_string()))
         });
     }
 }
@@ -173,7 +174,7 @@ fn a_burst_of_new_files_costs_a_request_for_each_and_replaces_no_foreign_one() {
         if requests == (Requests { puts: 5, ..Requests::default() }) { Ok(()) } else { Err(format!("{requests:?}")) }
     });
     assert_eq!(write(&client, "x\n", WriteType::AsyncThrough).unwrap_err().status(), Status::InvalidName);
-    // The create succeeds only if it has relied on the listing.
+    // Put an object behind the master's back. The create then succeeds only if it relies on the cached listing.
     bucket.prefix.put("d/taken", b"theirs".to_vec());
     let exclusive = client.create("/data/d/taken", CreateOptions { overwrite: false, ..CreateOptions::default() });
     let status = exclusive.and_then(citius_client::Writer::close).unwrap_err().status();
@@ -228,7 +229,7 @@ fn a_sequential_reader_on_another_host_is_kept_ahead_of() {
     bucket.wait_for_total("fetched_bytes", |bytes| bytes == 48 << 20);
 }
 
-/// Each of them once took a page of 2 MiB, because a local reader mapped it.
+/// Regression: each such file took a whole page of 2 MiB, because a local reader mapped it.
 #[test]
 fn files_of_300_kb_share_their_pages() {
     let bucket = Distant::new("far-middle", (12, 300_000), &[]);
@@ -244,7 +245,7 @@ fn a_cold_walk_lists_many_directories_with_each_request() {
     let names = |number| ["a/f", "a-b/f", "a.tmp", "b", "c"].map(|name| format!("d/{number:03}/{name}"));
     bucket.prefix.put_all((0..250).flat_map(names).map(|name| (name, vec![1])));
     let client = bucket.local.client();
-    let list = |path: &str| client.list(path).unwrap().map(|it| it.unwrap().path).collect::<Vec<_>>();
+    let list = |path: &str| client.list(path).unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
     let walk = |numbers: std::ops::Range<u32>| {
         for number in numbers {
             assert_eq!(list(&format!("/data/d/{number:03}")), ["a", "a-b", "a.tmp", "b", "c"]);
@@ -269,7 +270,8 @@ fn renames_and_deletes_keep_their_budgets_and_the_cache() {
     let rename = |from: &str, to: &str| {
         bucket.count(|| client.rename(&format!("/data/{from}"), &format!("/data/{to}"), true).unwrap())
     };
-    // The first of each kind probes the store, and one in a minute asks for the setting of ACLs.
+    // Take the cheapest of three renames: the first one also probes the store, and once a minute one reads the bucket's
+    // ACL setting.
     assert_eq!([rename("d/000", "d/x"), rename("d/x", "d/y"), rename("d/y", "d/000")].iter().min(), Some(&4));
     let requests = rename("d", "e");
     assert!(requests <= 2 * FILES + 12, "{requests}");
@@ -277,7 +279,8 @@ fn renames_and_deletes_keep_their_budgets_and_the_cache() {
         bucket.count(|| (0..10).for_each(|number| read_at(&client, &format!("/data/e/{number:03}"), number))),
         0
     );
-    // A change relies on the cache for a few seconds. Only in a listed directory does one request renew all of it.
+    // List the directory first. A change trusts the cache only for a few seconds, and only a listed directory is
+    // refreshed with one request.
     assert_eq!(client.list("/data/e").unwrap().count(), FILES);
     let delete = |number| bucket.count(|| client.delete(&format!("/data/e/{number:03}"), false).unwrap());
     assert_eq!((0..4).map(delete).min(), Some(1));
@@ -316,7 +319,7 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
     client.mkdir("/data/d/_temporary/0", true).unwrap();
     bucket.requests();
     (0..9).for_each(|part| write(&client, &format!("_temporary/0/{part}"), WriteType::AsyncThrough).unwrap());
-    // Files go oldest first, and a marker does not wait for another job.
+    // Files are persisted oldest first, and this `_SUCCESS` does not wait for the files of another job.
     write(&client, "_SUCCESS", WriteType::AsyncThrough).unwrap();
     client.persist("/data/d/_SUCCESS").unwrap();
     assert_eq!(bucket.prefix.entries("d/_temporary/0"), []);
@@ -337,7 +340,7 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
     assert_eq!(bucket.requests().gets, 0);
 }
 
-/// The calls of Hadoop's committer for each task.
+/// Makes the calls that Hadoop's committer makes for each task.
 #[test]
 fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
     let bucket = Distant::new("far-tasks", (1, 10), &[HOUR]);
@@ -354,7 +357,8 @@ fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
         let written = bucket.count(|| create(&format!("{attempt}/part")).unwrap());
         (written, bucket.count(|| client.rename(&attempt, &task, false).unwrap()))
     };
-    // The marker and the file; then a listing, a HEAD, two copies, two deletions and two looks for the markers of other tools.
+    // Writing puts the marker and the file. Committing takes a listing, a HEAD, two copies, two deletions and two
+    // checks for other tools' markers.
     let (written, committed) = (0..6).map(run_task).min().unwrap();
     assert!(written == 2 && committed <= 8, "{written} and {committed}");
     assert_eq!(
@@ -376,13 +380,13 @@ fn missing_names_after_the_first_cost_one_request_each() {
     read(&client, 0);
 }
 
-/// A POSIX mount lists names in the order of their hashes.
+/// The order is shuffled, because a POSIX mount lists names in the order of their hashes.
 #[test]
 fn a_cold_walk_in_any_order_lists_many_directories_with_each_request() {
     let bucket = Distant::new("far-shuffled-walk", (0, 0), &[HOUR]);
     bucket.prefix.put_all((0..200).map(|number| (format!("d/{number:03}/f{number}"), vec![1])));
     let client = bucket.local.client();
-    let list = |path: &str| client.list(path).unwrap().map(|it| it.unwrap().path).collect::<Vec<_>>();
+    let list = |path: &str| client.list(path).unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
     let requests = bucket.count(|| {
         assert_eq!(list("/data/d").len(), 200);
         (0..200).rev().for_each(|number| assert_eq!(list(&format!("/data/d/{number:03}")), [format!("f{number}")]));
@@ -390,7 +394,7 @@ fn a_cold_walk_in_any_order_lists_many_directories_with_each_request() {
     assert!(requests <= 30, "{requests}");
 }
 
-/// As `rm -r` of a source tree, in which no directory has enough siblings to make a walk.
+/// This resembles `rm -r` of a source tree, where no directory has enough siblings for a walk to be detected from them.
 #[test]
 fn a_cold_walk_of_a_deep_tree_lists_many_directories_with_each_request() {
     let bucket = Distant::new("far-deep-walk", (0, 0), &[HOUR]);

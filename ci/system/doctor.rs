@@ -7,7 +7,8 @@ use std::process::{Command, Output};
 /// The findings of one check, each as `severity: message: fix`.
 fn findings(output: &Output, check: &str) -> String {
     let all = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>().map(Result::unwrap);
-    let text = |it: Value| ["severity", "message", "fix"].map(|key| it[key].as_str().unwrap_or_default()).join(": ");
+    let text =
+        |finding: Value| ["severity", "message", "fix"].map(|key| finding[key].as_str().unwrap_or_default()).join(": ");
     all.filter(|finding| finding["check"] == check).map(text).collect::<Vec<_>>().join("\n")
 }
 

@@ -25,11 +25,11 @@ fn set_journal_broken(dir: &std::path::Path, is_broken: bool) {
 
 fn listed(master: &Process, id: &str) -> Option<serde_json::Value> {
     let lines = master.text(&["--json", "workers", "ls"]);
-    lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()).find(|it| it["id"] == id)
+    lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()).find(|worker| worker["id"] == id)
 }
 
 fn wait_for_state(master: &Process, id: &str, state: &str) {
-    poll(state, || listed(master, id).filter(|it| it["state"] == state).map(drop).ok_or_else(String::new));
+    poll(state, || listed(master, id).filter(|worker| worker["state"] == state).map(drop).ok_or_else(String::new));
 }
 
 fn wait_for_warning(master: &Process, text: &str, is_expected: bool) {
@@ -62,7 +62,7 @@ fn acknowledged_block_outside_the_journal_is_shown_retried_and_holds_up_the_stop
     let (client, bytes) = (master.client(), noise(BLOCK_BYTES as usize + 100, 1));
     let mut writer = client.create("/data/f", options(WriteType::AsyncThrough)).unwrap();
     writer.append(&bytes).unwrap();
-    // Opening a FIFO blocks until it has a reader, and writing at an offset then fails.
+    // A FIFO in place of the block's file makes the append hang until the FIFO gets a reader, and then fail.
     let last_blocks = workers.each_ref().map(|worker| {
         let first = poll("the first block is journaled", || journal(worker).pop().ok_or_else(String::new));
         let last = format!("{}1", first.to_str().unwrap().strip_suffix('0').unwrap());

@@ -59,15 +59,18 @@ fn a_folder_is_guarded_by_its_own_modes_and_acls() {
     });
     let (nobody, denied) = (&clients[0], Status::PermissionDenied);
     let readers = |name: &str| {
-        clients
-            .each_ref()
-            .map(|it| it.read_file(&format!("/nfs/{name}")).inspect_err(|it| assert_eq!(it.status(), denied)).is_ok())
+        clients.each_ref().map(|client| {
+            client.read_file(&format!("/nfs/{name}")).inspect_err(|error| assert_eq!(error.status(), denied)).is_ok()
+        })
     };
     assert_eq!(["open", "private", "granted"].map(readers), [[true, true], [true, false], [false, true]]);
     assert_eq!(["denied", "closed/f", "link"].map(readers), [[true, false], [false; 2], [false; 2]]);
     assert_eq!(shown(team.admin.stat("/nfs/private").unwrap()), "nobody:root 600");
     assert_eq!(shown(nobody.list("/nfs").unwrap().next().unwrap().unwrap()), "root:root 700");
-    assert_eq!(nobody.list("/nfs/closed").and_then(|mut it| it.next().unwrap()).unwrap_err().status(), denied);
+    assert_eq!(
+        nobody.list("/nfs/closed").and_then(|mut entries| entries.next().unwrap()).unwrap_err().status(),
+        denied
+    );
 
     shell("chmod 600 open; rm private");
     assert_eq!(readers("open"), [false; 2]);
@@ -131,8 +134,8 @@ fn content_for_another_group_does_not_go_to_that_of_the_replaced_file() {
     assert!(refusal.to_string().contains("change its group first"), "{refusal}");
 }
 
-/// The servers are root. The owner of a directory swaps what the master has checked for a link, and for root's
-/// directory.
+/// The servers run as root. After the master has checked a path, the directory's owner replaces it with a link, or with
+/// a directory of root.
 #[test]
 fn a_user_who_races_links_and_renames_changes_nothing_beyond_their_rights() {
     let (team, top) = (Team::start(&[]), tempfile::tempdir().unwrap());

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Names the small disk in the process that runs a test on it.
+/// The environment variable that passes the path of the small disk to the test's child process.
 const DISK_VARIABLE: &str = "SMALL_DISK_OF_TEST";
 const LOCAL: [&str; 5] = ["local", "--listen=127.0.0.1:0", "--shards=1", "--memory", MEMORY];
 const MASTER: [&str; 2] = ["master", "--listen=127.0.0.1:0"];
@@ -99,7 +99,7 @@ fn exhaust(prefix: &str, call: impl Fn(&str) -> Result<(), Error>) {
     assert!(error.status() == Status::NoSpace && error.to_string().contains("reserved for the log"), "{error}");
 }
 
-/// The log itself has taken a little of its 64 MiB and 64 inodes.
+/// Checks that the reserve of 64 MiB and 64 inodes is free, except for the little that the log itself has taken.
 fn assert_reserve_is_free(disk: &Path) {
     let space = rustix::fs::statvfs(disk).unwrap();
     let free_mib = (space.f_bavail * space.f_frsize) >> 20;
@@ -149,7 +149,7 @@ fn the_tier_and_the_journal_of_another_process_leave_room_for_the_log() {
     });
 }
 
-/// A long path, so that few changes use up the zeros that the log has written ahead.
+/// A long path, so that a few changes use up the space that the log has preallocated.
 fn long_path(number: usize) -> String {
     format!("/{number:0250}")
 }

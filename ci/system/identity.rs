@@ -16,7 +16,8 @@ use std::time::Duration;
 /// Enough files for each of a few workers to own some.
 pub(crate) const FILES: usize = 24;
 const SIZES: [&str; 2] = ["--memory=64MiB", "--shards=1"];
-/// A folder that depends on the working directory, so that each process can have another one at the same path.
+/// A folder URI that depends on the working directory, so that each process can see a different folder at the same
+/// path.
 const FOLDER: &str = "file:///proc/self/cwd/data";
 
 pub(crate) fn client(master: &Process) -> Client {
@@ -45,7 +46,14 @@ pub(crate) fn wait_for_warning(client: &Client, words: &str, is_expected: bool) 
 
 pub(crate) fn address_of(worker: &Process, client: &Client) -> String {
     let id = std::fs::read_to_string(worker.home.join("worker")).unwrap();
-    client.cluster().unwrap().workers.into_iter().find(|it| it.worker.to_string() == id.trim()).unwrap().data_address
+    client
+        .cluster()
+        .unwrap()
+        .workers
+        .into_iter()
+        .find(|info| info.worker.to_string() == id.trim())
+        .unwrap()
+        .data_address
 }
 
 /// The arguments of a small worker.
@@ -152,7 +160,8 @@ impl Host {
         std::fs::rename(self.0.path().join("next"), self.0.path().join("data")).unwrap();
     }
 
-    /// Root can also give the process the boot id of another machine, so that only a sample proves its folder.
+    /// Starts a process in this directory. If the test runs as root, the process also gets another boot id, so that it
+    /// must prove its folder with a sample file.
     fn start(&self, arguments: &[&str]) -> Process {
         let (dir, script) = (self.0.path(), self.0.path().join("run"));
         let own_boot = "unshare --mount sh -c 'mount --bind boot_id /proc/sys/kernel/random/boot_id && exec \"$@\"' sh";
@@ -163,7 +172,8 @@ impl Host {
             dir.join("text"),
             format!("#!/bin/sh\ncd {} && exec {wrapper} {program} \"$@\"\n", dir.display()).as_bytes(),
         );
-        // A file that this process has had open for writing may still be open in a child of another test.
+        // Let `cp` create the script. If this process wrote it, another test's child could inherit the descriptor and
+        // make the script busy.
         assert!(Command::new("cp").arg(dir.join("text")).arg(&script).status().unwrap().success());
         std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).unwrap();
         Process::start_program(script.to_str(), arguments)
@@ -189,7 +199,7 @@ fn only_the_folder_that_master_and_workers_share_is_read_and_written() {
     };
     assert_eq!(write_all("before", WriteType::Through), FILES);
 
-    // Writes may fail until the master has learnt of it.
+    // Writes may fail until the master has learnt that this worker has the wrong folder.
     hosts[2].mount(wrong.path());
     write_all("meanwhile", WriteType::Through);
     let named =
@@ -313,7 +323,7 @@ fn listener_at_the_address_of_a_dead_master_gets_no_token_and_no_request() {
     let error = Client::connect(Endpoint::new(address, endpoint.token.clone()), config).err().unwrap();
     assert!(error.status() == Status::Unauthenticated && error.to_string().contains("cannot prove"), "{error}");
 
-    // The other master, the worker, and the client.
+    // Expect connections from the other master, the worker, and the client.
     let mut missing = vec![(Target::Log, false), (Target::Master, false), (Target::Master, true)];
     poll("all have tried the listener", || {
         for (hello, kinds, heard) in connections.try_iter() {

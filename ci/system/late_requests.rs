@@ -10,9 +10,9 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-/// Also the lifetime of a request.
+/// The mount's request timeout, which is also how long an unanswered request is assumed to stay in transit.
 const REQUEST_TIMEOUT: [&str; 2] = ["--option", "request_timeout=10s"];
-/// S3 servers accept requests from a clock that is this wrong.
+/// The environment for a clock that is ten minutes behind, which S3 servers still accept.
 const CLOCK_BEHIND: [(&str, &str); 4] = [
     ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
     ("FAKETIME", "-10m"),
@@ -90,7 +90,8 @@ fn patient() -> Config {
     Config { timeout: 3 * TIMEOUT, ..Config::default() }
 }
 
-/// A leader was cut off during `rm -r`. Its successor finished, new files were acknowledged, and the old leader deleted them.
+/// Regression: a leader was cut off during `rm -r`. Its successor finished, new files were acknowledged, and the old
+/// leader deleted them.
 #[test]
 fn a_deposed_leader_deletes_nothing_that_was_written_after_it() {
     let (prefix, cluster) = (Prefix::new("deposed"), Cluster::start());
@@ -120,8 +121,8 @@ fn a_deposed_leader_deletes_nothing_that_was_written_after_it() {
     assert_eq!(read(&client, "/data/out/kept-name"), b"new");
 }
 
-/// The master read the time limit of an upload by its own clock, found it long past, and let the file be deleted while the upload
-/// was still in transit.
+/// Regression: the master read the time limit of an upload by its own clock, found it long past, and let the file be
+/// deleted while the upload was still in transit.
 #[test]
 fn the_upload_of_a_dead_worker_with_a_wrong_clock_brings_no_deleted_file_back() {
     let (prefix, master) = (Prefix::new("late"), Process::start(&["master", "--listen", "127.0.0.1:0"]));
@@ -152,15 +153,15 @@ fn the_upload_of_a_dead_worker_with_a_wrong_clock_brings_no_deleted_file_back() 
             client.delete("/data/file", false).unwrap();
             deleted.send(())
         });
-        // The delay of the request. A deletion that ends sooner has not waited for it.
+        // Hold the request back for up to 8 s. A deletion that ends sooner has not waited for the request.
         let _ = is_deleted.recv_timeout(Duration::from_secs(8));
         proxy.deliver();
     });
     assert_eq!(prefix.get("file"), None);
 }
 
-/// The master compared its own time with those of the objects, took all for newer than the rename, and reported success with the
-/// files still at the source.
+/// Regression: the master compared its own clock with the times of the objects, and took all objects for newer than the
+/// rename. It then reported success with the files still at the source.
 #[test]
 fn a_master_with_a_wrong_clock_completes_an_interrupted_rename() {
     let (prefix, mut master) =

@@ -4,7 +4,8 @@ use crate::bucket::Prefix;
 use crate::support::{Process, poll};
 use citius_client::{Attributes, Client, Config, CreateOptions, Error, FileInfo, MountOptions, Status, WriteType};
 
-/// A bucket at `/data` whose metadata outlasts the test, so that only a recall can show a change.
+/// Starts a cluster with a bucket at `/data`. Cached metadata does not expire during the test, so only a recall can
+/// make a change visible.
 fn cluster(name: &str) -> (Prefix, Process) {
     let (prefix, local) = (Prefix::new(name), Process::local(&[]));
     prefix.mount_at(&local, "/data", "1h");
@@ -85,7 +86,8 @@ fn a_restarted_master_waits_out_the_leases_that_it_has_forgotten() {
     assert_eq!(reader.stat("/data/old").unwrap_err().status(), Status::NotFound);
 }
 
-/// A commit that has lost against another program reads the winner next, and a driver hands its listing to its executors.
+/// Programs rely on this: after losing a commit to another program they read the winner's file, and a driver hands its
+/// listing to its executors.
 #[test]
 fn a_change_by_another_program_is_visible_once_the_master_has_seen_it() {
     let (prefix, local) = cluster("leases-foreign");

@@ -95,7 +95,7 @@ impl Cluster {
 
     fn wait_for_text(&self, name: &str) -> String {
         poll(name, || {
-            std::fs::read_to_string(self.local(name)).ok().filter(|it| it.ends_with('\n')).ok_or_else(String::new)
+            std::fs::read_to_string(self.local(name)).ok().filter(|text| text.ends_with('\n')).ok_or_else(String::new)
         })
     }
 
@@ -275,8 +275,12 @@ fn recovery_follows_renames_and_respects_deletes_and_overwrites() {
     let script = format!("{HOLD}; $CITIUS mkdir {{output}}; for part in a b c; do echo $part | {STORE}/$part-$$; done");
     cluster.create(&cluster.script("0", "parts", &script));
     cluster.client.rename("/data/parts", "/data/moved", false).unwrap();
-    let parts: Vec<_> =
-        cluster.client.list("/data/moved").unwrap().map(|it| format!("/data/moved/{}", it.unwrap().path)).collect();
+    let parts: Vec<_> = cluster
+        .client
+        .list("/data/moved")
+        .unwrap()
+        .map(|entry| format!("/data/moved/{}", entry.unwrap().path))
+        .collect();
     cluster.lose_memory();
     cluster.hold();
     assert!(

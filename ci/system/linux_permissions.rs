@@ -9,7 +9,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::process::Command;
 
-/// The names are the ids. Each user is in the group of the same number, and in the next one.
+/// The uids of the users, which also serve as their names. Each user is in the group of the same number, and in the
+/// next one.
 const USERS: [u32; 3] = [60_001, 60_002, 60_003];
 const STEPS: usize = 2500;
 
@@ -35,7 +36,7 @@ fn random_path(seed: &mut u64) -> String {
     (0..=pick(seed, 3)).map(|_| ["/a", "/b", "/c"][pick(seed, 3) as usize]).collect()
 }
 
-/// Most rights are given, so that calls get deep into the tree.
+/// Random permission bits, most of which are set, so that calls get deep into the tree.
 fn random_bits(seed: &mut u64, bits: u32) -> u32 {
     pick(seed, 1 << bits) | pick(seed, 1 << bits)
 }
@@ -60,12 +61,13 @@ fn random_call(seed: &mut u64) -> Call {
     }
 }
 
-/// Whether both have such a call. Linux alone replaces empty directories, and clears setgid for those outside the group.
+/// Whether Citius and Linux should agree on a call. Only Linux lets a rename replace an empty directory, and clears
+/// setgid for users outside the group.
 fn is_comparable(call: &Call, top: &str, path: &str) -> bool {
     let (local, is_directory) = (format!("{top}{path}"), |path: &str| Path::new(path).is_dir());
     match call {
         Call::Rename(to) => to != path && !is_directory(&format!("{top}{to}")),
-        Call::SetAcl { .. } | Call::Chgrp(_) => fs::metadata(local).is_ok_and(|it| it.mode() & 0o2000 == 0),
+        Call::SetAcl { .. } | Call::Chgrp(_) => fs::metadata(local).is_ok_and(|metadata| metadata.mode() & 0o2000 == 0),
         _ => true,
     }
 }
@@ -90,8 +92,8 @@ fn on_linux(user: u32, call: &Call, top: &str, path: &str) -> bool {
             Call::Chgrp(group) => chown(&path, None, Some(*group)).is_ok(),
             Call::SetAcl { entry, is_default } => {
                 let entry = format!("{}{entry}", if *is_default { "d:" } else { "" });
-                // setfacl reports success without a system call if nothing would change.
-                fs::metadata(&path).is_ok_and(|it| it.uid() == user)
+                // Check the owner here, because setfacl reports success without a system call if nothing would change.
+                fs::metadata(&path).is_ok_and(|metadata| metadata.uid() == user)
                     && Command::new("setfacl").args(["-m", &entry, &path]).output().unwrap().status.success()
             }
         }

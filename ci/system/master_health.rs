@@ -15,12 +15,14 @@ use std::time::Duration;
 /// Starts one more master in the working directory `dir`. A write past the file size limit fails instead of killing it.
 fn add_master(masters: &mut Vec<Process>, dir: &Path, flags: &[&str]) {
     let script = format!("#!/bin/sh\ntrap '' XFSZ\ncd {dir:?} && exec {:?} \"$@\"\n", citius().get_program());
-    // A file that this process had open for writing could be busy in the children of other tests.
+    // Let a shell write the script. If this process wrote it, another test's child could inherit the descriptor and
+    // make the script busy.
     let write = ["-c", "printf %s \"$0\" >citius && chmod +x citius", &script];
     assert!(Command::new("sh").args(write).current_dir(dir).status().unwrap().success());
     let mut arguments = vec!["master".to_owned()];
-    arguments
-        .extend(if flags.is_empty() { &["--listen", "127.0.0.1:0"] } else { flags }.iter().map(|it| it.to_string()));
+    arguments.extend(
+        if flags.is_empty() { &["--listen", "127.0.0.1:0"] } else { flags }.iter().map(|flag| flag.to_string()),
+    );
     if let Some(first) = masters.first() {
         arguments.push(format!("--join={}", first.endpoint()));
         arguments.push(format!("--token-file={}", first.home.join("token").display()));
@@ -37,7 +39,8 @@ fn start(count: usize) -> (Vec<Process>, [tempfile::TempDir; 3]) {
 
 fn leader(masters: &[Process]) -> usize {
     poll("a leader", || {
-        let leader = masters[0].client().masters().unwrap().into_iter().find(|it| it.is_leader).ok_or("none")?;
+        let leader =
+            masters[0].client().masters().unwrap().into_iter().find(|master| master.is_leader).ok_or("none")?;
         masters.iter().position(|master| master.endpoint() == leader.address).ok_or(leader.address)
     })
 }
@@ -120,7 +123,7 @@ pub(crate) fn start_link(to: String, rate: &Arc<AtomicU64>) -> String {
     address
 }
 
-/// Such a follower once got the same megabyte for ever, and counted as healthy.
+/// Regression: a follower behind a slow link was sent the same megabyte for ever, and counted as healthy.
 #[test]
 fn a_lagging_follower_is_shown_and_catches_up_over_a_slow_link() {
     let ((mut masters, dirs), ports) = (start(2), Ports::<1>::take().unwrap());
@@ -133,7 +136,7 @@ fn a_lagging_follower_is_shown_and_catches_up_over_a_slow_link() {
     let (client, deep) = (masters[0].client(), format!("/{:0240}", 0).repeat(14));
     client.mkdir(&deep, true).unwrap();
     let mkdir = |number: usize| client.mkdir(&format!("{deep}/{number}"), false).unwrap();
-    // Concurrent changes share the syncs of the log.
+    // Use several threads for speed, because concurrent changes share the syncs of the log.
     std::thread::scope(|scope| {
         for first in 0..20 {
             scope.spawn(move || (first..300).step_by(20).for_each(mkdir));
@@ -165,7 +168,8 @@ fn a_follower_that_cannot_write_is_shown_and_is_no_part_of_a_quorum() {
     leader.run(&["masters", "rm", &full.endpoint()]);
 }
 
-/// It once asked only in its first two seconds, and then trusted its own log for ever.
+/// Regression: a removed master asked the others about its membership only in its first two seconds, and then trusted
+/// its own log for ever.
 #[test]
 fn a_removed_master_joins_again_when_the_others_come_back() {
     let (mut masters, _dirs) = start(3);

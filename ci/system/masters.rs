@@ -268,7 +268,9 @@ fn closing_a_file_without_a_master_fails_and_leaves_the_path_free() {
     cluster.masters[0].restart();
     let client = cluster.masters[0].client();
     // It does not overwrite, so it fails if the first file was published.
-    poll("the path is free", || write(&client, "/file", b"second", WriteType::Through).map_err(|it| it.to_string()));
+    poll("the path is free", || {
+        write(&client, "/file", b"second", WriteType::Through).map_err(|error| error.to_string())
+    });
     assert_eq!(read(&client, "/file"), b"second");
 }
 

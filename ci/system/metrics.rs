@@ -177,7 +177,9 @@ fn small_files_are_cached_when_they_are_written() {
     let types = [WriteType::CacheThrough, WriteType::AsyncThrough, WriteType::MustCache];
     let files: Vec<_> = [0, 1, 4096, PUT_BYTES_MAX, PUT_BYTES_MAX + 1]
         .into_iter()
-        .flat_map(|length| types.map(|it| (format!("/data/{it:?}-{length}"), noise(length, length as u64), it)))
+        .flat_map(|length| {
+            types.map(|write_type| (format!("/data/{write_type:?}-{length}"), noise(length, length as u64), write_type))
+        })
         .collect();
     let writes = files.iter().map(|(path, content, write_type)| {
         client.as_async().write_file(path, content, CreateOptions { write_type: *write_type, ..Default::default() })

@@ -54,7 +54,7 @@ fn many_open_files_finish_in_256_mib_and_delay_no_other_writer() {
     wait_for_no_spilled_blocks(&local);
 }
 
-/// One thread writes to all files in turn, so their blocks go on after they were spilled.
+/// One thread writes to all files in turn, so their blocks keep growing after they were spilled.
 #[test]
 fn spilled_blocks_grow_and_finish_with_every_write_type_in_a_bucket() {
     let ((local, _data), bucket) = (start("32MiB"), Prefix::new("spill"));
@@ -82,7 +82,7 @@ fn a_file_that_is_dropped_damaged_or_too_large_fails_alone() {
     let client = local.client();
     let create = |number| open(&client, &format!("/data/{number}"), WriteType::MustCache, &bytes).unwrap();
     let mut writers: Vec<_> = (0..80).map(create).collect();
-    // The last ones share a connection.
+    // The last writers share a connection, so dropping one must not disturb the next.
     drop(writers.pop());
     writers.pop().unwrap().close().unwrap();
     assert!(local.run(&["cat", "/data/78"]) == bytes);

@@ -43,7 +43,7 @@ fn commands_expand_patterns() {
     local.run(&["quota", "set", "/data/*/", "1GiB"]);
     [&["unpin"][..], &["ttl", "rm"], &["quota", "rm"]]
         .iter()
-        .for_each(|it| drop(local.run(&[*it, &["/data/**"]].concat())));
+        .for_each(|command| drop(local.run(&[*command, &["/data/**"]].concat())));
     assert!(local.client().ttls().unwrap().is_empty() && local.client().cache_rules().unwrap().is_empty());
 
     local.run(&["mkdir", "/out"]);

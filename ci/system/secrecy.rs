@@ -70,7 +70,7 @@ fn warnings_and_errors_of_the_backlog_name_no_hidden_file() {
     ada.persist("/data/team/merger").unwrap_err();
     only_ada_hears(&team, "another program wrote /data/team/merger");
 
-    // No file can be written below a link that leaves its mount.
+    // Make persisting fail: no file can be written below a link that points out of its mount.
     fs::remove_dir(stored.join("d")).unwrap();
     std::os::unix::fs::symlink("/nonexistent", stored.join("d")).unwrap();
     ada.start_persist("/data/team/d/merger").unwrap();

@@ -23,10 +23,10 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 const MIB: usize = 1 << 20;
-/// A user of these tests is refused earlier.
+/// Bounds the attempts to exhaust a limit. Every user in these tests is refused before that.
 const TAKES_MAX: usize = 600;
 
-/// Something to keep for as long as the units are to be held, or the refusal.
+/// A guard that holds units of a limit until it is dropped, or the message of the refusal.
 type Taken = Result<Box<dyn Any>, String>;
 
 struct Cluster {
@@ -43,11 +43,12 @@ struct Taker<'a> {
 }
 
 enum Plan {
-    /// The limit to set, if any, and a call that takes some with a new path and its number. At the limit it fails.
+    /// Calls fail at the limit. The fields are the limit to set, if any, and a call that takes units, given a new path
+    /// and a sequence number.
     Refused(Option<u64>, fn(&Taker<'_>, &str, usize) -> Taken),
-    /// Further ones wait, so the test watches the usage: at most this many are held.
+    /// Calls wait at the limit instead of failing, so the test checks that at most this many units are held.
     Queued(u64, fn(&Taker<'_>, &str, usize) -> Taken),
-    /// The test with this name, in this file, exhausts it.
+    /// Another test exhausts the limit. The fields name that test and its file.
     Elsewhere(&'static str, &'static str),
 }
 
@@ -60,7 +61,7 @@ fn plan_of(limit: SharedLimit) -> Plan {
             let output = taker.cluster.team.local.try_run(&["--act-for", taker.name, "pin", path]);
             if output.status.success() { Ok(Box::new(())) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
         }),
-        // One such file is more than the whole limit.
+        // A single file of the greedy user exceeds the whole limit.
         SharedLimit::BacklogBytes => {
             Refused(None, |taker, path, _| taker.write_stuck(path, if taker.name == "eve" { 2 * MIB } else { 1 }))
         }
@@ -116,13 +117,14 @@ fn keep<T: 'static>(result: Result<T, Error>) -> Taken {
     result.map(|held| Box::new(held) as _).map_err(|error| error.to_string())
 }
 
-/// It reports `Busy` instead of waiting for long.
+/// The configuration of a client that reports `Busy` instead of waiting for long.
 fn impatient() -> Config {
     Config { timeout: Duration::from_secs(5), wait_timeout: Some(Duration::from_secs(5)), ..Config::without_leases() }
 }
 
 impl Cluster {
-    /// The mount `/stuck` persists nothing, because a file has the name of its folder for temporary files.
+    /// Starts a cluster whose mount `/stuck` persists nothing, because a plain file occupies the name of its staging
+    /// folder.
     fn start(limit: SharedLimit, amount: Option<u64>) -> Self {
         let provider = Provider::start();
         let stuck = tempfile::tempdir().unwrap();
@@ -205,7 +207,7 @@ impl Taker<'_> {
         keep(self.client.lineage_submit(&spec))
     }
 
-    /// A put whose body does not come. It is presigned with signature version 2, which is the shortest.
+    /// Starts an S3 PUT, but never sends its body. It is presigned with signature version 2, which is the shortest.
     fn begin_put(&self, path: &str) -> TcpStream {
         let url = S3::of(&self.cluster.team).url;
         let host = url.trim_start_matches("http://");
@@ -298,7 +300,7 @@ fn reported(
     rows.iter().any(|row| row.limit == limit.name() && is_expected(row)).then_some(()).ok_or(format!("{rows:?}"))
 }
 
-/// Without a share, the uploads would take all places for slow calls, and the next slow call would be ended.
+/// Without a per-user share, the uploads would take all slots for slow calls, and the next slow call would be aborted.
 #[test]
 fn waiting_http_calls_of_one_user_leave_room() {
     let cluster = Cluster::start(SharedLimit::HttpCalls, None);
@@ -310,7 +312,7 @@ fn waiting_http_calls_of_one_user_leave_room() {
     };
     let mut waiting = Vec::from_iter((0..140).map(|number| upload(&eve, number)));
     waiting.extend([upload(&bo, 0), upload(&chief, 0)]);
-    // This takes as long as a writer waits, so all those calls have become slow.
+    // This write blocks until its timeout, by which time all the uploads count as slow calls.
     assert!(bo.write_stuck("/data/late", 1).is_err());
     poll("the calls are reported", || reported(&chief, SharedLimit::HttpCalls, |row| row.used > 0));
     chief.client.delete("/stuck/full", false).unwrap();

@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-/// Publishes one key, and keeps the files of a client.
+/// A fake identity provider with one public key, and a folder for the client's files.
 pub(crate) struct Provider {
     issuer: String,
     key: Arc<Mutex<EcdsaKeyPair>>,
@@ -36,7 +36,7 @@ impl Provider {
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let head: String =
-                    BufReader::new(&stream).lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
+                    BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
                 let point = key.lock().unwrap().public_key().as_ref().to_vec();
                 let body = match head.starts_with("GET /.well-known/openid-configuration ") {
                     true => json!({ "issuer": issuer, "jwks_uri": format!("{issuer}/keys") }),
@@ -61,7 +61,7 @@ impl Provider {
     fn token_with_groups(&self, user: &str, audience: &str, seconds: i64, groups: &[&str]) -> String {
         let expires = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64 + seconds;
         let claims = json!({ "iss": self.issuer, "aud": [audience], "sub": user, "exp": expires, "teams": groups });
-        let signed = [json!({ "alg": "ES256" }), claims].map(|it| BASE64.encode(it.to_string())).join(".");
+        let signed = [json!({ "alg": "ES256" }), claims].map(|part| BASE64.encode(part.to_string())).join(".");
         let signature = self.key.lock().unwrap().sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
         format!("{signed}.{}", BASE64.encode(signature))
     }
@@ -134,7 +134,7 @@ fn a_provider_adds_users_and_sets_their_groups_if_it_may() {
     team.audit(|line| line["subject"] == "new" && line["groups"] == "ml,art");
 }
 
-/// It begins at a follower, and the provider changes its key meanwhile.
+/// The client first connects to a follower, and the provider rotates its key during the write.
 #[test]
 fn a_writer_outlives_its_id_token_if_the_file_is_renewed() {
     let provider = Provider::start();
@@ -157,11 +157,11 @@ fn a_writer_outlives_its_id_token_if_the_file_is_renewed() {
     *provider.key.lock().unwrap() = new_key();
     std::fs::write(provider.files.path().join("token"), provider.token("ada", "citius", 3600)).unwrap();
     poll("the first token ends", || {
-        let ids: Vec<_> = team.admin.tokens().unwrap().iter().map(|it| Some(it.id)).collect();
+        let ids: Vec<_> = team.admin.tokens().unwrap().iter().map(|token| Some(token.id)).collect();
         (ids == [client.endpoint().token.id()] && ids != [endpoint.token.id()]).then_some(()).ok_or(format!("{ids:?}"))
     });
     writer.close().unwrap();
-    // As a forked process does, with the endpoint of its parent.
+    // Connect again with the same endpoint, as a forked process does.
     assert_eq!(Client::connect(endpoint, Config::default()).unwrap().read_file("/data/team/f").unwrap(), b"across");
 }
 
@@ -217,8 +217,13 @@ fn a_process_signs_in_as_its_account_also_after_a_crash() {
 fn the_audit_log_has_the_callers_of_http_and_s3_with_right_and_wrong_keys() {
     let team = Team::start(&[]);
     let (token, environment) = (team.token("ada"), team.local.text(&["s3", "env"]));
-    let s3: String =
-        environment.split("http://").nth(1).unwrap().chars().take_while(|it| ".:0123456789".contains(*it)).collect();
+    let s3: String = environment
+        .split("http://")
+        .nth(1)
+        .unwrap()
+        .chars()
+        .take_while(|character| ".:0123456789".contains(*character))
+        .collect();
     let (key, http) = (citius_s3::key_of_user(&token).unwrap().id, team.admin.cluster().unwrap().http_address);
     let curl = |arguments: &[&str]| {
         let flags = ["-q", "-s", "--noproxy", "*", "--interface", "127.0.0.9", "-X", "PUT", "--data", "x"];

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 const MIB: usize = 1 << 20;
-/// Two blocks, which take five requests.
+/// The size of a file that has two blocks, and takes five requests to fetch.
 const MODEL_BYTES: usize = 70 * MIB + 5;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -82,7 +82,7 @@ impl Hosts {
         client.stats().tcp_bytes
     }
 
-    /// Those since the last call.
+    /// The number of fetches from the bucket since the last call.
     fn fetches(&self) -> usize {
         self.fetches.swap(0, Relaxed)
     }
@@ -123,7 +123,7 @@ fn a_host_keeps_what_it_reads() {
     hosts.load();
     for host in hosts.others() {
         assert!((1..MODEL_BYTES as u64 / 4).contains(&hosts.read_all(Some(host))));
-        // This copies the small file.
+        // This read makes the host copy the small file.
         hosts.read_all(Some(host));
         assert_eq!(hosts.read_all(Some(host)), 0);
     }
@@ -185,7 +185,7 @@ fn a_copier_leaves_a_source_that_is_slow() {
     let (address, rate) = &links[slow];
     rate.store(300_000, Relaxed);
     map(copier);
-    // Its own map counts as one read of the file.
+    // The source's own client has mapped the file, which counts as one read of it.
     let workers = hosts.master.client().cluster().unwrap().workers;
     let source = workers.iter().find(|worker| worker.data_address == *address).unwrap();
     assert!(source.counters.read_bytes < 75 * MIB as u64 && hosts.fetches() == 0, "{source:?}");

@@ -340,7 +340,7 @@ impl Process {
     pub(crate) fn client_with(&self, config: citius_client::Config) -> citius_client::Client {
         let endpoint = || citius_client::Endpoint::from_home(&self.home).unwrap();
         poll("a connection", move || {
-            citius_client::Client::connect(endpoint(), config.clone()).map_err(|it| it.to_string())
+            citius_client::Client::connect(endpoint(), config.clone()).map_err(|error| error.to_string())
         })
     }
 }

@@ -15,9 +15,9 @@ const LINE: &str = "Ada earns 1,000,000 a year\n";
 const CONTENT_LINES: usize = 40_000;
 /// The payload of the packet that ends a capture.
 const END: &str = "the end of the capture";
-/// More than all packets of a test, so that the kernel drops none.
+/// The size of the capture buffer. It holds all packets of a test, so that the kernel drops none.
 const CAPTURE_BYTES_MAX: usize = 256 << 20;
-/// Too long for the path of a Unix socket, so that clients reach workers only over TCP.
+/// A runtime directory that is too long for the path of a Unix socket, so that clients reach workers only over TCP.
 const NO_SOCKET: (&str, &str) = (
     "XDG_RUNTIME_DIR",
     "/nonexistent/a-name-that-is-too-long-for-a-socket/a-name-that-is-too-long-for-a-socket/a-name-that-is-too-long",
@@ -37,7 +37,7 @@ fn enter_network() {
     shell.wait().unwrap();
 }
 
-/// Every packet of the thread's network.
+/// Captures every packet in the thread's network namespace.
 struct Capture(OwnedFd);
 
 impl Capture {
@@ -48,7 +48,7 @@ impl Capture {
         Self(socket)
     }
 
-    /// The packets in a row, with the bytes that are not text replaced.
+    /// Ends the capture, and returns all packets as one string, in which bytes that are not text are replaced.
     fn finish(self) -> String {
         UdpSocket::bind("127.0.0.1:0").unwrap().send_to(END.as_bytes(), "127.0.0.1:9").unwrap();
         let (mut all, mut packet) = (Vec::new(), vec![0; 1 << 20]);
@@ -103,7 +103,7 @@ fn secrets_on_the_wire(settings: &[(&'static str, &'static str)], scheme: &str) 
         folder.path().join(name).display().to_string()
     };
     run(&["mkdir", "/payroll"]);
-    // Both workers get its block, and its path is in the log.
+    // An `async-through` write sends the content to both workers, and the path to the masters' log.
     run(&["cp", "--write-type=async-through", &format!("file:{}", file("source", &content)), PATH]);
     assert!(run(&["cat", PATH]) == content);
 
@@ -149,7 +149,7 @@ fn the_same_capture_shows_all_of_them_with_tls_off() {
     assert_eq!(secrets_on_the_wire(&[("CITIUS_TLS", "off")], "http"), ["token", "key", "path", "content", "frames"]);
 }
 
-/// Sockets run full in both directions, while threads repeat each other's sends.
+/// The sockets fill up in both directions, so threads have to retry each other's blocked sends.
 #[test]
 fn threads_share_an_encrypted_connection_for_large_files() {
     let local = Process::local(&["--tls=always"]);

@@ -20,7 +20,7 @@ pub(crate) struct Team {
 }
 
 impl Team {
-    /// The folder has leases, as a bucket has.
+    /// Starts a cluster with a folder at `/data`. Its sync interval makes clients get metadata leases, as for a bucket.
     pub(crate) fn start(flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let local = Process::local(flags);
@@ -80,16 +80,16 @@ fn status<T>(result: Result<T, Error>) -> Option<Status> {
 fn ended(client: &Client, spec: JobSpec) -> Result<JobState, Error> {
     let id = client.submit_job(spec)?;
     Ok(poll("the job ends", || {
-        client.job(id, Duration::from_secs(1)).ok().filter(|it| it.ended_ms.is_some()).ok_or(String::new())
+        client.job(id, Duration::from_secs(1)).ok().filter(|job| job.ended_ms.is_some()).ok_or(String::new())
     })
     .state)
 }
 
-/// The callers, of whom each may do all that the next one may.
+/// The callers, in the order of decreasing rights.
 const CALLERS: [&str; 5] = ["ada", "bo", "ro", "eve", "mon"];
 const DENIED: Option<Status> = Some(Status::PermissionDenied);
 
-/// `access/` has the rights that each operation needs.
+/// This tests the messages and the lists. The tests in `access/` cover which rights each operation needs.
 #[test]
 fn refusals_name_the_missing_right_and_lists_leave_out_what_is_hidden() {
     let team = Team::start(&[]);
@@ -100,7 +100,9 @@ fn refusals_name_the_missing_right_and_lists_leave_out_what_is_hidden() {
     bo.submit_job(JobSpec::new(JobKind::Load, vec!["/data/team/f".into()])).unwrap();
     let refusal = eve.read_file("/data/team/missing").unwrap_err().to_string();
     assert!(refusal.contains("eve lacks the right x on /data/team:"), "{refusal}");
-    let seen = |it: Client| [it.ttls().unwrap().len(), it.cache_rules().unwrap().len(), it.jobs().unwrap().len()];
+    let seen = |client: Client| {
+        [client.ttls().unwrap().len(), client.cache_rules().unwrap().len(), client.jobs().unwrap().len()]
+    };
     assert_eq!([bo, eve].map(seen), [[1; 3], [0; 3]]);
 }
 
@@ -134,7 +136,7 @@ fn wrong_expired_and_revoked_tokens_get_the_same_refusal_and_none_is_stored() {
     }
 }
 
-/// A client answers opens from its cache, and so would go on after its rights have ended.
+/// A client answers opens from its cache, and must stop doing so when its user loses the right to read.
 #[test]
 fn cached_opens_end_with_the_rights() {
     let team = Team::start(&[]);
@@ -161,7 +163,7 @@ fn cached_opens_end_with_the_rights() {
     }
     cache_it();
     team.admin.revoke_token(token.id().unwrap()).unwrap();
-    // A slow machine only begins its opens later.
+    // Judge each open by the time at which it began, so that a slow machine cannot fail the test.
     let revoked = std::time::Instant::now();
     poll("the session lapses", || {
         let (began, answer) = (revoked.elapsed(), open());
@@ -190,12 +192,16 @@ fn files_of_other_programs_have_the_permissions_of_their_directory() {
     assert_eq!(status(write(&ada, "/data/theirs/f")), DENIED);
     team.local.run(&["chmod", "u+x", "/data/theirs/f"]);
     assert_eq!(team.local.json(&["getfacl", "/data/theirs/f"])["mode"], 0o740);
-    // Enough for a burst, and a job's staging directory: both trust listings.
+    // Write enough files for a burst, and also into a job's staging directory. In both cases the master trusts cached
+    // listings.
     for (number, write_type) in (0..12).zip([WriteType::CacheThrough, WriteType::AsyncThrough].into_iter().cycle()) {
         for path in [format!("/data/team/{number}"), format!("/data/team/_temporary/0/{number}/part")] {
             let options = CreateOptions { parents: true, write_type, ..CreateOptions::default() };
             ada.write_file(&path, b"ours", options).unwrap();
-            assert_eq!(ada.permissions(&path).map(|it| (it.mode(), it.owner)).unwrap(), (0o644, Some("ada".into())));
+            assert_eq!(
+                ada.permissions(&path).map(|permissions| (permissions.mode(), permissions.owner)).unwrap(),
+                (0o644, Some("ada".into()))
+            );
         }
     }
     prefix.put("team/_temporary/foreign/f", b"theirs".to_vec());
@@ -251,7 +257,7 @@ fn only_a_trusted_service_acts_for_others_and_the_client_token_can_be_restricted
     team.audit(|line| line["subject"] == "client" && line["role"] == "writer" && line["interface"] == "cli");
 }
 
-/// The id of a client is in the error that a second writer gets.
+/// A user could learn another client's id from the error that a second writer of a file gets.
 #[test]
 fn a_user_cannot_use_the_client_id_of_another() {
     let team = Team::start(&[]);
@@ -311,7 +317,7 @@ fn jobs_and_ttls_have_the_rights_of_their_user() {
     assert_eq!(status(bo.set_ttl("/moved", ttl(1))), DENIED);
     bo.set_ttl("/copy", ttl(1)).unwrap();
     poll("the TTL deletes", || team.admin.stat("/copy").err().ok_or(String::new()));
-    // One batch, so that the rights have ended before the TTL does.
+    // Send both operations in one batch, so that the user has lost the rights before the TTL expires.
     write(&bo, "/kept/f").unwrap();
     let set_ttl = citius_client::raw::wire::JobOperation::SetTtl("/kept".into(), ttl(5000)).into();
     let close = Operation::SetAttributes { path: "/kept".into(), attributes: Box::new(mode(0o555)) };
@@ -338,7 +344,7 @@ fn a_move_to_another_mount_opens_a_file_to_nobody() {
     assert_eq!(moved(&ada, "/data/shared", "/shared").unwrap(), JobState::Succeeded);
     assert_eq!(ada.permissions("/shared").unwrap(), before);
     assert_eq!(ada.stat("/shared").unwrap().modified_ms, 7000);
-    assert_eq!([&bo, &eve].map(|it| status(it.read_file("/shared"))), [DENIED, None]);
+    assert_eq!([&bo, &eve].map(|client| status(client.read_file("/shared"))), [DENIED, None]);
     assert_eq!(moved(&eve, "/data/given", "/given").unwrap(), JobState::Succeeded);
     assert_eq!(eve.permissions("/given").unwrap().owner.as_deref(), Some("eve"));
 
@@ -407,11 +413,11 @@ fn names_that_are_used_again_give_no_rights() {
 
     let ttl = |duration_ms, action| Some(Ttl { duration_ms, action });
     let load = JobSpec { ttl: ttl(1 << 30, TtlAction::Free), ..JobSpec::new(JobKind::Load, vec!["/data/team".into()]) };
-    assert_eq!([&bo, &ro].map(|it| status(it.submit_job(load.clone()))), [DENIED; 2]);
+    assert_eq!([&bo, &ro].map(|client| status(client.submit_job(load.clone()))), [DENIED; 2]);
     assert_eq!(status(bo.batch(vec![Operation::Persist { path: "/data/team".into() }]).remove(0)), DENIED);
     ada.set_ttl("/data/team/link", ttl(1 << 30, TtlAction::Free)).unwrap();
     ada.set_attributes("/data/team", mode(0o711)).unwrap();
-    assert_eq!([&ada, &bo].map(|it| it.ttls().unwrap().len()), [1, 0]);
+    assert_eq!([&ada, &bo].map(|client| client.ttls().unwrap().len()), [1, 0]);
 
     ["/kept/old", "/kept/new"].iter().for_each(|path| write(&bo, path).unwrap());
     let changes = vec![
@@ -430,7 +436,10 @@ fn http_requests_and_sessions_have_the_rights_of_their_token() {
     let (api, tokens) = (Api::of(&team.local), CALLERS.map(|user| team.token(user)));
     let sessions =
         tokens.each_ref().map(|token| api.expect(200, "POST /sessions", &json!({ "token": token.to_hex() })));
-    assert_eq!(sessions.each_ref().map(|it| it["role"].clone()), ["writer", "writer", "reader", "writer", "monitor"]);
+    assert_eq!(
+        sessions.each_ref().map(|session| session["role"].clone()),
+        ["writer", "writer", "reader", "writer", "monitor"]
+    );
     let callers = sessions.each_ref().map(|session| api.with_token(session["token"].as_str().unwrap()));
     for (request, allowed) in [
         ("GET /status", 5),
@@ -438,7 +447,8 @@ fn http_requests_and_sessions_have_the_rights_of_their_token() {
         ("PUT /content?path=/data/team/g", 1),
         ("GET /config", 0),
     ] {
-        // Those who may not go first: once the file exists, they would hear that instead.
+        // Run the unauthorised callers first. Once the file exists, they would get "already exists" instead of a
+        // refusal.
         let mut codes: Vec<_> = callers.iter().rev().map(|caller| caller.code_of(request)).collect();
         codes.reverse();
         assert!(
@@ -457,7 +467,7 @@ fn a_lineage_command_has_only_the_rights_of_its_owner() {
     std::fs::copy(citius().get_program(), programs.path().join("citius")).unwrap();
     let path = format!("{}:{path}", programs.path().display());
     let flags = ["local", "--listen=127.0.0.1:0", "--memory=256MiB", "--shards=1", "--runner=local"];
-    // Within a directory that the sandbox shows.
+    // Put the folder inside a directory that is visible in the sandbox.
     let folder = tempfile::tempdir_in(programs.path()).unwrap();
     let local = Process::start_in(&[("PATH", &*path.leak())], &flags);
     put(folder.path().join("plain"), b"plain");

@@ -19,7 +19,7 @@ fn wait_for_warning(process: &Process, words: &str, is_expected: bool) {
     });
 }
 
-/// The mount `/full` persists nothing, because a file has the name of its folder for temporary files.
+/// Starts a cluster whose mount `/full` persists nothing, because a plain file occupies the name of its staging folder.
 fn start_with_full_backlog() -> (Process, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     put(folder.path().join(citius_understore::STAGING), b"");
@@ -90,7 +90,7 @@ fn changes_and_readers_of_a_locked_path_are_told_why_they_wait() {
     }
 }
 
-/// Such uploads once took all threads of the API for ten minutes, also after their senders had left.
+/// Regression: waiting uploads took all threads of the API for ten minutes, even after their senders had left.
 #[test]
 fn uploads_that_wait_leave_the_api_to_others() {
     let (local, _folder) = start_with_full_backlog();

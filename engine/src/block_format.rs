@@ -1,4 +1,4 @@
-//! A block in a file: of the journal, or of a disk tier. The file is written once, and never changed.
+//! The format of a block file in the journal or in a disk tier. The file is written once and never changed.
 //!
 //! ```text
 //!  0       length
@@ -30,7 +30,7 @@ pub(crate) fn file_bytes(length: u64) -> u64 {
 }
 
 impl Footer {
-    /// The place of the trailer in the file: the table and the footer.
+    /// The byte range of the trailer, which consists of the checksum table and the footer.
     pub(crate) fn trailer_range(self) -> Range<usize> {
         self.length as usize..file_bytes(self.length.into()) as usize
     }
@@ -39,7 +39,7 @@ impl Footer {
         crcs.iter().flat_map(|crc| crc.to_le_bytes()).chain(self.to_bytes()).collect()
     }
 
-    /// The checksums in a trailer; `None` if it has another footer.
+    /// Returns the checksums in a trailer, or `None` if the trailer's footer does not match this one.
     pub(crate) fn decode_trailer(self, trailer: &[u8]) -> Option<Vec<u32>> {
         let table = trailer.strip_suffix(&self.to_bytes()[..])?;
         Some(table.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())

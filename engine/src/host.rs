@@ -1,4 +1,4 @@
-//! The agent of a worker whose caller provides the shards, the journal and the sockets. The simulator runs these.
+//! Runs a worker's agent on shards, a journal and sockets that the caller provides. The simulator uses this.
 
 use crate::agent::{
     CopySource, Node, NodeConfig, Step, report_wall_clock, run_access_checks, run_copier, run_persister,
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 pub use crate::agent::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
 
-/// The surroundings of an agent.
+/// The configuration of a hosted agent, and the components that it runs on.
 pub struct AgentConfig {
     /// The worker's entry in the ring.
     pub member: Member,
@@ -72,7 +72,7 @@ impl HostedAgent {
         Ok(Self(node))
     }
 
-    /// The epoch of its newest ring.
+    /// The epoch of the newest ring that the agent knows.
     pub fn epoch(&self) -> Epoch {
         self.0.view().ring.epoch
     }

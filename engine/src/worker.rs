@@ -504,7 +504,9 @@ fn open_journal(config: &WorkerConfig) -> Result<Arc<Journal>> {
 /// Removes the spilled blocks of the previous run, whose writes have ended with it. Returns their folder.
 fn clear_spill_dir(config: &WorkerConfig) -> PathBuf {
     let path = config.journal_dir.join(format!("{}.spill", WorkerId(config.worker)));
-    if let Some(error) = std::fs::remove_dir_all(&path).err().filter(|it| it.kind() != std::io::ErrorKind::NotFound) {
+    if let Some(error) =
+        std::fs::remove_dir_all(&path).err().filter(|error| error.kind() != std::io::ErrorKind::NotFound)
+    {
         tracing::warn!(path = %path.display(), %error, "cannot remove the spilled blocks of the previous run");
     }
     path

@@ -82,7 +82,7 @@ fn commands_time() -> Result<Duration> {
     if unsafe { libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage) } != 0 {
         return Err(std::io::Error::last_os_error()).context("reading the CPU time of commands");
     }
-    let time = |it: libc::timeval| Duration::new(it.tv_sec as u64, 1000 * it.tv_usec as u32);
+    let time = |value: libc::timeval| Duration::new(value.tv_sec as u64, 1000 * value.tv_usec as u32);
     Ok(time(usage.ru_utime) + time(usage.ru_stime))
 }
 

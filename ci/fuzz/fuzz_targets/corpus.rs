@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-/// Writes inputs into the corpus, the first folder on the command line. A run of single inputs has none.
+/// Writes seed inputs into the corpus, which is the first folder on the command line. Does nothing if the fuzzer was
+/// given only files.
 pub fn seed(inputs: impl IntoIterator<Item = impl AsRef<[u8]>>) {
     let Some(folder) = std::env::args_os().skip(1).map(PathBuf::from).find(|argument| argument.is_dir()) else {
         return;

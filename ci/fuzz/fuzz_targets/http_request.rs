@@ -17,11 +17,11 @@ use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
 use tower::ServiceExt as _;
 
-/// A hash, because a fuzzer would guess a repeated byte.
+/// The cluster's token. It is derived by hashing, because a fuzzer would guess a token of one repeated byte.
 static TOKEN: LazyLock<Token> = LazyLock::new(|| Token([1; 32]).for_clients());
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(runtime);
 static SERVER: LazyLock<(Arc<Api>, Router)> = LazyLock::new(|| {
-    // The task that would sample a cluster ends with this runtime.
+    // Start the API on a throwaway runtime, so that its task for sampling the cluster ends with that runtime.
     let unused = runtime();
     let _entered = unused.enter();
     let api = Api::start(ApiConfig {

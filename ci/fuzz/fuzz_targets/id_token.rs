@@ -1,4 +1,4 @@
-//! Decodes and checks ID tokens. None is signed, because nobody has the private part of these keys.
+//! Decodes and checks ID tokens. No input can have a valid signature, because nobody has the private keys.
 #![no_main]
 
 mod corpus;

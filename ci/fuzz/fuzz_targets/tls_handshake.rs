@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-/// A socket takes this much without a reader.
+/// The longest input. A socket buffers this much, so sending does not block without a reader.
 const INPUT_BYTES_MAX: usize = 16 << 10;
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Builder::new_current_thread().enable_all().build().unwrap());
@@ -44,7 +44,8 @@ async fn receive(receiver: u8, bytes: &[u8]) {
     }
 }
 
-/// Anybody can complete a handshake. The bytes then arrive if they are encrypted, and not if they are sent as records.
+/// Completes a handshake, which anybody can do. Checks that `bytes` arrive when they are encrypted, but not when they
+/// are injected as raw TLS records.
 async fn receive_records(peer: TcpStream, own: TcpStream, bytes: &[u8]) {
     let (peer, own) = tokio::join!(Stream::connect_tls(peer), accept_rpc(own));
     let (mut peer, (mut own, _), mut received) = (peer.unwrap(), own.unwrap(), vec![0; bytes.len()]);
@@ -70,7 +71,7 @@ async fn connection() -> (TcpStream, TcpStream) {
     let peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (own, _) = listener.accept().await.unwrap();
     for socket in [&peer, &own] {
-        // Closed connections would otherwise use up the ports.
+        // Close with a reset, because connections in TIME_WAIT would use up the ports.
         socket.set_zero_linger().and_then(|()| socket.set_nodelay(true)).unwrap();
     }
     (peer, own)

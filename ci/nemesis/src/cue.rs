@@ -1,4 +1,5 @@
-//! A fault's request that clients begin the work that it endangers most. Chance alone would rarely bring the two together.
+//! Lets a fault ask the clients to start the kind of work that the fault is most likely to break. By chance alone the
+//! two would rarely coincide.
 
 use parking_lot::Mutex;
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use citius_client::WriteType;
 
-/// The names in a directory. Few names make clients meet, and keep the search of the checker small.
+/// The names in a directory. Few names make clients collide, and keep the search of the checker small.
 pub(crate) const NAMES: [&str; 4] = ["a", "b", "c", "_SUCCESS"];
 /// The name that tells other programs that the files before it are complete.
 pub(crate) const SUCCESS: Name = 3;
@@ -16,7 +16,7 @@ pub(crate) type ContentId = u8;
 /// Identifies a line, a row or a commit that a program adds. No two additions of a history have the same.
 pub(crate) type Entry = u32;
 
-/// The state that a put demands of its name.
+/// The precondition of an S3 PUT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     None,
@@ -48,7 +48,7 @@ pub(crate) enum Operation {
     List,
     /// A read through Citius after all faults have ended and the backlog is persisted.
     FinalRead(Name),
-    /// A read directly from the under-store at that time.
+    /// A read directly from the under-store, after all faults have ended and the backlog is persisted.
     FinalStoreRead(Name),
     /// A read directly from the under-store, which may lack pending files.
     StoreRead(Name),
@@ -73,7 +73,7 @@ pub(crate) enum Operation {
     Get(Name),
     Head(Name),
 
-    /// A system call on a mount, or a whole run of a tool there, with its row of the scoreboard.
+    /// A system call on a mount, or a whole run of a tool there. The text labels its row in the scoreboard.
     SystemCall(&'static str),
     /// The system calls with which a program adds an entry to the list in its directory, up to the publication.
     Add {
@@ -82,11 +82,11 @@ pub(crate) enum Operation {
         position: Option<usize>,
         write_type: WriteType,
     },
-    /// The system calls with which a program reads that list, from the open or the lock on.
+    /// The system calls with which a program reads the list in its directory, starting with the open or the lock.
     ReadEntries,
     /// A read of the list through a mount at the end of the run.
     FinalEntries,
-    /// A read of the list directly from the under-store at that time.
+    /// A read of the list directly from the under-store at the end of the run.
     FinalStoreEntries,
 }
 
@@ -115,8 +115,8 @@ impl Operation {
         )
     }
 
-    /// The row of the scoreboard that counts this operation; `None` for those that are not the work of clients, and
-    /// for those whose system calls are counted.
+    /// The row of the scoreboard that counts this operation. It is `None` if the operation is not the work of a client,
+    /// or if its system calls are counted instead.
     pub(crate) fn label(self) -> Option<&'static str> {
         match self {
             Self::Write { write_type: WriteType::CacheThrough, .. } => Some("write, `cache-through`"),
@@ -152,7 +152,7 @@ pub(crate) enum Seen {
     Lost(Option<ContentId>),
     /// A length or bytes that no write had.
     WrongBytes,
-    /// A mode or a time that its write did not give it.
+    /// The file has a different mode or time than its write set.
     WrongAttributes,
 }
 

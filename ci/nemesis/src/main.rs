@@ -29,7 +29,7 @@ fn main() -> Result<ExitCode> {
     }
     let arguments = Arguments::parse();
     if !arguments.isolated {
-        // The kernel removes all processes, mounts and networks of a run when it ends, in whatever way.
+        // Run in new namespaces, so that the kernel removes all processes, mounts and networks however the run ends.
         let error = Command::new("unshare")
             .args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
             // The first process of a namespace would ignore Ctrl-C, so a shell takes that place.

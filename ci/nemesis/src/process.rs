@@ -1,7 +1,7 @@
 //! A process that makes system calls on a mount for the nemesis.
 //!
-//! Threads of the nemesis could not make these calls. They would share their `fcntl` locks, each child of the nemesis
-//! would close their files in passing, and nothing could end a call that hangs.
+//! Threads of the nemesis could not make these calls. They would share their `fcntl` locks, each child process would
+//! inherit and then close their files, and nothing could end a call that hangs.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -20,12 +20,13 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 
-/// The only argument of a nemesis that must run [`serve_system_calls`].
+/// The command-line argument that makes the nemesis run [`serve_system_calls`].
 pub const SERVE_ARGUMENT: &str = "--serve-system-calls";
-/// More than any file of the workload has, so that one read returns all of a file.
+/// The size of a read. It exceeds every file of the workload, so one read returns a whole file.
 const READ_BYTES: usize = 128 << 10;
 
-/// A process has at most one open file, which the calls without a path refer to.
+/// A system call for the process to make. The process has at most one open file, to which the calls without a path
+/// refer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SystemCall {
     MakeDirectory(PathBuf),
@@ -45,7 +46,7 @@ pub(crate) enum SystemCall {
 pub(crate) enum OpenMode {
     Read,
     Update,
-    /// Creates a file that is missing.
+    /// Opens the file for appending, and creates it if it is missing.
     Append,
     CreateExclusively,
 }
@@ -75,7 +76,7 @@ pub(crate) enum Failure {
 pub(crate) type Answer = Result<String, Failure>;
 
 pub(crate) struct Process {
-    /// `None` once a call has hung.
+    /// The process, or `None` after it was killed because a call hung.
     child: Option<Child>,
     socket: BufReader<UnixStream>,
 }
@@ -97,7 +98,7 @@ impl Process {
         match send(self.socket.get_mut(), call).and_then(|()| self.socket.read_line(&mut line)) {
             Ok(_) => serde_json::from_str(&line).expect("the process answers each call"),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                // The process may be unable to end before its mount does, so nothing waits for its end.
+                // Do not wait for the killed process, which may be unable to exit until its mount is gone.
                 let _ = kill_process_group(pid, Signal::KILL);
                 self.child = None;
                 Err(Failure::Hung)
@@ -108,7 +109,7 @@ impl Process {
 }
 
 impl Drop for Process {
-    /// The caller has closed the file, so that the end of the process needs no answer from a mount.
+    /// Kills the process and waits for it. The caller has closed the file, so the exit cannot block on a mount.
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
             let _ = child.kill();
@@ -189,7 +190,7 @@ fn execute(call: SystemCall, file: &mut Option<File>) -> io::Result<String> {
         // On Linux, `pwrite` ignores its offset if the file was opened for appending.
         SystemCall::Write(text) => open_file?.write_all_at(text.as_bytes(), 0)?,
         SystemCall::Sync => open_file?.sync_all()?,
-        // Dropping the file would hide the result.
+        // Close explicitly, because dropping the file would hide the result.
         SystemCall::Close => nix::unistd::close(file.take().ok_or(Errno::BADF)?)?,
         SystemCall::Run(directory, script) => {
             let output = Command::new("sh").args(["-ec", &script]).current_dir(directory).output()?;

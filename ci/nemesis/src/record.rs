@@ -93,7 +93,7 @@ impl Record {
     }
 }
 
-/// The first runs had no mounts and no endpoints.
+/// The default for old records, whose runs used no mounts and no S3 endpoints.
 fn only_clients() -> Vec<Interface> {
     vec![Interface::Clients]
 }

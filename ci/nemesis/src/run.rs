@@ -20,11 +20,11 @@ use crate::record::Record;
 use crate::workload::{self, Directory, Workload};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-/// The time after the beginning of a long loss of packets by which the kernel has sent the requests that it held up.
+/// How long after the start of a long packet loss the kernel has retransmitted all delayed requests.
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(90);
-/// Violations of each kind that are printed. The folder of the run has all.
+/// The maximum number of violations of each kind that are printed. All are saved in the folder of the run.
 const PRINTED_MAX: u64 = 5;
-/// Only the servers of mounts are disturbed until a run has reached its minimums divided by this number.
+/// In the first `1 / CALM_DIVISOR` of a run, faults hit only the servers of mounts.
 const CALM_DIVISOR: u32 = 3;
 
 /// The parameters of a run. It lasts until it has reached all three minimums.

@@ -10,7 +10,7 @@ use crate::cluster::Host;
 /// The conditions that faults wait for.
 pub(crate) struct Traps<Condition>(Mutex<Vec<(Condition, Sender<Caught>)>>);
 
-/// A thread that goes on when this is dropped.
+/// A thread that is held at an event. It continues when this is dropped.
 pub(crate) struct Caught {
     /// The host for which the thread acts.
     pub(crate) host: Host,

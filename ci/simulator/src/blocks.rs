@@ -22,7 +22,7 @@ pub(crate) struct Memory(Arc<Mutex<BTreeMap<BlockId, Block>>>);
 
 struct Block {
     bytes: Bytes,
-    /// The right and the time of its write; `None` once it is persisted.
+    /// The capability with which the block was written, and the time of the write. `None` once the block is persisted.
     dirty: Option<(Arc<Right>, Instant)>,
 }
 
@@ -53,7 +53,7 @@ impl Memory {
 }
 
 impl Shards for Memory {
-    /// It keeps no view of its own.
+    /// Does nothing, because this stand-in keeps no view of the cluster.
     fn notify_view(&self) {}
 
     fn notify_staged(&self, _: u16, block: BlockId, keep: bool) {
@@ -123,7 +123,7 @@ impl JournaledBlocks for Journal {
         JournalUsage::default()
     }
 
-    /// It never acknowledges a block early.
+    /// Does nothing, because this journal never acknowledges a block before its sync.
     fn close(&self) {}
 
     fn remove(&self, file: FileKey) {

@@ -30,12 +30,12 @@ use crate::{Violation, faults};
 pub(crate) const HOSTS: usize = 2;
 const PROGRAMS: usize = 3;
 const BUCKET: &str = "dir";
-/// The name that all kinds of calls change. [`LOCK`] is in the same bucket.
+/// The key that all kinds of calls write. [`LOCK`] is in the same bucket.
 const SHARED: Name = 2;
-/// A completion can be repeated, at any endpoint.
+/// Attempts to complete a multipart upload. Each may go to a different endpoint.
 const COMPLETIONS_MAX: usize = 3;
 
-/// `None` while an endpoint does not serve.
+/// The S3 endpoint of each host, or `None` while it is down.
 static ENDPOINTS: Mutex<[Option<Arc<dyn S3>>; HOSTS]> = Mutex::new([const { None }; HOSTS]);
 
 pub(crate) async fn start(host: usize) {
@@ -70,7 +70,7 @@ pub(crate) async fn run() {
 
 struct Program<'a> {
     client: &'a Client,
-    /// The version of the shared key that it has got last.
+    /// The version of the shared key that this program has read last.
     last_read: Option<(FileId, ETag)>,
 }
 
@@ -106,7 +106,7 @@ impl Program<'_> {
         write(Target::new(SHARED, condition, Some(header))).await;
     }
 
-    /// The file is pending, so its ETag changes when it is persisted.
+    /// Writes the shared key with a Rust client. The file is `async-through`, so its ETag changes when it is persisted.
     async fn write_past_the_endpoints(&self) {
         let write_type = WriteType::AsyncThrough;
         let file = cluster().history.lock().add_file(write_type, 0);
@@ -193,7 +193,8 @@ async fn upload(target: Target) -> S3Result<()> {
     Ok(())
 }
 
-/// All attempts are one call of the history: the object may appear only once.
+/// Completes an upload, with retries. All attempts count as one call in the history, because the object may appear only
+/// once.
 async fn complete(target: &Target, input: CompleteMultipartUploadInput) {
     let began = next_event();
     for attempt in 1..=COMPLETIONS_MAX {
@@ -259,7 +260,7 @@ where
     }
 }
 
-/// The calls do not look at the method or the URI.
+/// Builds a request with a dummy method and URI, which the handlers ignore.
 fn request<T>(input: T, headers: HeaderMap) -> S3Request<T> {
     S3Request {
         input,

@@ -167,8 +167,8 @@ pub fn simulate_in(program: &Path, seeds: Range<u64>, options: Options) -> Vec<R
             &format!("--workers={workers}"),
         ])
         .args(trace.then_some("--trace"));
-    command.args(scenario.to_possible_value().map(|it| format!("--scenario={}", it.get_name())));
-    command.args(bug.and_then(|bug| bug.to_possible_value()).map(|it| format!("--bug={}", it.get_name())));
+    command.args(scenario.to_possible_value().map(|value| format!("--scenario={}", value.get_name())));
+    command.args(bug.and_then(|bug| bug.to_possible_value()).map(|value| format!("--bug={}", value.get_name())));
     let output = command.output().expect("the simulator can be started");
     let reports: Vec<_> =
         serde_json::Deserializer::from_slice(&output.stdout).into_iter().map_while(Result::ok).collect();

@@ -35,7 +35,8 @@ impl Machine {
 
     /// The inverse of [`Machine::address`], for servers.
     pub(crate) fn at(address: &str) -> Machine {
-        let number = address.split(['-', ':']).nth(1).and_then(|it| it.parse().ok()).expect("an address has a number");
+        let number =
+            address.split(['-', ':']).nth(1).and_then(|digits| digits.parse().ok()).expect("an address has a number");
         if address.starts_with("master") { Machine::Master(number) } else { Machine::Worker(number) }
     }
 }

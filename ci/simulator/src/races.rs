@@ -43,7 +43,7 @@ pub(crate) async fn interrupted_upload() {
 /// A leader wakes up after its successor has acknowledged a file, and a client still asks it.
 pub(crate) async fn paused_leader() {
     form(Size { masters: 3, workers: 1 }).await;
-    // Masters close their connections when the members have changed.
+    // Wait before connecting, because masters close their connections after a membership change.
     sleep_ms(300..400).await;
     let writer = Client::connect(LONG_TIMEOUT).await;
     let reader = Client::connect(LONG_TIMEOUT).await;
@@ -98,7 +98,7 @@ pub(crate) async fn listed_rename() {
     join(list, client.rename(NAME, NAME_IN_DIRECTORY, false)).await;
 }
 
-/// Measures how long a file that never rests stays out of a slow under-store.
+/// Measures how long a file that is rewritten constantly takes to reach a slow under-store.
 pub(crate) async fn restless_file() {
     let (client, began_us) = (form(Size { masters: 1, workers: 1 }).await, now_us());
     cluster().store.lock().part_delay_ms = 1200;

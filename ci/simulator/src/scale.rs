@@ -22,7 +22,7 @@ pub(crate) async fn run() {
         Box::pin(writer.0.write_file(&path_of(file), b"content", options)).await.expect("there are no faults");
     };
     join_all((0..FILES).map(&write)).await;
-    // All workers fetch the final ring meanwhile.
+    // Let all workers fetch the final ring before the counting starts.
     pause().await;
     count("1. workers alone", pause()).await;
 
@@ -79,7 +79,8 @@ async fn pause() {
 /// Measures the traffic of the masters with workers and clients during a phase.
 async fn count<T>(name: &str, phase: impl Future<Output = T>) -> T {
     let totals = || {
-        let requests = cluster().hosts.lock().iter().flat_map(|host| &host.master).map(|it| it.requests()).sum();
+        let requests =
+            cluster().hosts.lock().iter().flat_map(|host| &host.master).map(|master| master.requests()).sum();
         let network = cluster().network.lock();
         [
             ("requests", requests),

@@ -18,7 +18,7 @@ use crate::scenario::{CLIENTS, LONG_TIMEOUT, Size, form, wait_for, wait_until_qu
 use crate::{Violation, faults};
 
 const DIRECTORY: &str = "/kv/model";
-/// The name of a page is its length, which determines its bytes.
+/// The ids of the pages. An id is the page's file name and its length, and determines its content.
 const PAGES: std::ops::Range<u64> = 1..25;
 const FITTING_PAGES: u64 = 10;
 
@@ -70,7 +70,8 @@ async fn store(client: &AsyncClient, page: u64) -> Result<(), Error> {
     client.rename(&temporary, &format!("{DIRECTORY}/{page}"), true).await
 }
 
-/// Returns whether the page was there. Some stay open while the others turn the whole directory over.
+/// Reads a page, and returns whether it existed. Some reads keep the page open while other programs replace the rest of
+/// the directory.
 async fn load(client: &AsyncClient, page: u64) -> Result<bool, Error> {
     let file = match client.open(&format!("{DIRECTORY}/{page}")).await {
         Err(error) if error.status() == Status::NotFound => return Ok(false),
@@ -86,7 +87,8 @@ async fn load(client: &AsyncClient, page: u64) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// The directory still exists, each name in it can be read, the size holds, and workers keep no other blocks.
+/// Checks that the directory still exists and is within its size, that each file in it can be read, and that workers
+/// keep no other blocks.
 async fn check_recovery() -> Result<(), Error> {
     let Client(client) = Client::connect(LONG_TIMEOUT).await;
     for page in PAGES {

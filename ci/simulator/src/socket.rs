@@ -69,7 +69,7 @@ struct Pipe {
     /// Whether the end of the stream follows the bytes in transit.
     is_closing: bool,
     arrived: VecDeque<u8>,
-    /// The result of reads after the bytes that have arrived.
+    /// The result that reads return once all delivered bytes are consumed: the end of the stream, or an error.
     end: Option<Result<usize, io::ErrorKind>>,
     reader: Option<(Process, Waker)>,
 }
@@ -88,7 +88,8 @@ impl Pipe {
         }))
     }
 
-    /// Returns the reader to wake. Its waker may read the pipe.
+    /// Delivers the bytes in transit. Returns the reader's waker instead of calling it, because the waker may lock the
+    /// pipe.
     fn deliver(&mut self) -> Option<(Process, Waker)> {
         self.is_delivering = false;
         let network = &mut *cluster().network.lock();
@@ -105,7 +106,7 @@ impl Pipe {
 }
 
 impl Connection {
-    /// Returns the number of bytes, as a system call does.
+    /// Sends all of `bytes`, and returns their number, as a system call does.
     pub(crate) fn send(&self, bytes: &[u8]) -> usize {
         let mut pipe = self.output.lock();
         pipe.in_transit.extend_from_slice(bytes);
@@ -150,7 +151,8 @@ impl Drop for Connection {
 }
 
 impl Socket for Connection {
-    /// TLS would take its randomness from the kernel, and a run could not be replayed.
+    /// Reports a direct route to turn TLS off. TLS would take randomness from the kernel, and a run could not be
+    /// replayed.
     fn route(&self) -> citius_rpc::Route {
         citius_rpc::Route::Direct
     }

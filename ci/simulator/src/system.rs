@@ -33,7 +33,8 @@ pub(crate) fn set_time(time: Time) {
     TIME.set(Some(time));
 }
 
-/// Must be the first call of its thread: the standard library draws the keys of hash maps only once.
+/// Seeds this thread's randomness. Call it before anything else, because the standard library draws the keys of hash
+/// maps only once.
 pub(crate) fn set_seed(seed: u64) {
     RANDOM.set(Some(Xoshiro256PlusPlus::seed_from_u64(seed)));
 }
@@ -66,7 +67,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, out: *mut timespec) -> c_in
     };
     let is_wall = clock == libc::CLOCK_REALTIME || clock == libc::CLOCK_REALTIME_COARSE;
     let now = Duration::from_micros(if is_wall { time.wall_us } else { time.monotonic_us });
-    // SAFETY: the caller guarantees it.
+    // SAFETY: the caller guarantees that `out` is valid for a write.
     unsafe { *out = timespec { tv_sec: now.as_secs() as _, tv_nsec: now.subsec_nanos().into() } };
     0
 }
@@ -81,7 +82,7 @@ unsafe extern "C" fn getrandom(out: *mut c_void, length: usize, flags: c_uint) -
             return unsafe { libc::syscall(libc::SYS_getrandom, out, length, flags) } as isize;
         };
         for offset in 0..length {
-            // SAFETY: the caller guarantees it for offsets below `length`.
+            // SAFETY: the caller guarantees that `out` is valid for writes at offsets below `length`.
             unsafe { *out.cast::<u8>().add(offset) = random.next_u64() as u8 };
         }
         length as isize

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, EnterGuard, Runtime, RuntimeMetrics};
 use tokio::sync::Notify;
 
-/// Dropping it ends its tasks where they are.
+/// A tokio runtime that the simulator drives. Dropping it cancels its tasks.
 pub(crate) struct TokioRuntime {
     runtime: Runtime,
     metrics: RuntimeMetrics,
@@ -27,7 +27,7 @@ impl TokioRuntime {
         TokioRuntime { metrics: runtime.metrics(), runtime, idle }
     }
 
-    /// Lets the caller use its timers, and spawn tasks on it.
+    /// Enters the runtime, so that the caller can use its timers and spawn tasks on it.
     pub(crate) fn enter(&self) -> EnterGuard<'_> {
         self.runtime.enter()
     }

@@ -35,7 +35,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Returns when the worker has registered.
+    /// Starts a worker, and returns when it has registered.
     pub(crate) async fn start(number: usize, journal: Journal) -> citius_engine::Result<Arc<Worker>> {
         let (machine, memory) = (Machine::Worker(number), Memory::default());
         let member = Member {
@@ -78,7 +78,7 @@ impl Worker {
         connection.close();
     }
 
-    /// Returns whether the handshake has ended.
+    /// Advances the handshake, and returns whether it is complete.
     fn greet(&self, handshake: &mut ServerHandshake, input: &mut FrameBuffer, connection: &Connection) -> bool {
         let mut out = Vec::new();
         let client = handshake.advance(input, &mut out).expect("every peer has the token");
@@ -172,7 +172,7 @@ impl Worker {
         self.memory.block_count()
     }
 
-    /// Capabilities do not expire here.
+    /// Verifies a capability, but ignores its expiry.
     fn right_of(&self, capability: &[u8]) -> Result<Arc<Right>, Failure> {
         Right::check(capability, &self.agent.keys(), 0).map(Arc::new)
     }
@@ -203,7 +203,7 @@ impl Worker {
         }
     }
 
-    /// The reply has whole sectors.
+    /// Answers a read, with its range widened to whole sectors.
     async fn answer_read(self: Arc<Self>, right: Arc<Right>, read: Read, reply: Reply) {
         let offset = read.offset - read.offset % SECTOR_BYTES as u64;
         let end = (read.offset + u64::from(read.length)).next_multiple_of(SECTOR_BYTES as u64);
@@ -217,7 +217,7 @@ impl Worker {
     async fn read(&self, right: &Right, range: Range<u64>, mode: ReadMode) -> Result<Bytes, Failure> {
         let block = block_at(right, range.start);
         let is_being_written = matches!(right.origin, Origin::Writer { .. });
-        // A persisted file has blocks of the default size, whatever it was written with.
+        // Use the cached block only if its length fits: once a file is persisted, it has the default block size.
         let length = block_length(right.length, right.block_bytes, block.index) as usize;
         if let Some(bytes) = self.memory.get(block).filter(|bytes| is_being_written || bytes.len() == length) {
             let start = (range.start % u64::from(right.block_bytes)) as usize;
@@ -245,7 +245,7 @@ impl Worker {
 /// The state of a connection. Its open blocks end with it.
 #[derive(Default)]
 struct Session {
-    /// By handle.
+    /// The attached capabilities, indexed by handle.
     rights: Vec<Arc<Right>>,
     open_blocks: BTreeMap<BlockId, Vec<u8>>,
 }
@@ -260,7 +260,7 @@ fn block_at(right: &Right, offset: u64) -> BlockId {
     BlockId { file: right.file, index: (offset / u64::from(right.block_bytes)) as u32 }
 }
 
-/// `None` for a file that is in no under-store.
+/// The path and the version of a file in its under-store, or `None` if the file is not persisted.
 fn stored_version(right: &Right) -> Option<(StorePath, VersionToken)> {
     let Origin::UnderStore { token } = &right.origin else { return None };
     let path = StorePath::parse(&right.path).expect("masters sign valid paths");

@@ -10,7 +10,7 @@ use citius_client::Token;
 use serde_json::Value;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 
-/// The token of nobody, where a request cannot go without one.
+/// A token that belongs to no user, for requests that cannot be sent without a token.
 const FOREIGN: Token = Token([7; 32]);
 
 pub(crate) struct S3 {
@@ -42,8 +42,10 @@ fn every_s3_call_obeys_the_model() {
 fn every_command_obeys_the_model() {
     let team = start();
     let manual = team.local.text(&["man", "--markdown"]);
-    let usages =
-        manual.lines().filter_map(|line| line.strip_prefix("Usage: citius ")).filter(|it| !it.ends_with("<COMMAND>"));
+    let usages = manual
+        .lines()
+        .filter_map(|line| line.strip_prefix("Usage: citius "))
+        .filter(|usage| !usage.ends_with("<COMMAND>"));
     let commands = usages.map(|usage| usage.split(['[', '<']).next().unwrap().trim().to_owned());
     check(&team, &CommandLine { master: team.local.endpoint() }, &Vec::from_iter(commands), &cases("commands.txt"));
 }
@@ -67,8 +69,8 @@ impl Interface for Api {
         let request = scene.fill(&request.replace("{secret}", &token.unwrap_or(&FOREIGN).to_hex()));
         let (line, body) = request.split_at(request.match_indices(' ').nth(1).map_or(request.len(), |(at, _)| at));
         let mut stream =
-            token.map_or_else(|| self.anonymous(), |it| self.with_token(&it.to_hex())).begin(line, body.len());
-        // A server that refuses a request may reset the connection after its response.
+            token.map_or_else(|| self.anonymous(), |token| self.with_token(&token.to_hex())).begin(line, body.len());
+        // Ignore a failed write, because a server that refuses a request may reset the connection after its response.
         drop(stream.write_all(body.as_bytes()));
         let (mut stream, mut body) = (BufReader::new(stream), String::new());
         let head = String::from_iter(stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
@@ -76,9 +78,9 @@ impl Interface for Api {
             drop(stream.read_to_string(&mut body));
         }
         let code = match &head[9..12] {
-            // A listing answers after a second, even if the master has not.
+            // Repeat an incomplete listing. The API replies after a second, even if the master has not answered yet.
             "200" if body.contains(r#""is_complete":false"#) => return Interface::send(self, token, &request, scene),
-            // Work on a tree reports the errors of its files.
+            // A recursive operation answers 200, and lists the errors of single files in its body.
             "200" if body.contains(r#""errors":[{"error":"PermissionDenied""#) => Self::DENIED,
             code if code.starts_with('2') => SUCCESS,
             code => code,
@@ -102,7 +104,7 @@ impl S3 {
         Self { url: team.local.json(&["s3", "env"])["AWS_ENDPOINT_URL"].as_str().unwrap().to_owned() }
     }
 
-    /// The words of a request are its name, method and target, and then headers or a body.
+    /// Sends a request. The words of a request are its name, method and target, and then headers or a body.
     pub(crate) fn call(&self, token: Option<&Token>, request: &str) -> Answer {
         let [_, method, target, rest @ ..] = &Vec::from_iter(request.split(' '))[..] else { panic!("{request}") };
         let url = format!("{}{target}", self.url);

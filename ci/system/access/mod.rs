@@ -9,8 +9,9 @@
 //! | `privacy` | the same callers after copies and renames, and rights that end during a call |
 //! | `*.txt` | their cases |
 //!
-//! A case is a line `NEEDS | REQUEST | ANSWER | REFUSAL`. `model` has the words of the needs, and `scene` the placeholders of the request.
-//! The last two fields are optional: what allowed callers get if that is no success, and what other users get if it is not the usual.
+//! A case is a line `NEEDS | REQUEST | ANSWER | REFUSAL`. `model` defines the words in `NEEDS`, and `scene` the
+//! placeholders in `REQUEST`. `ANSWER` is given only if allowed callers get an error, and `REFUSAL` only if other users
+//! get an unusual error.
 
 pub(crate) mod interfaces;
 mod model;
@@ -25,7 +26,7 @@ use model::{CALLERS, Caller, MODES};
 use scene::Scene;
 use std::time::Duration;
 
-/// The master delays its refusals of bad tokens, so this many threads wait for them.
+/// The number of threads that send requests with bad tokens. Many are needed, because the master delays each refusal.
 const REFUSED_THREADS: usize = 24;
 const SUCCESS: &str = "ok";
 
@@ -61,7 +62,7 @@ fn read_source(path: &str) -> String {
     std::fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-/// Runs all cases. The name of one begins with each operation, and the first changes nothing.
+/// Runs all cases. Each operation must have a case whose name begins with it. The first case must change nothing.
 fn check<I: Interface>(team: &Team, interface: &I, operations: &[String], cases: &[Case<I::Request>]) {
     let is_of = |case: &Case<_>, operation: &String| {
         case.name.strip_prefix(operation).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '?', '(', ')']))
@@ -87,7 +88,7 @@ fn check_users<I: Interface>(
     for modes in MODES.into_iter().filter(|modes| *modes == MODES[0] || model::depends_on(*modes, &case.needs)) {
         let mut expect = |(caller, token): &(Caller, Token), scene: &Scene<'_>, wanted: &str| {
             let (code, text) = interface.send(Some(token), &case.request, scene);
-            if !wanted.split(" or ").any(|it| it == code) {
+            if !wanted.split(" or ").any(|allowed| allowed == code) {
                 faults
                     .push(format!("{} by {} with {modes}: {code}, not {wanted}: {text:.300}", case.name, caller.name));
             }
@@ -108,7 +109,8 @@ fn check_users<I: Interface>(
     faults
 }
 
-/// Both tokens are an administrator's and were in use, so servers still have their connections and caches.
+/// Checks that callers without a valid token are refused. The expired and the revoked token are an administrator's and
+/// were used before, so servers still have connections and caches for them.
 fn check_outsiders<I: Interface>(team: &Team, interface: &I, cases: &[&Case<I::Request>]) -> Vec<String> {
     let scene = Scene::new(team, MODES[0]);
     let works = |token: &Token| interface.send(Some(token), &cases[0].request, &scene).0 == SUCCESS;

@@ -1,6 +1,6 @@
 //! The rights of each caller, as docs/security.md states them.
 //!
-//! The needs of a case are the least role, and any of these words:
+//! The `NEEDS` field of a test case names the weakest role that is allowed, followed by any of these words:
 //!
 //! | word | the caller must |
 //! |---|---|
@@ -10,11 +10,11 @@
 //! | `holder` | own the token, or be an administrator |
 //! | `author` | be the client that has begun the write |
 
-/// The needs of an operation that no user's rights apply to, such as starting a server.
+/// The `NEEDS` field of an operation to which no user's rights apply, such as starting a server.
 pub(super) const NO_RIGHTS: &str = "-";
-/// Each can do all that the earlier ones can. No user is a `server`.
+/// The roles, each of which includes the rights of the earlier ones. No user has the role `server`.
 const ROLES: [&str; 6] = ["monitor", "reader", "writer", "superuser", "administrator", "server"];
-/// The places of their bits in a mode.
+/// The bit positions of the rights of owner, group and others in a mode.
 const OWNER: u32 = 6;
 const GROUP: u32 = 3;
 const OTHERS: u32 = 0;
@@ -28,8 +28,8 @@ pub(super) const CALLERS: [Caller; 7] = [
     Caller { name: "su", role: "superuser", class: OTHERS },
     Caller { name: "chief", role: "administrator", class: OTHERS },
 ];
-/// No two rights go to the same callers in the first two, and only the role keeps the reader from writing.
-/// In the third, the file is a superuser's, and inherits its permissions.
+/// The modes under which each case runs. In the first two, each right goes to a different set of callers, and only its
+/// role keeps the reader from writing. In the third, a superuser owns the file, which inherits its permissions.
 pub(super) const MODES: [Modes; 3] = [
     Modes { dir: 0o770, file: Some(0o646) },
     Modes { dir: 0o715, file: Some(0o660) },
@@ -54,7 +54,7 @@ impl Caller {
         let is_at_least = |role| rank(self.role) >= rank(role);
         let has = |mode: u32, rights: &str| {
             is_at_least("superuser")
-                || rights.chars().all(|it| (mode >> self.class) & (4 >> "rwx".find(it).unwrap()) != 0)
+                || rights.chars().all(|right| (mode >> self.class) & (4 >> "rwx".find(right).unwrap()) != 0)
         };
         needs.split(' ').all(|word| match word.split_once(':').unwrap_or((word, "")) {
             ("dir", rights) => has(modes.dir, rights),
@@ -81,11 +81,11 @@ pub(super) fn depends_on(modes: Modes, needs: &str) -> bool {
     needs.contains(if modes.file.is_some() { ":" } else { "file:" }) || needs.contains("owner")
 }
 
-/// Whether the next caller needs a new scene.
+/// Whether a case may change its scene, so that the next caller needs a new one.
 pub(super) fn may_change(needs: &str) -> bool {
     !needs.starts_with("reader")
 }
 
 fn rank(role: &str) -> usize {
-    ROLES.iter().position(|it| *it == role).unwrap_or_else(|| panic!("{role} is no word of the model"))
+    ROLES.iter().position(|known| *known == role).unwrap_or_else(|| panic!("{role} is no word of the model"))
 }

@@ -13,7 +13,7 @@ fn run(team: &Team, line: &str) -> String {
     team.local.text(&Vec::from_iter(line.split(' ')))
 }
 
-/// The callers who can read a file, among those who are bound to modes.
+/// The callers who can read a file, not counting those whose role bypasses modes.
 fn readers(team: &Team, path: &str) -> Vec<&'static str> {
     let can_read = |name: &&str| {
         let client = team.local.client_with(Config { acts_for: Some((*name).into()), ..Config::without_leases() });

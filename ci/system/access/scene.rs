@@ -36,7 +36,7 @@ impl<'a> Scene<'a> {
         cell.get_or_init(|| self.make(placeholder).unwrap()).clone()
     }
 
-    /// Whether the entries of `{dir}` have their first names, versions and attributes.
+    /// Whether the entries of `{dir}` still have their original names, versions and attributes.
     pub(super) fn is_intact(&self) -> bool {
         self.original.get().is_none_or(|original| *original == self.listing())
     }
@@ -54,9 +54,9 @@ impl<'a> Scene<'a> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let (admin, file) = (&self.team.admin, || self.get("file"));
         Ok(match placeholder {
-            // Nothing has it yet.
+            // A name that is not in use yet.
             "name" => format!("name-{}", NUMBER.fetch_add(1, Ordering::Relaxed)),
-            // It is a bucket too.
+            // A top-level directory, which is also an S3 bucket.
             "dir" => {
                 let (dir, file) = (self.fill("/{name}"), self.fill("/{name}/file"));
                 match self.modes.file {
@@ -74,7 +74,7 @@ impl<'a> Scene<'a> {
             "pinned" => admin.pin(&file()).map(|()| file())?,
             "expiring" => admin.set_ttl(&file(), Some(TTL)).map(|()| file())?,
             "limited" => admin.set_quota(&self.get("dir"), Some(1 << 30)).map(|()| self.get("dir"))?,
-            // An empty one on this machine.
+            // An empty folder on this machine.
             "folder" => {
                 tempfile::tempdir_in(self.team.local.home.parent().unwrap()).unwrap().keep().display().to_string()
             }
@@ -84,13 +84,13 @@ impl<'a> Scene<'a> {
             "master" => admin.masters()?.remove(0).address,
             "worker" => admin.workers()?.remove(0).member.data_address,
             "job" => self.owner().submit_job(JobSpec::new(JobKind::Load, vec![file()]))?.to_string(),
-            // Its run has failed.
+            // A lineage record whose run has failed.
             "record" => {
                 let id = self.owner().lineage_submit(&lineage(self.fill("/data/{name}")))?.id;
                 poll("the run ends", || admin.lineage(id).unwrap().failure.ok_or(String::new()));
                 id.to_string()
             }
-            // To `{new}`.
+            // A multipart upload to the path `{new}`.
             "upload" => {
                 let id = UploadId(u128::from(NUMBER.fetch_add(1, Ordering::Relaxed)).to_be_bytes());
                 let begin = ObjectChange::BeginUpload(UploadName { path: self.get("new"), id }, Default::default());

@@ -15,7 +15,8 @@ use std::collections::hash_map::{Entry, HashMap};
 use std::io::{Read as _, Write as _};
 use std::sync::Mutex;
 
-/// The handshake, the sign-in, and the requests to workers. These know no users; `engine/tests/worker` tests their capabilities.
+/// The kinds of requests that have no case here: the handshake, the sign-in, and requests to workers. Workers know no
+/// users; `engine/tests/worker` tests their capabilities.
 const OTHER_KINDS: &str = "Hello Proof SignIn Attach Detach Read Write Seal Stage Publish Free Resident Map MapWrite Staged Counters Load \
                            StageCopy Recall Commit Patch Put Get MapFile ReadAhead FindSource JoinFiles";
 const KEY: FileKey = FileKey([1; 16]);
@@ -26,7 +27,7 @@ const LOCK: Lock = Lock { owner: 1, first: 0, last: 0, pid: 1, is_exclusive: fal
 
 type Build = fn(&Scene<'_>) -> Frame;
 
-/// The fields of a case but its request, and that request.
+/// Each case has its needs and expected answers as text, and a function that builds its request.
 #[rustfmt::skip]
 const CASES: &[(&str, Build)] = &[
     ("monitor", |_| access(A::WhoAmI)),
@@ -121,7 +122,7 @@ const CASES: &[(&str, Build)] = &[
     ("server", |_| workers(W::Locate { file: KEY, index: 0 })),
     ("server", |_| workers(W::Report(CopyReport { worker: WORKER, incarnation: RUN, journal: JournalUsage::default(), ended: vec![], is_idle: true }))),
 
-    // The tasks of a job need further rights, which the commands show.
+    // A job's tasks need further rights. The cases of the command line test those.
     ("reader dir:x", |s| job(J::Submit(JobSpec::new(JobKind::Load, vec![s.get("file")]).into()))),
     ("writer dir:x", |s| job(J::Submit(JobSpec { targets: vec![s.get("new")], ..JobSpec::new(JobKind::Copy, vec![s.get("file")]) }.into()))),
     ("reader owner", |s| job(J::Get { job: JobId(number(s, "job")), wait_ms: 0 })),
@@ -192,7 +193,8 @@ enum Frame {
 struct Master {
     address: String,
     owner: Token,
-    /// A client would connect again after a refusal. These outlive their tokens.
+    /// Raw connections by token. They stay open after their token ends, whereas a client would reconnect after a
+    /// refusal.
     connections: Mutex<HashMap<[u8; 32], Connection>>,
     serials: Mutex<std::ops::RangeFrom<u64>>,
 }
@@ -201,7 +203,8 @@ struct Master {
 fn every_request_to_a_master_obeys_the_model() {
     let team = start();
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../engine/wire/src")).unwrap();
-    let files = files.map(|it| it.unwrap().file_name().into_string().unwrap()).filter(|name| name.ends_with(".rs"));
+    let files =
+        files.map(|entry| entry.unwrap().file_name().into_string().unwrap()).filter(|name| name.ends_with(".rs"));
     let source = String::from_iter(files.map(|name| read_source(&format!("engine/wire/src/{name}"))));
     let mut operations = variants(&source, "Batch", "Operation");
     operations.extend(Kind::ALL.iter().filter(|kind| **kind != Kind::Batch).map(|kind| format!("{kind:?}")));
@@ -213,7 +216,7 @@ fn every_request_to_a_master_obeys_the_model() {
     };
 
     let others = OTHER_KINDS.split(' ').map(|kind| case(kind.to_owned(), &(NO_RIGHTS, |_| unreachable!())));
-    let cases = Vec::from_iter(CASES.iter().map(|it| case(describe(it.1(&scene)), it)).chain(others));
+    let cases = Vec::from_iter(CASES.iter().map(|row| case(describe(row.1(&scene)), row)).chain(others));
     let (address, owner) = (team.local.endpoint(), team.token("ada"));
     check(
         &team,
@@ -223,13 +226,13 @@ fn every_request_to_a_master_obeys_the_model() {
     );
 }
 
-/// The `Debug` text of a request, with the inner operations that the one of [`Operation`] leaves out.
+/// The `Debug` text of a request, including the inner operations that the `Debug` text of [`Operation`] leaves out.
 fn describe(frame: Frame) -> String {
     match frame {
         Frame::OfWrite(build) => describe(op(build(KEY))),
-        Frame::Batch(O::Lineage(it)) => format!("Batch(Lineage({it:?}))"),
-        Frame::Batch(O::Object(it)) => format!("Batch(Object({it:?}))"),
-        Frame::Batch(O::Workers(it)) => format!("Batch(Workers({it:?}))"),
+        Frame::Batch(O::Lineage(operation)) => format!("Batch(Lineage({operation:?}))"),
+        Frame::Batch(O::Object(operation)) => format!("Batch(Object({operation:?}))"),
+        Frame::Batch(O::Workers(operation)) => format!("Batch(Workers({operation:?}))"),
         frame => format!("{frame:?}"),
     }
 }
@@ -239,7 +242,7 @@ fn variants(source: &str, prefix: &str, name: &str) -> Vec<String> {
     let Some((_, rest)) = source.split_once(&format!("pub enum {name} {{\n")) else { return vec![prefix.to_owned()] };
     let lines = rest.lines().take_while(|line| *line != "}").filter_map(|line| line.strip_prefix("    "));
     let of_line = |line: &str| {
-        let mut words = line.split(|it: char| !it.is_alphanumeric()).filter(|word| *word != "Box");
+        let mut words = line.split(|character: char| !character.is_alphanumeric()).filter(|word| *word != "Box");
         variants(source, &format!("{prefix}({}", words.next().unwrap()), words.next().unwrap())
     };
     lines.filter(|line| line.starts_with(char::is_uppercase)).flat_map(of_line).collect()
@@ -264,8 +267,10 @@ impl Interface for Master {
             Frame::Register(request) => self.call(token, &*request).map(drop),
             Frame::Heartbeat(request) => self.call(token, &*request).map(drop),
         };
-        result
-            .map_or_else(|it| (format!("{:?}", it.status()), it.to_string()), |()| (SUCCESS.to_owned(), String::new()))
+        result.map_or_else(
+            |error| (format!("{:?}", error.status()), error.to_string()),
+            |()| (SUCCESS.to_owned(), String::new()),
+        )
     }
 }
 
@@ -276,7 +281,7 @@ impl Master {
         Ok(self.call(token, &batch)?.results.remove(0)?)
     }
 
-    /// All callers claim the same id of a client.
+    /// Sends a request with a token. All callers claim the same client id.
     fn call<R: Request>(&self, token: Option<&Token>, request: &R) -> Result<R::Reply, Fault> {
         let Some(token) = token.cloned() else { return self.call_without_handshake(request) };
         let (mut connections, deadline) = (self.connections.lock().unwrap(), Deadline::after(TIMEOUT));

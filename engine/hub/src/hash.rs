@@ -9,7 +9,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// `hash` is that of [`TreeEntry::hash`](crate::TreeEntry::hash), and `length` that of the file in bytes.
+    /// Creates a verifier for a file of `length` bytes. `hash` comes from [`TreeEntry::hash`](crate::TreeEntry::hash).
     pub fn new(hash: &str, length: u64) -> Self {
         let mut context = Context::new(if is_object_id(hash) { &SHA1_FOR_LEGACY_USE_ONLY } else { &SHA256 });
         if is_object_id(hash) {
@@ -23,7 +23,7 @@ impl Verifier {
         self.context.update(bytes);
     }
 
-    /// Whether the bytes so far are the whole file.
+    /// Whether the bytes added so far have the expected hash.
     pub fn matches(&self) -> bool {
         let digest = self.context.clone().finish();
         String::from_iter(digest.as_ref().iter().map(|byte| format!("{byte:02x}"))) == self.expected

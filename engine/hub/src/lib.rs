@@ -1,5 +1,5 @@
-//! The vocabulary of the Hugging Face Hub, without I/O. The under-store `hf://` uses it as a client of the Hub, and
-//! the endpoint of a worker as a server.
+//! The paths, listings and hashes of the Hugging Face Hub, without I/O. The under-store `hf://` uses this crate as a
+//! client of the Hub, and the endpoint of a worker as a server.
 //!
 //! | file | contents |
 //! |---|---|

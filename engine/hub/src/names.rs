@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The URI of the whole Hub.
 pub const URI_PREFIX: &str = "hf://";
-/// The revision of a path that names none.
+/// The revision that is used when a path has no `@REVISION`.
 pub const BRANCH_DEFAULT: &str = "main";
 /// The directory of the old names that have no owner, such as `gpt2`.
 pub const NO_OWNER: &str = "_";
@@ -22,17 +22,17 @@ pub enum Kind {
 /// A repository at a revision. It is displayed as its directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repository {
-    /// Its kind.
+    /// Whether the repository holds a model or a data set.
     pub kind: Kind,
     /// A user, an organisation, or [`NO_OWNER`].
     pub owner: String,
-    /// The part of its id after the owner.
+    /// The part of the repository's id after the owner.
     pub name: String,
     /// A branch, a tag or a commit, with `%2F` for each slash. It needs no further encoding in a URL.
     pub revision: String,
 }
 
-/// The meaning of a path.
+/// The part of the Hub to which a path refers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// The directory of all owners.
@@ -44,7 +44,7 @@ pub enum Place {
 }
 
 impl Kind {
-    /// The segment of its URLs after `/api`.
+    /// The URL segment after `/api` for repositories of this kind.
     pub const fn collection(self) -> &'static str {
         match self {
             Self::Model => "models",
@@ -52,7 +52,7 @@ impl Kind {
         }
     }
 
-    /// The beginning of its paths, and of the URLs of its files.
+    /// The prefix of paths and download URLs for repositories of this kind.
     pub const fn prefix(self) -> &'static str {
         match self {
             Self::Model => "",
@@ -62,14 +62,14 @@ impl Kind {
 }
 
 impl Repository {
-    /// Returns `None` if the Hub can have no such repository.
+    /// Names a repository. Returns `None` if the owner, the name or the revision is not valid on the Hub.
     pub fn new(kind: Kind, owner: &str, name: &str, revision: &str) -> Option<Self> {
         let revision = revision.replace('/', "%2F");
         let is_valid = is_name(owner) && is_name(name) && revision.split("%2F").all(is_name);
         is_valid.then(|| Self { kind, owner: owner.to_owned(), name: name.to_owned(), revision })
     }
 
-    /// The name that programs are given, such as `openai/whisper-tiny`.
+    /// The repository's id on the Hub, such as `openai/whisper-tiny`.
     pub fn id(&self) -> String {
         if self.owner == NO_OWNER { self.name.clone() } else { format!("{}/{}", self.owner, self.name) }
     }
@@ -89,7 +89,7 @@ impl fmt::Display for Repository {
 }
 
 impl Place {
-    /// Parses a path. Returns `None` if the Hub can have nothing there.
+    /// Parses a path. Returns `None` if it contains a name that is not valid on the Hub.
     pub fn parse(path: &str) -> Option<Self> {
         let mut names = path.split('/').filter(|name| !name.is_empty()).peekable();
         let kind = names.next_if_eq(&Kind::Dataset.collection()).map_or(Kind::Model, |_| Kind::Dataset);
@@ -99,7 +99,8 @@ impl Place {
         Some(Self::Within(Repository::new(kind, owner, name, revision)?, Vec::from_iter(names).join("/")))
     }
 
-    /// The directory of a repository, relative to this place; `None` unless all of the repository is at or below it.
+    /// The path of a repository's directory relative to this place, or `None` if this place does not contain the whole
+    /// repository.
     pub fn path_of(&self, repository: &Repository) -> Option<String> {
         let directory = repository.to_string();
         let top = match self {

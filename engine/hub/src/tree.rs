@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::hash::{is_hex, is_object_id};
 
-/// The extended attribute of each path in a repository that has the commit.
+/// The extended attribute that holds the commit id. Every path in a repository has it.
 pub const COMMIT_ATTRIBUTE: &str = "user.hub.commit";
-/// The extended attribute of `NAME@COMMIT` that names a branch or a tag which the mount keeps at this commit.
+/// The extended attribute of a `NAME@COMMIT` directory. It names a branch or a tag that the mount has fixed at this
+/// commit.
 pub const BRANCH_ATTRIBUTE: &str = "user.hub.branch";
 const OID_ATTRIBUTE: &str = "user.hub.oid";
 const SHA256_ATTRIBUTE: &str = "user.hub.sha256";
@@ -20,12 +21,12 @@ pub struct TreeEntry {
     /// File or directory.
     #[serde(rename = "type")]
     pub kind: EntryType,
-    /// Its path in the repository.
+    /// The entry's path in the repository.
     pub path: String,
-    /// The length of its content in bytes.
+    /// The length of the file in bytes.
     #[serde(default)]
     pub size: u64,
-    /// The id of its git object, which for a large file is only the pointer.
+    /// The id of the entry's git object. For a file in Git LFS, that object is only the pointer file.
     oid: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     lfs: Option<LargeFile>,
@@ -54,25 +55,25 @@ struct LargeFile {
 }
 
 impl TreeEntry {
-    /// The entry whose [`Self::attributes`] are these.
+    /// Rebuilds an entry from the extended attributes that [`Self::attributes`] has produced.
     pub fn with_attributes(kind: EntryType, path: String, size: u64, attributes: &[(String, Vec<u8>)]) -> Self {
         let pointer_size = POINTER_BYTES + size.to_string().len();
         let lfs = attribute(attributes, SHA256_ATTRIBUTE).map(|oid| LargeFile { oid, size, pointer_size });
         Self { kind, path, size, oid: attribute(attributes, OID_ATTRIBUTE).unwrap_or_default(), lfs }
     }
 
-    /// Its hashes as extended attributes.
+    /// Converts the entry's hashes to extended attributes.
     pub fn attributes(self) -> impl Iterator<Item = (String, Vec<u8>)> {
         let all = [(OID_ATTRIBUTE, self.oid)].into_iter().chain(self.lfs.map(|lfs| (SHA256_ATTRIBUTE, lfs.oid)));
         all.map(|(name, value)| (name.to_owned(), value.into_bytes()))
     }
 
-    /// The hash of its content, which is also its ETag.
+    /// The hash of the file's content, which is also its ETag.
     pub fn hash(&self) -> &str {
         self.lfs.as_ref().map_or(&self.oid, |lfs| &lfs.oid)
     }
 
-    /// Whether that hash is well-formed.
+    /// Whether the hash of the entry's content is well-formed.
     pub fn has_valid_hash(&self) -> bool {
         self.lfs.as_ref().map_or_else(|| is_object_id(&self.oid), |lfs| is_hex(&lfs.oid, 64))
     }

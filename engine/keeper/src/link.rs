@@ -21,34 +21,39 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub type Descriptors = BTreeMap<DescriptorId, OwnedFd>;
 type Request = (Message, oneshot::Sender<u64>);
 
-/// Takes all descriptors from the child of the previous owner, which ends then. Empty if there is none. Blocks.
+/// Takes all descriptors from the keeper that the previous owner started, which then exits. The result is empty if
+/// there is no such keeper. This call blocks.
 ///
 /// # Errors
 /// If that keeper does not answer. It is killed then.
 pub fn take_over(home: &Path, format: Format) -> io::Result<Descriptors> {
     let take = |keeper: Channel| {
         let process = keeper.check_peer()?;
-        // It may have ended by itself.
+        // The kill may fail, because the keeper may have exited already.
         let kill = |_: &io::Error| _ = process.map(|process| kill_process(process, Signal::KILL));
         Ok(receive_all(&keeper, Some(format)).inspect_err(kill)?.0)
     };
     let taken = Channel::connect(home).map_or_else(|_| Ok(Descriptors::new()), take);
-    // A keeper that was killed leaves its socket behind, and one that could not be reached ends without it.
+    // Remove the socket in any case. A killed keeper leaves it behind, and an unreachable keeper exits once the socket
+    // is gone.
     let _ = std::fs::remove_file(home.join(SOCKET_NAME));
     taken
 }
 
-/// The connection to a keeper. A thread sends the requests in order, so none blocks. Their results are errors while there is no keeper.
+/// The connection to a keeper. A background thread sends the requests in order, so callers never block. Requests fail
+/// while no keeper is running.
 pub struct Link {
-    /// At most two for each descriptor, and none waits for longer than the keeper may be silent.
+    /// The queue of unsent requests. It needs no bound: each descriptor causes at most two requests, and calls to the
+    /// keeper time out.
     requests: mpsc::Sender<Request>,
     format: Format,
     child_id: Option<u32>,
 }
 
 impl Link {
-    /// Starts a program that calls [`run_child`](crate::run_child). It gets no credentials from the environment, no signals from the
-    /// terminal, and no descriptor that somebody may wait for.
+    /// Starts a program that calls [`run_child`](crate::run_child). It gets no credentials from the environment, no
+    /// signals from the terminal, and none of this process's other descriptors, whose readers would otherwise wait for
+    /// it to exit.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -74,7 +79,8 @@ impl Link {
         Self::new(format, Some(child.id()), move |queue| forward_to_child(queue, &channel, child))
     }
 
-    /// Becomes the owner of the standalone keeper of a home, which may also start later. Returns what it holds, and goes on holding. Blocks.
+    /// Becomes the owner of a home's standalone keeper, even if that keeper starts only later. Returns duplicates of
+    /// the descriptors that the keeper holds. This call blocks.
     ///
     /// # Errors
     /// If a keeper is there but does not answer, as when it has another owner.
@@ -105,12 +111,12 @@ impl Link {
         self.child_id
     }
 
-    /// Has the keeper hold a descriptor.
+    /// Asks the keeper to hold a descriptor.
     pub fn hold(&self, id: DescriptorId, descriptor: OwnedFd) -> oneshot::Receiver<u64> {
         self.request(Message::Hold(id, self.format, descriptor.into()))
     }
 
-    /// Has the keeper close a descriptor.
+    /// Asks the keeper to close a descriptor.
     pub fn release(&self, id: DescriptorId) -> oneshot::Receiver<u64> {
         self.request(Message::Release(id))
     }
@@ -127,7 +133,8 @@ impl Link {
     }
 }
 
-/// A child that fails or does not answer is killed, because evicted memory would otherwise stay allocated.
+/// Sends the queued requests to a keeper that is a child process. If the child fails or does not answer, it is killed,
+/// because it would otherwise keep evicted memory allocated.
 fn forward_to_child(queue: mpsc::Receiver<Request>, channel: &Channel, mut child: Child) {
     for (message, reply) in queue {
         match call(channel, &message) {
@@ -148,7 +155,8 @@ struct Standalone {
 }
 
 impl Standalone {
-    /// Returns the keeper's descriptors of the wanted format, and replaces its others by those of this owner.
+    /// Connects to the keeper, and returns its descriptors of the wanted format. The keeper is told to release all
+    /// other descriptors, and to hold this owner's.
     fn connect(&mut self, wanted: Option<Format>) -> io::Result<Descriptors> {
         let channel = match Channel::connect(&self.home) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
@@ -200,12 +208,14 @@ impl Standalone {
     }
 }
 
-/// A keeper sends nothing unasked.
+/// Whether the keeper has closed the connection. A keeper only sends replies, so an idle socket is readable only when
+/// it is closed.
 fn is_closed(keeper: &Channel) -> bool {
     poll(&mut [PollFd::new(&keeper.0, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
 }
 
-/// The descriptors of the wanted format, and the requests that release the others.
+/// Receives all of a keeper's descriptors. Returns those of the wanted format, and a release request for each of the
+/// others.
 fn receive_all(keeper: &Channel, wanted: Option<Format>) -> io::Result<(Descriptors, Vec<Message>)> {
     let (mut taken, mut releases) = (Descriptors::new(), Vec::new());
     while let Some(Message::Hold(id, format, descriptor)) = keeper.receive()? {

@@ -16,8 +16,9 @@ const CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 /// Unit of `st_blocks`.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Runs a keeper for the owner at the other end of standard input. Returns when the next owner has taken over, when
-/// none has come within `timeout` after the end of the first, or when the keeper's socket is removed from `home`.
+/// Runs a keeper for the owner at the other end of standard input. Returns when the next owner has taken over, when no
+/// new owner has connected within `timeout` after the first one exited, or when the keeper's socket is removed from
+/// `home`.
 ///
 /// # Errors
 /// If standard input is not an owner, or the socket cannot be created.
@@ -33,13 +34,13 @@ pub fn run_child(home: &Path, timeout: Duration) -> io::Result<()> {
     held.send_to(&next)
 }
 
-/// Runs a keeper for one owner after the other. It closes all descriptors when it has had no owner for `timeout`, and returns when its
-/// socket is removed from `home`, as the next keeper does.
+/// Runs a keeper for one owner after the other. It closes all descriptors when it has had no owner for `timeout`, and
+/// returns when its socket is removed from `home`, which a new keeper does when it starts.
 ///
 /// # Errors
 /// If the socket cannot be created.
 pub fn run_standalone(home: &Path, timeout: Duration) -> io::Result<()> {
-    // If it stays, the next line says so.
+    // If the old socket cannot be removed, `bind` reports the error.
     drop(fs::remove_file(home.join(SOCKET_NAME)));
     let (listener, mut held) = (Listener::bind(home)?, Held::default());
     while listener.is_in_home() {
@@ -63,7 +64,7 @@ pub fn run_standalone(home: &Path, timeout: Duration) -> io::Result<()> {
 struct Held(BTreeMap<DescriptorId, (Format, Arc<OwnedFd>)>);
 
 impl Held {
-    /// Answers an owner until it ends.
+    /// Answers an owner's requests until the owner disconnects.
     fn serve(&mut self, owner: &Channel, listener: &Listener) -> io::Result<()> {
         while listener.wait_for(&owner.0, None)? {
             let mut result = 0;
@@ -73,7 +74,7 @@ impl Held {
                 Some(Message::Measure) => result = self.bytes(),
                 Some(Message::Done(_)) | None => break,
             }
-            // If the owner has died, its remaining messages are still read.
+            // Ignore a failed reply, so that the remaining messages of an owner that has died are still processed.
             let _ = owner.send(&Message::Done(result));
         }
         Ok(())
@@ -88,7 +89,10 @@ impl Held {
 
     fn bytes(&self) -> u64 {
         let files = self.0.iter().filter(|(id, _)| **id != DescriptorId::CATALOG);
-        files.flat_map(|(_, (_, file))| rustix::fs::fstat(file)).map(|it| it.st_blocks as u64 * STAT_BLOCK_BYTES).sum()
+        files
+            .flat_map(|(_, (_, file))| rustix::fs::fstat(file))
+            .map(|stat| stat.st_blocks as u64 * STAT_BLOCK_BYTES)
+            .sum()
     }
 }
 
@@ -128,7 +132,7 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         if self.is_in_home() {
-            // A socket that stays is removed by the next owner.
+            // If the removal fails, the next owner removes the socket.
             let _ = fs::remove_file(&self.path);
         }
     }

@@ -1,10 +1,11 @@
 //! Lets changes that are asked for at the same moment share one request to the master.
 //!
-//! The first call opens a batch and yields once. Calls that are polled meanwhile join it, and the first sends it. So nobody
-//! waits for company, and a lone call pays one turn of its executor. The master locks, resolves and logs a batch together.
+//! The first call opens a batch and yields once. Calls that are polled meanwhile join the batch, and the first call
+//! then sends it. So no timer delays a batch, and a lone call only pays for one yield. The master locks, resolves and
+//! logs all operations of a batch together.
 //!
-//! A batch is only the first attempt of its operations. Each keeps its own serial, so a call that gets no result from it goes
-//! on alone, with its own time limit and retries, and the master still executes it once.
+//! Only the first attempt of an operation is batched. A call that gets no result from the batch retries alone, with its
+//! own time limit. The operation keeps its serial number, so the master still executes it only once.
 
 use crate::deadline::Deadline;
 use crate::fault::Fault;
@@ -18,17 +19,18 @@ use futures::channel::oneshot;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
-/// Calls that share a batch.
+/// The maximum number of calls in one batch.
 const CALLS_MAX: usize = 256;
-/// A batch is answered when its slowest operation has ended. After this time the others ask for their results alone.
+/// How long calls wait for their batch before they retry alone. The master answers a batch only when its slowest
+/// operation has ended.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Longer records of staged writes travel alone, so that every batch fits into a header.
+/// An operation with a longer staged-write record is not batched, so that every batch fits into a frame header.
 const RECORD_BYTES_MAX: usize = 8 << 10;
 
-/// The end of an attempt to share a batch.
+/// The outcome of an attempt to send an operation in a shared batch.
 #[derive(Debug)]
 pub enum SharedCall {
-    /// No other call was there. Nothing was sent.
+    /// There was no other call to share a batch with, so nothing was sent.
     Alone,
     /// The result of the operation.
     Answered(Result<Outcome, Failure>),
@@ -36,14 +38,14 @@ pub enum SharedCall {
     Unanswered,
 }
 
-/// The batch that calls may join. It ends with the call that has opened it.
+/// The batch that calls may currently join. It lives only as long as the call that opened it.
 #[derive(Default)]
 pub(crate) struct OpenBatch(Mutex<Weak<Mutex<Gathered>>>);
 
 struct Gathered {
-    /// Without operations once it has been sent.
+    /// The operations collected so far. Sending the batch takes them out.
     batch: Batch,
-    /// One for each operation but the first.
+    /// The result channels of the calls that have joined, which are all but the first.
     joined: Vec<oneshot::Sender<Result<Outcome, Failure>>>,
 }
 
@@ -77,8 +79,9 @@ fn can_join(batch: &Batch, serial: Serial, operation: &Operation) -> bool {
     count < CALLS_MAX && serial.0 == batch.first.0 + count as u64 && batch.operations.first().is_some_and(is_alike)
 }
 
-/// The directory of an operation that may share a batch; empty if it needs only the log. Changes of one kind in one directory
-/// take about equally long. Those of whole trees do not, and reads gain nothing: they need no lock and no log.
+/// The directory by which an operation is grouped into batches: changes of one kind in one directory take about equally
+/// long. It is empty for operations that only write to the log. Returns `None` for operations that are not batched:
+/// changes of whole trees may take long, and reads have no lock or log write to share.
 fn scope(operation: &Operation) -> Option<&str> {
     match operation {
         Operation::Create { path, .. }

@@ -6,8 +6,8 @@
 //! receive() ◄── head of a ; …
 //! ```
 //!
-//! A warm 4 KiB read by a thread that is alone costs three system calls: `sendmsg`, `poll` and `recv`. Channels that share a
-//! connection share these too.
+//! A warm 4 KiB read on an unshared connection costs three system calls: `sendmsg`, `poll` and `recv`. Channels that
+//! share a connection also share these system calls.
 
 use crate::checksum::SectorVerifier;
 use crate::connection::{ChannelNumber, Connection, Reply};
@@ -35,8 +35,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// One caller's share of an authenticated connection to a shard or a master. It gets the replies to its own requests, in any
 /// order. No method has a time limit: see [`Deadline::limit`](crate::Deadline::limit).
 ///
-/// Dropping it cancels its requests: their replies are discarded. The peer may still execute them, or may hang, so the
-/// connection then takes no new channels, and is closed with the last one.
+/// Dropping a channel cancels its requests: their replies are discarded. The peer may still execute them, or may hang,
+/// so the connection then takes no new channels, and is closed with its last channel.
 pub struct Channel {
     connection: Arc<Connection>,
     number: ChannelNumber,
@@ -74,7 +74,7 @@ impl Channel {
         self.connection.is_unix
     }
 
-    /// Makes the connection end with its present channels, instead of going back to its pool.
+    /// Keeps the connection from being reused. It is closed when its current channels are dropped.
     pub fn retire(&self) {
         self.connection.retire();
     }
@@ -118,7 +118,8 @@ impl Channel {
     pub async fn flush(&mut self) -> Result<(), Fault> {
         let connection = &self.connection;
         if connection.state.lock().is_shared() {
-            // The other futures of this task queue their requests meanwhile, and one system call sends them all.
+            // Yield first, so that the other futures of this task can queue their requests and one system call sends
+            // them all.
             yield_now().await;
         }
         poll_fn(|context| connection.poll(self.number, context, |state| connection.poll_send(state, None))).await
@@ -192,7 +193,7 @@ impl Channel {
         self.payload_left
     }
 
-    /// Bytes that were received but not yet sorted: replies that can be read without waiting.
+    /// The number of received bytes that are not yet dispatched to a channel. They can be read without waiting.
     pub fn buffered(&self) -> usize {
         self.connection.state.lock().frames.buffered()
     }
@@ -279,7 +280,8 @@ impl Channel {
             return Ok(**handle);
         }
         let attach = self.queue(&Attach { capability: capability.to_vec() });
-        // This table bounds the worker's: when it is full, a handle is detached in the same round trip.
+        // Keep the worker's table of handles bounded: if this connection has too many, detach one in the same round
+        // trip.
         let evicted = self.connection.state.lock().handles.evict();
         let detach = evicted.map(|handle| self.queue(&Detach { handle }));
         self.flush().await?;
@@ -330,7 +332,7 @@ impl fmt::Debug for Channel {
     }
 }
 
-/// Closes a connection on which a frame was begun and will not be finished.
+/// A guard that closes the connection if it is dropped while a frame is only partly sent.
 struct UnfinishedFrame<'a>(Option<&'a Connection>);
 
 impl Drop for UnfinishedFrame<'_> {

@@ -7,8 +7,9 @@
 //!                                                       └──► else the inbox
 //! ```
 //!
-//! No task belongs to a connection. A channel that is alone is woken when bytes arrive, and reads them itself. If several wait,
-//! the thread that learns of the bytes sorts them, and wakes only the channels that got a reply.
+//! A connection has no background task. A single channel is woken when bytes arrive, and reads them itself. If several
+//! channels wait, the thread that sees the socket become readable moves the replies to their inboxes, and wakes only
+//! the channels that got a reply.
 //!
 //! Invariants:
 //! - No channel depends on another being polled, except while that sends a payload. Anybody can move a payload that its channel
@@ -39,13 +40,14 @@ pub(crate) type ChannelNumber = u32;
 
 pub(crate) struct Connection {
     pub(crate) state: Mutex<State>,
-    /// Not in `state`, because a socket may wake while that is locked.
+    /// The wakers of the waiting channels. They are outside `state`, because the socket may call a waker while `state`
+    /// is locked.
     waiting: Mutex<BTreeMap<ChannelNumber, Waker>>,
     on_readable: Waker,
     on_writable: Waker,
     is_retired: AtomicBool,
     pub(crate) is_unix: bool,
-    /// The end of the handshake, with its payload.
+    /// The server's last message of the handshake, with its payload.
     pub(crate) welcome: (Welcome, Vec<u8>),
 }
 
@@ -54,7 +56,8 @@ pub(crate) struct State {
     pub(crate) outgoing: Outgoing,
     pub(crate) handles: Handles,
     pub(crate) frames: FrameBuffer,
-    /// The channel of the last head, and the bytes of its payload that are still in `frames` or in the socket.
+    /// The channel whose reply is arriving, and the number of its payload bytes that are still in `frames` or in the
+    /// socket.
     arriving: (ChannelNumber, usize),
     inboxes: BTreeMap<ChannelNumber, Inbox>,
     last_channel: ChannelNumber,
@@ -66,7 +69,8 @@ pub(crate) struct Outgoing {
     pub(crate) encoder: Encoder,
     pub(crate) bytes: Vec<u8>,
     sent: usize,
-    /// The position in `bytes` at which a channel is sending a payload from its own buffer. Later frames wait for that.
+    /// The position in `bytes` at which a channel is sending a payload from its own buffer. Later frames wait until the
+    /// payload is sent.
     pub(crate) payload_at: Option<usize>,
 }
 
@@ -74,7 +78,7 @@ pub(crate) struct Outgoing {
 #[derive(Default)]
 struct Inbox {
     replies: VecDeque<Reply>,
-    /// Their payloads in a row, as far as they were taken from the socket, from `payloads_read` on.
+    /// The received payload bytes of the replies, concatenated. The unread part starts at `payloads_read`.
     payloads: Vec<u8>,
     payloads_read: usize,
     payloads_filled: usize,
@@ -119,13 +123,13 @@ impl Connection {
         state.last_channel
     }
 
-    /// Replies that arrive for it later are discarded.
+    /// Removes a channel. Replies that arrive for it later are discarded.
     pub(crate) fn remove_channel(&self, channel: ChannelNumber) {
         self.state.lock().inboxes.remove(&channel);
         self.waiting.lock().remove(&channel);
     }
 
-    /// Makes the connection end with its present channels.
+    /// Keeps the connection from being reused. It is closed when its current channels are dropped.
     pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
     }
@@ -155,14 +159,15 @@ impl Connection {
         let result = ready!(step(state));
         self.waiting.lock().remove(&channel);
         match &result {
-            // The step may have taken the replies of others from the socket, which wakes nobody for them.
+            // The step may have buffered replies for other channels. No socket event will announce them, so dispatch
+            // them now.
             Ok(_) => self.sort_replies(state),
             Err(fault) => self.close(state, fault),
         }
         Poll::Ready(result)
     }
 
-    /// Sends the queued frames. If the caller has set [`Outgoing::payload_at`], it passes the rest of its payload.
+    /// Sends the queued frames. A caller that has set [`Outgoing::payload_at`] passes the unsent part of its payload.
     pub(crate) fn poll_send(&self, state: &mut State, mut payload: Option<&mut &[u8]>) -> Poll<Result<(), Fault>> {
         loop {
             let (socket, out) = (state.socket.as_mut().map_err(|fault| fault.clone())?, &mut state.outgoing);
@@ -180,7 +185,8 @@ impl Connection {
             }
             let parts = [IoSlice::new(frames), IoSlice::new(rest)];
             let Poll::Ready(count) = socket.poll_send(&mut Context::from_waker(&self.on_writable), &parts)? else {
-                // A server reads no requests while too many of its replies are unread.
+                // Keep reading replies to avoid a deadlock: a server stops reading requests while too many replies are
+                // unread.
                 self.sort_replies(state);
                 return Poll::Pending;
             };
@@ -204,7 +210,9 @@ impl Connection {
             if let Some(reply) = state.inbox(channel).replies.pop_front() {
                 return Poll::Ready(Ok(reply));
             }
-            if let Some(other) = ready!(state.poll_frame(&self.on_readable, head_bytes))?.filter(|it| *it != channel) {
+            if let Some(other) =
+                ready!(state.poll_frame(&self.on_readable, head_bytes))?.filter(|number| *number != channel)
+            {
                 self.wake(other);
             }
         }
@@ -299,8 +307,9 @@ impl State {
                 self.arriving = (channel, prelude.payload_len as usize);
                 return Poll::Ready(Ok(()));
             }
-            // A longer head than expected, such as that of a failure, is received without a limit.
-            let wanted = head_bytes.checked_sub(self.frames.buffered()).filter(|it| *it > 0).unwrap_or(usize::MAX);
+            // If the head is longer than expected, as in a failure reply, stop limiting how much is received.
+            let wanted =
+                head_bytes.checked_sub(self.frames.buffered()).filter(|missing| *missing > 0).unwrap_or(usize::MAX);
             let spare = self.frames.spare();
             let wanted = wanted.min(spare.len());
             let count = ready!(poll_socket(&mut self.socket, waker, &mut spare[..wanted]))?;
@@ -310,7 +319,7 @@ impl State {
 }
 
 impl Inbox {
-    /// Room for the next bytes of a payload.
+    /// Returns buffer space for the next `bytes` of a payload.
     fn room(&mut self, bytes: usize) -> &mut [u8] {
         if self.payloads_read > self.payloads_filled / 2 {
             self.payloads.copy_within(self.payloads_read..self.payloads_filled, 0);

@@ -9,10 +9,10 @@ use core::task::Poll;
 use core::time::Duration;
 use std::time::Instant;
 
-/// The time that a request gets even if its deadline has passed. An earlier step of its call may have taken long, or the
-/// process may have been suspended, and a peer that answers at once is not to blame for that.
+/// The minimum time that a request gets, even if its deadline has passed. An earlier step of the call may have taken
+/// long, or the process may have been suspended, and that must not make a responsive peer time out.
 const GRACE: Duration = Duration::from_millis(50);
-/// Stands for durations that the clock cannot represent.
+/// The cap on timeouts. Longer durations could overflow the clock.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// The time at which a call gives up, on the clock of a runtime. Also keeps the time allowed in total, for error messages.
@@ -57,12 +57,13 @@ impl Deadline {
         self.allowed
     }
 
-    /// Runs a future until it completes, or has to wait after the deadline. Costs no timer if it never waits.
+    /// Runs a future, and returns `None` if it is still pending at the deadline. No timer is created if the future is
+    /// ready at once.
     pub async fn timeout<T>(self, future: impl Future<Output = T>) -> Option<T> {
         self.run(future, Duration::ZERO).await
     }
 
-    /// As [`Deadline::timeout`], for a request. It gets at least 50 ms.
+    /// Runs a request like [`Deadline::timeout`], but allows it at least 50 ms.
     ///
     /// # Errors
     /// `TimedOut`, or the fault of the request.
@@ -100,7 +101,7 @@ impl Backoff {
     pub fn next_pause(&mut self, runtime: &dyn Runtime) -> Duration {
         let limit = self.next;
         self.next = (limit * 2).min(self.max);
-        // Without randomness there is no jitter, which harms no single call.
+        // If no random byte is available, the pause merely has no jitter.
         let mut random = [0];
         drop(runtime.fill_random(&mut random));
         limit / 2 + limit / 512 * u32::from(random[0])

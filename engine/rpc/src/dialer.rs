@@ -25,13 +25,13 @@ pub struct Dialer {
     pub(crate) token: Mutex<Token>,
     /// The identity of the caller.
     pub client: ClientId,
-    /// The user who runs it; empty for workers and masters.
+    /// The user who runs the client; empty for workers and masters.
     pub user: String,
-    /// Another user, whose rights its calls to masters have.
+    /// The user to impersonate. Calls to masters then have that user's rights.
     pub acts_for: Option<String>,
     /// The kind of program, for the audit log.
     pub interface: &'static str,
-    /// The client for which a server calls, for the audit log.
+    /// The address of the client on whose behalf a server makes its calls, for the audit log.
     pub forwarded_for: Option<IpAddr>,
     /// See [`citius_wire::Login::key_name`].
     pub key_name: Option<String>,
@@ -43,11 +43,12 @@ pub struct Dialer {
     pub authorities: Option<Vec<u8>>,
     /// Time limit of one attempt to connect, including authentication.
     pub connect_timeout: Duration,
-    /// Connections to one peer, from which on calls share them. At least 1.
+    /// The number of connections to one peer at which calls start to share them. At least 1.
     pub connections_max: usize,
-    /// Whether the calls of all threads share one connection to the leader. Further ones last only while it is crowded.
+    /// Whether the calls of all threads share one connection to the leader. Extra connections stay open only while that
+    /// connection has many calls.
     pub shares_leader_connection: bool,
-    /// The connections on which it insists on TLS; by default as the process does.
+    /// Which connections must use TLS. The default is the mode of the process.
     pub tls: TlsMode,
     pub(crate) connects: AtomicU64,
 }
@@ -76,7 +77,7 @@ impl Dialer {
         }
     }
 
-    /// The secret of new connections.
+    /// The token with which new connections authenticate.
     pub fn token(&self) -> Token {
         self.token.lock().clone()
     }
@@ -122,7 +123,8 @@ impl Dialer {
                 stream.tls.as_ref().expect("authorities require TLS").check_peer(authorities)?;
             }
             match deadline.limit(self.greet(&mut stream, target)).await {
-                // A forwarded port is local only to its client.
+                // Retry with TLS. Through a forwarded port, a connection looks local to the client but remote to the
+                // server.
                 Err(Fault::Failed(failure)) if failure.is_tls_required() && stream.tls.is_none() => {
                     is_tls_required = true
                 }

@@ -50,13 +50,14 @@ impl Fault {
         }
     }
 
-    /// Makes a timeout name the time of the whole call instead of that of its last attempt.
+    /// Makes a timeout report the time limit of the whole call instead of the limit of the last attempt.
     #[must_use]
     pub fn within(self, call: Deadline) -> Self {
         if matches!(self, Self::TimedOut(_)) { Self::TimedOut(call.allowed()) } else { self }
     }
 
-    /// Makes the failure of a handshake that of an unreachable peer, if the server that answered is a stranger.
+    /// Turns a handshake's protocol or authentication error into "unreachable", because an unrelated server has
+    /// answered at the address.
     pub(crate) fn unreachable_if_stranger(self) -> Self {
         match self.status() {
             Status::Protocol | Status::Unauthenticated => Self::stranger(&self),
@@ -78,7 +79,7 @@ impl Fault {
         }
     }
 
-    /// Says what has happened on the connection to `address`, for people.
+    /// Describes the fault of the connection to `address` in a message for users.
     pub fn describe(&self, address: &str) -> String {
         match self {
             Self::Failed(failure) => failure.message.clone(),
@@ -93,7 +94,8 @@ impl Fault {
         }
     }
 
-    /// The failure for a server that has called `address`. To it, a peer that violates the protocol is unavailable.
+    /// Converts the fault into the failure that a server reports after it has called `address`. Protocol violations
+    /// become `Unavailable`.
     pub fn into_failure(self, address: &str) -> Failure {
         match self {
             Self::Failed(failure) => failure,
@@ -102,7 +104,8 @@ impl Fault {
         }
     }
 
-    /// As [`Fault::into_failure`], for an attempt to connect. No request was sent, so a timeout leaves no doubt.
+    /// As [`Fault::into_failure`], for an attempt to connect. No request was sent, so a timeout becomes `Unavailable`
+    /// too.
     pub fn into_unreachable(self, address: &str) -> Failure {
         match self {
             Self::TimedOut(_) => Failure::new(Status::Unavailable, self.describe(address)),
@@ -111,7 +114,7 @@ impl Fault {
     }
 }
 
-/// All callers that share a connection get its fault.
+/// Faults are cloned because every caller that shares a connection receives the connection's fault.
 impl Clone for Fault {
     fn clone(&self) -> Self {
         let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
@@ -136,7 +139,7 @@ impl From<Fault> for io::Error {
     }
 }
 
-/// The rest of a deadline has meaningless further digits.
+/// Rounds a time to milliseconds for error messages.
 fn round_to_ms(time: Duration) -> Duration {
     Duration::from_millis((time.as_secs_f64() * 1e3).round() as u64)
 }

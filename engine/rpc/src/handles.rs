@@ -7,7 +7,7 @@ use citius_wire::{FileKey, Handle};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-/// Handles on one connection, from which on unused ones are detached.
+/// The number of handles on one connection at which unused handles start to be detached.
 const HANDLES_MAX: usize = 1024;
 
 /// A file, and whether it is attached for writing.
@@ -16,7 +16,7 @@ pub(crate) type HandleKey = (FileKey, bool);
 #[derive(Default)]
 pub(crate) struct Handles {
     by_file: HashMap<HandleKey, Weak<Handle>>,
-    /// All attached handles, the oldest first; also those that were forgotten or replaced.
+    /// All attached handles, oldest first. This includes forgotten and replaced handles, which must still be detached.
     attached: VecDeque<(HandleKey, Arc<Handle>)>,
 }
 

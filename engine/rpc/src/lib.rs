@@ -6,8 +6,8 @@
 //!  who         pool               one caller's requests      one socket
 //! ```
 //!
-//! A call is a future, and dropping it cancels the call. No task runs for a connection: whoever waits for a reply reads the
-//! socket. Clock, sockets and randomness come from a [`Runtime`], so nothing else here does I/O.
+//! A call is a future, and dropping it cancels the call. A connection has no background task: a caller that waits for a
+//! reply reads the socket. Clock, sockets and randomness come from a [`Runtime`], so nothing else here does I/O.
 //!
 //! | file | contents |
 //! |---|---|

@@ -18,23 +18,23 @@ use std::time::Instant;
 pub struct Masters {
     dialer: Arc<Dialer>,
     known: Arc<Mutex<KnownMasters>>,
-    /// The last leader.
+    /// The most recently known leader.
     leader: Mutex<Arc<Peer>>,
     /// Held while the masters are asked who leads, so that thousands of calls do not all ask them.
     search: AsyncMutex<Option<Probe>>,
     pub(crate) open_batch: OpenBatch,
 }
 
-/// The last time that the others were asked whether they have replaced a silent leader.
+/// The latest check whether another master has replaced an unresponsive leader.
 struct Probe {
     silent: Arc<Peer>,
     ended: Instant,
-    /// The payload of the welcome of the leader that was found.
+    /// The welcome payload of the new leader, if one was found.
     found: Option<Vec<u8>>,
 }
 
 impl Masters {
-    /// Connects with the first call.
+    /// Creates the set of masters. No connection is made until the first call.
     pub fn new(dialer: Arc<Dialer>, known: KnownMasters) -> Self {
         let first = known.addresses()[0].clone();
         let known = Arc::new(Mutex::new(known));
@@ -52,16 +52,16 @@ impl Masters {
         self.known.lock().addresses().to_vec()
     }
 
-    /// Makes later calls with another token of the same user. Those in flight keep their connections.
+    /// Switches later calls to another token of the same user. Calls in flight keep their connections.
     pub async fn replace_token(&self, token: Token) {
-        // A search that has connected with the old token must not finish after this.
+        // Wait for a running leader search, which would otherwise install a connection that uses the old token.
         let _search = self.search.lock().await;
         *self.dialer.token.lock() = token;
         let mut leader = self.leader.lock();
         *leader = Peer::leader(&self.dialer, leader.name().to_owned(), &self.known);
     }
 
-    /// A channel to the leader. If that has changed, each master is asked once.
+    /// A channel to the leader. If the leader has changed, each master is asked once.
     ///
     /// # Errors
     /// The most telling fault of all masters; `NotLeader` if only followers answer.
@@ -110,7 +110,7 @@ impl Masters {
             loop {
                 self.dialer.runtime.sleep(LEADER_PROBE_INTERVAL).await;
                 let found = Box::pin(self.probe(&peer)).await;
-                // The same master may be known by two names.
+                // Compare the welcome payloads instead of the addresses, because one master may be known by two names.
                 if found.is_some_and(|found| found != connection.welcome.1) {
                     return Err(Fault::Broken(io::Error::other("another master has become the leader")));
                 }
@@ -123,7 +123,7 @@ impl Masters {
         race(reply, replaced).await
     }
 
-    /// The payload of the welcome of a leader other than `silent`, if there is one.
+    /// Looks for a leader other than `silent`, and returns its welcome payload.
     async fn probe(&self, silent: &Arc<Peer>) -> Option<Vec<u8>> {
         let (runtime, mut last) = (self.dialer.runtime, self.search.lock().await);
         let is_recent = |probe: &&Probe| runtime.elapsed(probe.ended) < LEADER_PROBE_INTERVAL / 2;
@@ -150,8 +150,8 @@ impl Masters {
             let Some(address) = self.known.lock().next(&tried) else {
                 let of_leader = tried.iter().zip(faults).find(|(address, _)| self.known.lock().can_refuse(address));
                 return Err(of_leader
-                    .map(|it| it.1)
-                    .filter(|it| it.status() == Status::Unauthenticated)
+                    .map(|attempt| attempt.1)
+                    .filter(|refusal| refusal.status() == Status::Unauthenticated)
                     .unwrap_or(fault));
             };
             tried.push(address.clone());
@@ -161,9 +161,10 @@ impl Masters {
                     *self.leader.lock() = peer;
                     return Ok(checkout);
                 }
-                // An answer says more than silence, and a follower's says that the cluster is there.
+                // Report the most informative fault. An answer beats silence, and `NotLeader` beats all because it
+                // proves that the cluster is up.
                 Err(answer @ Fault::Failed(_)) if fault.status() != Status::NotLeader => fault = answer,
-                // A silent master may only be slow, which is worth waiting for.
+                // Prefer a timeout to a refusal: the master may only be slow, so a retry is worthwhile.
                 Err(silence @ Fault::TimedOut(_)) if matches!(fault, Fault::Refused(_)) => fault = silence,
                 Err(_) => {}
             }

@@ -1,7 +1,8 @@
 //! Pools of connections to shards and masters, which decide which calls share a connection.
 //!
-//! No call waits for another. It gets a connection of its own while there are few, so that its thread reads the socket and its
-//! payloads land in its buffers. It shares one if that is cheaper or the limit is reached: see [`Usage`].
+//! No call waits for a free connection. While there are few connections, a call gets its own, so that its thread reads
+//! payloads directly into its buffers. Calls share a connection if that is cheaper or the limit is reached: see
+//! [`Usage`].
 
 use crate::channel::Channel;
 use crate::connection::Connection;
@@ -19,11 +20,11 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Channels that share a connection by choice. A master lets twice as many requests of a connection wait, and then reads no
-/// more from it.
+/// The maximum number of channels that share a connection while more connections could be opened. A master stops
+/// reading from a connection when twice as many requests are waiting.
 const SHARERS_MAX: usize = 32;
 
-/// The kind of traffic on a channel, which decides with whom it shares a connection.
+/// The kind of traffic on a channel, which decides whether it shares a connection with other channels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
     /// A short request with a short reply. It joins the other small calls of its thread, and shares their system calls.
@@ -33,7 +34,8 @@ pub enum Usage {
     /// Small files, and writes of one of many open files. They share connections only with each other, because a worker reads no further request
     /// while a write waits for memory.
     SharedWrites,
-    /// Never shared, and not limited: for writes, and for listings, which the master sends no faster than they are read.
+    /// A connection of its own, which does not count towards the limit. It is for writes, and for listings, which the
+    /// master sends no faster than they are read.
     Exclusive,
 }
 
@@ -41,7 +43,7 @@ pub enum Usage {
 #[derive(Clone)]
 enum Identity {
     Shard(WorkerId, u16),
-    /// The leader. So a pool holds only connections that were made while their master led.
+    /// The server must be the leader, so a pool holds only connections that were made while their master led.
     Leader(Arc<Mutex<KnownMasters>>),
 }
 
@@ -60,14 +62,14 @@ struct Pool {
     last_id: u64,
 }
 
-/// A connection, or the attempt to make it, which any of its users drives.
+/// A connection, or the shared future that is still making it. Any of its users can poll that future.
 type Connecting = Shared<BoxFuture<'static, Result<Arc<Connection>, Fault>>>;
 
 struct Entry {
     id: u64,
     connection: Connecting,
     users: usize,
-    /// Usage and thread of the first of the present users.
+    /// The usage of the first of the channels that now use the connection. `thread` is that channel's thread.
     usage: Usage,
     thread: usize,
 }
@@ -187,7 +189,8 @@ async fn connect(
 ) -> Result<Arc<Connection>, Fault> {
     let channel = match identity {
         Identity::Shard(worker, shard) => {
-            // The master has accepted the token and named this address, which may have been given away since.
+            // The master has accepted the token and named this address. So if the handshake fails, another server has
+            // taken the address since.
             let channel = dialer
                 .connect(&address, Target::Shard(shard), deadline)
                 .await
@@ -257,7 +260,7 @@ fn close_spare(entries: &mut Vec<Entry>) {
 
 /// A channel on a connection of a pool. Dereferences to [`Channel`].
 pub struct Checkout {
-    /// Dropped first, because that may retire the connection.
+    /// This field is dropped before the seat, because dropping the channel may retire the connection.
     channel: Channel,
     seat: Seat,
     was_idle: bool,
@@ -269,7 +272,7 @@ impl Checkout {
         self.was_idle
     }
 
-    /// Lets no further channel join its connection, as with [`Usage::Exclusive`].
+    /// Keeps further channels from joining this channel's connection, as [`Usage::Exclusive`] does.
     pub fn make_exclusive(&self) {
         let entries = &mut self.seat.peer.pool.lock().entries;
         entries.iter_mut().filter(|entry| entry.id == self.seat.entry).for_each(|entry| entry.usage = Usage::Exclusive);
@@ -302,7 +305,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// No peers yet.
+    /// Creates an empty set of peers.
     pub fn new(dialer: Arc<Dialer>) -> Self {
         Self { dialer, by_address: Mutex::default() }
     }

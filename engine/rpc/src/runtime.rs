@@ -85,7 +85,7 @@ pub trait Socket: Send {
         None
     }
 
-    /// The way that its bytes take, which decides whether they are encrypted.
+    /// The route of the connection, which decides whether it is encrypted.
     fn route(&self) -> Route {
         Route::Remote
     }

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-/// About as long as a local worker or a program takes for a small file.
+/// How long a thread spins. A local worker or a program takes about this long for a small file.
 const SPIN_TIMEOUT: Duration = Duration::from_micros(80);
-/// A success earns one credit, and a failure costs two. So it stops if waits are long, or if the other side needs this core.
+/// The cap on the credit for spinning. A successful spin earns one credit, and a failed spin costs two. So spinning
+/// stops if waits are long, or if the other side needs this core.
 const CREDIT_MAX: u8 = 8;
-/// Without credit, one wait in this many tries again.
+/// When the credit is used up, the thread still spins once in this many waits, to see whether spinning pays again.
 const WAITS_PER_PROBE: u8 = 64;
 
-/// Learns whether polling pays for the waits of one thread.
+/// Tracks whether spinning shortens the waits of one thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Spin {
     credit: u8,
@@ -17,7 +18,7 @@ pub struct Spin {
 }
 
 impl Spin {
-    /// Returns true when `is_ready`, or false when sleeping is the better way to wait.
+    /// Spins until `is_ready` returns true. Returns false if the caller should sleep instead.
     pub fn until(&mut self, mut is_ready: impl FnMut() -> bool) -> bool {
         self.waits = (self.waits + 1) % WAITS_PER_PROBE;
         if self.credit == 0 && self.waits != 0 {

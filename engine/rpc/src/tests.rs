@@ -1,4 +1,4 @@
-//! Connections over sockets whose bytes a test hands out, and pools over real ones.
+//! Tests connections over fake sockets whose bytes the test controls, and pools over real sockets.
 #![allow(clippy::unwrap_used)]
 
 use crate::connection::Connection;
@@ -126,7 +126,7 @@ fn fate() -> impl Strategy<Value = Fate> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
-    /// Only wakers make the callers run, so a lost wake fails this too.
+    /// The callers are polled only when they are woken, so this test also catches a lost wake-up.
     #[test]
     fn each_caller_gets_its_bytes_whatever_becomes_of_the_others(
         callers in prop::collection::vec((1_usize..40_000, fate(), any::<u8>()), 1..6),
@@ -205,7 +205,8 @@ fn cancelling_in_the_middle_of_a_payload_closes_the_connection() {
     assert_eq!((Arc::strong_count(&wire.0), wire.frames()), (1, Vec::new()));
 }
 
-/// Worker 1, at an address where a worker with this id and token listens. That completes handshakes, and answers nothing.
+/// Creates a peer that expects worker 1, and a listener for it that has `id` and `token`. The listener completes
+/// handshakes, but answers no request.
 fn peer_at(id: u64, token: Token, connections_max: usize) -> (Arc<Dialer>, Arc<Peer>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = Address::Tcp(format!("localhost:{}", listener.local_addr().unwrap().port()));
@@ -259,7 +260,8 @@ fn usage_decides_how_many_connections_are_made() {
 #[test]
 fn calls_do_not_join_writes_and_listings_even_at_the_limit() {
     let (dialer, peer) = peer_at(1, TOKEN, 1);
-    let _held = [Usage::Exclusive, Usage::SharedWrites, Usage::Small, Usage::Bulk].map(|it| checkouts(&peer, it, 1));
+    let _held =
+        [Usage::Exclusive, Usage::SharedWrites, Usage::Small, Usage::Bulk].map(|usage| checkouts(&peer, usage, 1));
     assert_eq!(dialer.connects(), 3);
 }
 
@@ -280,7 +282,7 @@ fn futures_move_between_executors() {
         System.sleep_until(System.now() + 4 * STOP_CHECK_INTERVAL).await;
         peer.checkout(Usage::Small, Deadline::after(LONG)).await.map(drop)
     });
-    // As a part of a larger future, it is polled again only if its own waker is woken.
+    // Inside `FuturesUnordered`, the future is polled again only if its own waker is woken.
     let mut woken_only: futures::stream::FuturesUnordered<_> = [&mut work].into_iter().collect();
     assert!(block_on_until(futures::StreamExt::next(&mut woken_only), || true).is_none());
     futures::executor::block_on(futures::StreamExt::next(&mut woken_only)).unwrap().unwrap();

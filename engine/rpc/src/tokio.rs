@@ -70,7 +70,7 @@ impl AsyncRead for Stream<TcpStream> {
     }
 }
 
-/// Written bytes need no flush. A write that is cancelled ends the use of the stream for writing.
+/// Written bytes need no flush. After a cancelled write, the stream must not be written to again.
 impl AsyncWrite for Stream<TcpStream> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.tls.is_none() {

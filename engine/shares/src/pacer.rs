@@ -14,42 +14,42 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// A heavy user gets one part in this many of the threads. Each request also causes work that is not measured here: in
-/// the kernel, in the log and on workers.
+/// A heavy user is limited to `1 / THREADS_PART` of the threads' time. The fraction is small because requests also
+/// cause work that is not measured here: in the kernel, in the log and on workers.
 const THREADS_PART: u32 = 8;
-/// A user is heavy beside another with this many times the requests in flight.
+/// A user counts as heavy if their requests in flight outnumber another active user's by this factor.
 const HEAVY_FACTOR: u32 = 8;
-/// A user counts as active for this long after a request. The users are compared as often.
+/// A user counts as active for this long after a request. The users' loads are compared at the same interval.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(20);
-/// Timers cannot sleep for less.
+/// Shorter pauses are skipped, because they are below the resolution of the timers.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The renewals of a user's writes and locks wait too, and must not lapse.
+/// The longest pause. Pauses also delay the renewals of a user's writes and locks, which must not expire.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The cost of a request is a moving average over about this many.
+/// The cost of a request is a moving average over about this many requests.
 const AVERAGED_REQUESTS: u32 = 8;
 
 /// The pacer of one server.
 pub struct Pacer(Mutex<Schedule>);
 
-/// The decisions, without a clock.
+/// The pacing logic. It takes the time as an argument and reads no clock.
 struct Schedule {
     threads: u32,
     users: BTreeMap<Account, Load>,
-    /// The least depth among the users who were active in the last interval.
+    /// The lowest number of requests in flight among the users who were active in the last interval.
     lightest: u32,
     compared: Instant,
 }
 
 struct Load {
     in_flight: u32,
-    /// The most requests that were in flight when one began or ended in this interval; 0 if none did.
+    /// The user's peak number of requests in flight in this interval; 0 if no request began or ended.
     depth: u32,
     cost: Duration,
     /// The earliest start of the next request, while the user is heavy.
     next: Instant,
 }
 
-/// Ends requests, also if they are cancelled.
+/// A guard that records the end of requests when it is dropped, even if they are cancelled.
 struct Running<'a> {
     pacer: &'a Pacer,
     account: Account,
@@ -92,7 +92,7 @@ impl Drop for Running<'_> {
 }
 
 impl Schedule {
-    /// Returns the pause before the requests.
+    /// Records that `count` requests begin, and returns how long they must pause first.
     fn begin(&mut self, account: Account, count: u32, now: Instant) -> Duration {
         if now >= self.compared + ACTIVE_INTERVAL {
             self.compared = now;

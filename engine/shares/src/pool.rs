@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The units of one limit in one process. Clones share them.
+/// A pool of units, such as slots or bytes, that enforces one limit in one process. Clones refer to the same pool.
 #[derive(Clone)]
 pub struct SharedPool(Arc<Pool>);
 
@@ -14,7 +14,7 @@ struct Pool {
     limit: SharedLimit,
     size: u64,
     usage: Mutex<Usage>,
-    /// The waiters of an account stand in line, so that a release wakes only the first of each account.
+    /// One queue of waiters for each account, so that a release wakes only the first waiter of each account.
     lines: Mutex<BTreeMap<Account, Arc<tokio::sync::Mutex<()>>>>,
     released: Notify,
 }
@@ -43,7 +43,7 @@ impl SharedPool {
         self.0.usage.lock().total()
     }
 
-    /// The same by account.
+    /// The units that each account holds now.
     pub fn usage(&self) -> Usage {
         self.0.usage.lock().clone()
     }
@@ -56,7 +56,7 @@ impl SharedPool {
         self.try_take_beside(0, user, amount)
     }
 
-    /// The same, while `outside` units are in use without a permit.
+    /// Takes units for a user, and counts `outside` further units as being in use without a permit.
     ///
     /// # Errors
     /// As [`citius_wire::FairShare::check`].
@@ -70,7 +70,7 @@ impl SharedPool {
         Ok(Permit { pool: Arc::clone(&self.0), account, amount })
     }
 
-    /// Takes the slot of a connection at a server that knows tokens, but not their users. Each user's token has a
+    /// Takes a connection slot, on a server that knows the id of a token but not its user. Each user's token has a
     /// share of its own.
     ///
     /// # Errors
@@ -92,7 +92,7 @@ impl SharedPool {
         })
     }
 
-    /// Waits for one unit. The requests of one user get theirs in order.
+    /// Waits for one unit. The requests of one user are served in order.
     pub async fn take(&self, user: &User) -> Permit {
         let line = Arc::clone(self.0.lines.lock().entry(user.account()).or_default());
         let _first = line.lock().await;
@@ -107,7 +107,7 @@ impl SharedPool {
 }
 
 impl Permit {
-    /// The number of its units.
+    /// The number of units that this permit holds.
     pub fn amount(&self) -> u64 {
         self.amount
     }

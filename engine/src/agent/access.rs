@@ -36,15 +36,15 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a starting worker waits for its first checks.
 const FIRST_CHECKS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Workers that are asked to relay one read. Those with the same fault refuse at once.
+/// The maximum number of workers that are asked to relay one read. Workers with the same fault refuse at once.
 const RELAYS_MAX: usize = 16;
 
 /// The state of the checks of one mount.
 #[derive(Default)]
 pub(crate) struct Access {
     findings: Mutex<Findings>,
-    /// Held during a check. It contains the start of the last one and whether that had a result, so that concurrent requests
-    /// share a check.
+    /// Held during a check. It contains the start time of the last check and whether that check had a result, so that
+    /// concurrent requests share a check.
     checking: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
@@ -76,7 +76,8 @@ impl Access {
     }
 }
 
-/// Makes the first checks, so that the first writes avoid this worker if they must. Returns the task that makes all others.
+/// Checks all mounts once, so that the first writes already avoid this worker if it has a fault. Returns the task that
+/// runs the later checks.
 pub(crate) async fn run_access_checks(node: Arc<Node>) -> JoinHandle<()> {
     let (mut leader, mut is_reported) = (node.master.named_cluster.subscribe(), false);
     let _ = timeout(FIRST_CHECKS_TIMEOUT, join_all(node.start_due_checks(false))).await;
@@ -95,8 +96,8 @@ pub(crate) async fn run_access_checks(node: Arc<Node>) -> JoinHandle<()> {
 }
 
 impl Node {
-    /// The under-store of a mount, unless it is another folder than the master's. A write asks before it stages its file, and
-    /// again before it logs its intent: the publication fails if the staged file is not in the folder of that moment.
+    /// Returns the under-store of a mount, but fails if it is a different folder from the master's. A write calls this
+    /// before it stages its file and again before it logs its intent, because the folder may be replaced in between.
     pub(super) async fn store_to_write(self: &Arc<Self>, mount: MountId) -> Result<Arc<dyn UnderStore>, Failure> {
         let store = self.store(mount).await?;
         let Some(folder) = store.folder() else { return Ok(store) };
@@ -160,7 +161,8 @@ impl Node {
         let is_due = |&(mount, access): &(MountId, &Arc<Access>)| {
             let store = view.store(mount).ok();
             let is_folder = store.is_some_and(|store| store.folder().is_some());
-            let is_silent = || self.has_peers() && store.is_some_and(|it| !it.traffic().silence_reason().is_empty());
+            let is_silent =
+                || self.has_peers() && store.is_some_and(|store| !store.traffic().silence_reason().is_empty());
             let interval = if is_folder && is_new_leader {
                 Duration::ZERO
             } else if view.fault(mount).is_some() || is_silent() {
@@ -204,7 +206,8 @@ impl Node {
     async fn find_fault(self: &Arc<Self>, mount: MountId, access: &Access) -> Result<Option<String>, Failure> {
         if self.view().store(mount).is_err() {
             let node = Arc::clone(self);
-            // Opening may wait for files. If it panics, the store stays closed.
+            // Opening the store may block on files, so it runs on a blocking thread. If it panics, the store stays
+            // closed.
             let _ = tokio::task::spawn_blocking(move || node.reopen(mount)).await;
         }
         let store = match self.view().store(mount) {
@@ -229,7 +232,8 @@ impl Node {
         }
     }
 
-    /// Returns the fault of a folder. Fails if the master cannot tell now.
+    /// Compares this worker's folder with the master's, and returns the fault if there is one. Fails if the master
+    /// cannot compare them now.
     async fn compare_folder(
         &self,
         mount: MountId,
@@ -259,7 +263,8 @@ impl Node {
             if folder.id().await.ok() != Some(own) {
                 return Err(Failure::new(Status::Unavailable, format!("{} was just replaced: try again", store.uri())));
             }
-            // Two empty folders may still differ, but have nothing to read and take no write.
+            // Two empty folders may still be different folders. That is harmless, since nothing can be read from them
+            // or written to them.
             if is_empty && master.is_some() {
                 return Ok(None);
             }
@@ -275,7 +280,7 @@ impl Node {
         Ok(None)
     }
 
-    /// The master's folder, if it is the same.
+    /// Asks the master to compare the folders. Returns the id of the master's folder if both are the same.
     async fn ask_master(&self, comparison: FolderComparison) -> Result<Option<FolderId>, Failure> {
         match self.master.operate(Operation::CompareFolder(Box::new(comparison)), CHECK_TIMEOUT).await? {
             Outcome::SameFolder(master) => Ok(master.map(|id| *id)),
@@ -283,8 +288,8 @@ impl Node {
         }
     }
 
-    /// Repeats the report as long as there are faults, because masters keep it only in memory. `is_reported` tells whether
-    /// the master may know of any.
+    /// Reports the faults of mounts to the master. The report is repeated while there are faults, because masters keep
+    /// it only in memory. `is_reported` says whether the master may still have a fault on record.
     async fn report_faults(&self, is_reported: &mut bool) {
         let view = self.view();
         let faults: Vec<_> = view.accesses().filter_map(|(mount, _)| Some((mount, view.fault(mount)?))).collect();

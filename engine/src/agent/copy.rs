@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 
 /// Files that are copied at the same time.
 const COPIES_MAX: usize = 8;
-/// Time limit for a report. The next heartbeat brings another one.
+/// Time limit for a report to the master. If it fails, the next heartbeat triggers another report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a batch with a failure, so that a full journal is not tried without end.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
@@ -51,7 +51,7 @@ async fn copy_all(node: Arc<Node>, CopyOrders { epoch, jobs, .. }: CopyOrders) -
         async move { (job.source.file, job.epoch, node.copy_file(&job, epoch).await) }
     };
     let mut ended: Vec<Ended> = stream::iter(jobs).map(copy).buffer_unordered(COPIES_MAX).collect().await;
-    // A new ring brings new orders, so failures under the old one say nothing.
+    // Do not report failures that happened under an old ring. The master gives new orders for the new ring.
     ended.retain(|(.., result)| result.is_ok() || !node.is_past(epoch));
     if ended.iter().any(|(.., result)| result.is_err()) {
         tokio::time::sleep(FAILURE_PAUSE).await;

@@ -1,22 +1,24 @@
 //! Chooses the dirty files that heartbeats report, so that the master can answer with those that it has forgotten.
 //!
-//! A worker may have millions. So it lists them only once for each round, and reports one page with each heartbeat.
+//! A worker may have millions of dirty files. So it lists them once, and then reports one page with each heartbeat. One
+//! pass over the list is a *round*.
 
 use citius_wire::{DIRTY_FILES_MAX, FileKey};
 use std::time::Duration;
 
 /// How long a file may be dirty here before the master is asked whether it still exists.
 const DIRTY_AGE_MIN: Duration = Duration::from_secs(60);
-/// A page of an inventory. The tasks that drop all of its files fit into one reply.
+/// The number of files in one page of an inventory. Even if the master orders all of them dropped, the orders fit into
+/// one reply.
 const INVENTORY_PAGE_FILES: usize = 4_000;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Round {
-    /// It has the older files, and advances with the timed heartbeats.
+    /// A round that reports only the older dirty files, one page with each regular heartbeat.
     #[default]
     Routine,
     InventoryDue,
-    /// It has all files, and heartbeats follow each other without a pause.
+    /// A round that reports all dirty files, with no pause between heartbeats.
     Inventory,
 }
 
@@ -39,13 +41,13 @@ impl DirtyFiles {
         self.round != Round::Routine
     }
 
-    /// If a round must begin: the age from which files belong to it.
+    /// The minimum age of the files to list for the next round, or `None` if the current round is not finished.
     pub(super) fn age_of_next_round(&self) -> Option<Duration> {
         self.unreported.is_empty().then_some(if self.is_urgent() { Duration::ZERO } else { DIRTY_AGE_MIN })
     }
 
     pub(super) fn begin_round(&mut self, age: Duration, files: Vec<FileKey>) {
-        // The master may have asked for an inventory while they were listed.
+        // Discard the list if the master has asked for a full inventory while the files were being listed.
         if self.age_of_next_round() == Some(age) {
             self.round = if self.is_urgent() { Round::Inventory } else { Round::Routine };
             self.unreported = files;

@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a worker with unpersisted files waits for a leader. The masters may have been stopped first.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long open files are waited for. Nothing of them is acknowledged.
+/// How long the worker waits for files that are still being written. None of their data is acknowledged yet.
 const OPEN_WRITES_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long files that are safe in the journal are waited for while all attempts fail.
+/// How long the worker waits for files that are safe in the journal, while all attempts to persist them fail.
 const FAILING_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a worker that cannot stop yet says why.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
@@ -39,11 +39,13 @@ impl Node {
         self.sync_journal().await;
         self.leave().await;
         let Some(last) = last else { return self.name_memory_only_files().await };
-        // A file may have been closed or saved since. From now on no file can come to depend on this worker.
+        // Ask again, because files may have been closed or saved since the last status. The worker has left, so no more
+        // files can come to depend on it.
         name_unsaved(&self.drain_status(Duration::ZERO).await.unwrap_or(last).holdings);
     }
 
-    /// Waits until no file depends on this worker, or waiting is of no use. `last` is `None` if no master answers.
+    /// Waits until no file depends on this worker, or until waiting longer cannot help. `last` receives the latest
+    /// status, or `None` if no master answers.
     async fn hand_over(&self, last: &mut Option<WorkerStatus>) {
         let holds_files = !self.journal.files().is_empty() || !self.memory_only_files().await.is_empty();
         let (started, mut changed, mut notice) = (Instant::now(), Instant::now(), Instant::now() + OPEN_WRITES_TIMEOUT);
@@ -66,7 +68,8 @@ impl Node {
         }
     }
 
-    /// Waits until all acknowledged blocks are in the journal. If it fails, their files may also be saved elsewhere.
+    /// Waits until all acknowledged blocks are in the journal. If the journal is failing, the wait also ends once all
+    /// files are saved elsewhere.
     async fn sync_journal(&self) {
         self.journal.close();
         let mut notice = Instant::now() + OPEN_WRITES_TIMEOUT;
@@ -89,7 +92,8 @@ impl Node {
         }
     }
 
-    /// Has the master drain this worker. Looks for a leader until `retry_time` has passed.
+    /// Asks the master to drain this worker, and returns the worker's status. Looks for a leader until `retry_time` has
+    /// passed.
     async fn drain_status(&self, retry_time: Duration) -> Result<WorkerStatus, Failure> {
         let drain = WorkersOperation::Drain { worker: self.worker, incarnation: self.incarnation };
         match timeout(LEADER_TIMEOUT, self.master.operate_workers(drain, retry_time)).await {
@@ -129,7 +133,7 @@ fn is_over(WorkerStatus { state, holdings, writes, .. }: &WorkerStatus, waited: 
     let is_stuck = holdings.memory_only_files + holdings.copying_files == 0
         && holdings.failure.is_some()
         && waited.without_progress >= FAILING_TIMEOUT;
-    // A worker that was taken for dead registers again with its next heartbeat.
+    // Keep waiting in any other state: a worker that was declared dead registers again with its next heartbeat.
     *state == WorkerState::Draining
         && (holdings.files == 0 || is_stuck)
         && (*writes == 0 || waited.in_total >= OPEN_WRITES_TIMEOUT)
@@ -158,7 +162,7 @@ fn name_unsaved(Holdings { files, memory_only_files, paths, failure, .. }: &Hold
     }
 }
 
-/// Names the first paths of `count` files.
+/// Formats a sample of paths together with the total number of files.
 fn list(paths: &[String], count: u64) -> String {
     format!("{paths:?} ({count} in all)")
 }

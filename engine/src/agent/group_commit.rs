@@ -1,8 +1,10 @@
 //! Lets the publications of a local folder share their syncs.
 //!
-//! Few calls to a folder run at a time, and each takes all files that have arrived meanwhile. A lone file waits for nobody.
+//! Only a few calls to a folder run at a time, and each call takes all files that have queued up meanwhile. A single
+//! file is not delayed.
 //!
-//! A group may keep its [`Turn`] through its later steps. The next group then grows for that time, so these steps are shared too.
+//! A group may keep its [`Turn`] during its later steps. More files join the next group meanwhile, so the later steps
+//! are batched too.
 
 use citius_wire::{Failure, MountId, Status};
 use std::collections::{HashMap, VecDeque};
@@ -11,24 +13,26 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
-/// Files of one call.
+/// The maximum number of files in one call.
 const FILES_MAX: usize = 128;
 /// Calls to one folder at a time: one writes while the other waits for the disk.
 const CALLS_MAX: usize = 2;
-/// After this time a file stops waiting for its turn. The calls before it may hang on a file system below the folder.
+/// After this time a file stops waiting for its turn, because the earlier calls may be stuck on another file system
+/// that is mounted below the folder.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The turn of a group, which ends when all of its files have dropped it.
+/// A group's permission to call the folder. It is released when all files of the group have dropped it.
 #[derive(Clone, Default)]
 pub(super) struct Turn {
-    /// `None` if the group did not get one in time.
+    /// The permit, or `None` if the group timed out waiting for it.
     _permit: Option<Arc<OwnedSemaphorePermit>>,
     /// Held by the files that have not called [`Turn::gather`] yet.
     underway: Option<watch::Sender<()>>,
 }
 
 impl Turn {
-    /// Waits until the other files of the group are as far, or have failed. Their next requests then share a batch.
+    /// Waits until the other files of the group have reached this point or have failed. Their next requests then share
+    /// a batch.
     pub(super) async fn gather(&mut self) {
         let Some(mut others) = self.underway.take().map(|own| own.subscribe()) else { return };
         drop(timeout(WAIT_MAX, others.changed()).await);
@@ -52,8 +56,8 @@ impl<File, Done> Default for GroupCommit<File, Done> {
 }
 
 impl<File, Done> GroupCommit<File, Done> {
-    /// Passes `file` to this caller's `call` or to that of another, and returns its result. `call` returns one result for each
-    /// file, in order.
+    /// Adds `file` to a group, and returns the file's result. Any caller in the group may be the one whose `call` runs.
+    /// `call` returns one result for each file, in order.
     ///
     /// # Errors
     /// `Unavailable` if the caller that had the file was cancelled, which happens when the worker stops.
@@ -65,7 +69,7 @@ impl<File, Done> GroupCommit<File, Done> {
     ) -> Result<(Done, Turn), Failure> {
         let (queue, (sender, mut done)) = (self.queue(mount), oneshot::channel());
         queue.waiting.lock().unwrap_or_else(PoisonError::into_inner).push_back((file, sender));
-        // The files of one group of the previous step are woken together.
+        // Yield, so that the files that finished the previous step together can all join this group.
         tokio::task::yield_now().await;
         let done = loop {
             let turn = tokio::select! {

@@ -1,5 +1,5 @@
-//! Hands the cache of a drained worker on. It has left the ring, and tells the next owner of each block to fetch that
-//! from here. Neither a master nor an under-store gets a request for it.
+//! Hands the cache of a drained worker over to other workers. After leaving the ring, the worker tells the next owner
+//! of each block to fetch the block from here. The handover causes no requests to masters or under-stores.
 
 use super::Node;
 use super::peers::{PeerRequest, shard_for};
@@ -28,9 +28,10 @@ pub(crate) struct HeldBlock {
 }
 
 impl Node {
-    /// A block that its next owner does not take is left behind, which costs a fetch later.
+    /// Offers each block to its next owner. A block that is not taken is skipped, which costs a fetch from the
+    /// under-store later.
     pub(crate) async fn hand_on(&self, blocks: Vec<HeldBlock>) {
-        // The ring without this worker may not have arrived yet.
+        // Refresh first, because the ring that excludes this worker may not have arrived yet.
         drop(self.refresh().await);
         let left_behind = &AtomicU64::new(0);
         let hand_on = |held: HeldBlock| async move {

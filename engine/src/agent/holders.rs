@@ -28,11 +28,13 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(10);
 const FORMER_OWNER_PERIOD: Duration = Duration::from_secs(3600);
 /// How long a former owner is not asked after it has failed to answer, unless the view of the cluster changes.
 const SILENCE_PERIOD: Duration = Duration::from_secs(60);
-/// Workers of the ring that are asked for a block. When a cluster doubles, they miss one block in 2^8.
+/// The maximum number of workers that are asked for a block. When a cluster doubles, the former owner is not among them
+/// for one block in 2^8.
 const FORMER_OWNERS_MAX: usize = 8;
-/// The owner, and the workers that stand in for it in turn while it cannot be reached.
+/// The maximum number of workers that are asked for a source: the owner, and then the next in rank while it is
+/// unreachable.
 const ACTING_OWNERS_MAX: usize = 3;
-/// A sample of the owner's speed. A thousand copiers that take one cost the owner as much as one copy.
+/// The bytes read to measure the owner's speed. A thousand such samples cost the owner as much as one copy of a block.
 const SAMPLE_BYTES: u64 = 64 << 10;
 const DEPARTURES_MAX: usize = 64;
 
@@ -49,10 +51,11 @@ impl Holder {
     }
 }
 
-/// The workers that are worth asking although the ring lacks them, and the other way round.
+/// Exceptions to the ring: workers that have left it but are still worth asking, and members that have stopped
+/// answering.
 #[derive(Default)]
 pub(super) struct Absences {
-    /// The workers that have left the ring, and have not failed to answer since. The latest is first.
+    /// The workers that have left the ring but may still answer, most recent first.
     departed: VecDeque<Member>,
     silent_until: HashMap<WorkerId, Instant>,
 }
@@ -80,7 +83,8 @@ impl Absences {
 impl Node {
     /// The source for an extra copy of a block; `None` if this worker must read the under-store itself.
     ///
-    /// It asks only workers that outrank it, so no two wait for each other, whatever rings they know.
+    /// A worker asks only workers that outrank it for the block. So two workers never wait for each other, even if they
+    /// know different rings.
     pub(crate) async fn find_source(&self, right: &Right, index: u32, failed: Vec<WorkerId>) -> Option<Holder> {
         let file = Attach { capability: right.sign(&self.signing_key().ok()?) };
         let request = FindSource { file, index, copier: self.worker, failed };
@@ -95,7 +99,7 @@ impl Node {
                 () = self.peers.until_silent(&owner) => None,
             };
             let Some(answer) = answer else { continue };
-            // A failure of the store shows again in this worker's own fetch.
+            // The error can be dropped. If the under-store has failed, this worker's own fetch will report it.
             let FoundSource { worker } = answer.ok()?;
             let peer = self.view().ring.member(worker).map_or(owner, |member| shard_for(member, right.place, index));
             return Some(Holder { peer, mode: ReadMode::IfCopied });
@@ -116,7 +120,8 @@ impl Node {
         Some(sample.len() as f64 / began.elapsed().as_secs_f64())
     }
 
-    /// The workers that may have cached a block which this one is about to fetch. None in a cluster at rest.
+    /// The workers that may still cache a block that this worker is about to fetch. The list is empty if the ring has
+    /// not changed lately.
     pub(crate) fn former_owners(&self, right: &Right, index: u32) -> Vec<Holder> {
         if let Origin::Handover(from) = &right.origin {
             return vec![Holder { peer: ShardAddress::clone(from), mode: ReadMode::Resident }];
@@ -147,7 +152,7 @@ impl Node {
         end: u64,
     ) -> Option<Holder> {
         let start = (end - 1) / SECTOR_BYTES as u64 * SECTOR_BYTES as u64;
-        // Tasks, so that the slower ones still detach their handles.
+        // Each probe is a task of its own, so that the slower probes still finish and detach their handles.
         let probe = |holder: Holder| {
             let node = Arc::clone(self);
             let right = Arc::clone(right);

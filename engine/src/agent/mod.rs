@@ -323,7 +323,12 @@ impl Node {
         if has_run_all && (reply.tasks.len() >= MANY_TASKS || self.dirty_files().is_urgent()) {
             self.heartbeat_due.notify_one();
         }
-        self.cache.send(reply.renamed.iter().map(|it| Event::Renamed(it.file, FilePath::new(it.mount, &it.path))));
+        self.cache.send(
+            reply
+                .renamed
+                .iter()
+                .map(|renamed| Event::Renamed(renamed.file, FilePath::new(renamed.mount, &renamed.path))),
+        );
         Ok(())
     }
 

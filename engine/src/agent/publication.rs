@@ -8,7 +8,8 @@
 //! The master can settle everything that a crashed worker leaves behind: an upload id is in the log, and the name of a temporary
 //! file follows from the id of the publication.
 //!
-//! Budget: two log entries, and in a folder two syncs. Publications that run at the same time share all four.
+//! Budget: two log entries, and in a folder two syncs. Publications that run at the same time share the log writes and
+//! the syncs.
 
 use super::Node;
 use super::group_commit::{GroupCommit, Turn};
@@ -65,7 +66,7 @@ pub(crate) struct SharedSyncs {
     publishing: GroupCommit<(StagedWrite, Condition), (StagedWrite, Result<VersionToken, StoreError>)>,
 }
 
-/// A failed step, by who has failed.
+/// The failure of a step, caused either by the under-store or by the master.
 pub(super) enum StepError {
     Store(Failure),
     Master(Failure),
@@ -74,9 +75,9 @@ pub(super) enum StepError {
 /// The metadata that an object gets.
 enum Metadata {
     Unknown,
-    /// Its writer has passed it on.
+    /// The writer has supplied the metadata.
     Given(Properties),
-    /// The staged write has it.
+    /// The metadata has been set on the staged write.
     Set,
 }
 
@@ -85,14 +86,14 @@ pub(super) struct Publication<'a> {
     node: &'a Arc<Node>,
     mount: MountId,
     path: &'a str,
-    /// The name of this attempt in the log.
+    /// The id of this attempt in the master's log.
     id: FileKey,
     /// The length of the file, if it is known already.
     length: Option<u64>,
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
     is_upload_logged: bool,
     metadata: Metadata,
-    /// The turn of the group in which it was staged, until it is published.
+    /// The group-commit turn in which the file was staged. It is held until the file is published.
     turn: Turn,
 }
 
@@ -124,14 +125,15 @@ impl<'a> Publication<'a> {
         Ok(&mut self.staged.insert(staged).1)
     }
 
-    /// Takes the metadata that the writer has got from the master. It comes too late if bytes are staged.
+    /// Accepts the metadata that the writer has received from the master. It is ignored if bytes are already staged.
     pub(super) fn offer_metadata(&mut self, metadata: Option<Properties>) {
         if let (Metadata::Unknown, Some(metadata)) = (&self.metadata, metadata) {
             self.metadata = Metadata::Given(metadata);
         }
     }
 
-    /// As [`Self::begin`], and gives an object its metadata. Unless that was offered, it takes one query of the master.
+    /// Like [`Self::begin`], but also sets an object's metadata. If the writer has not supplied the metadata, the
+    /// master is asked for it.
     async fn begin_with_metadata(&mut self, is_copy: bool) -> Result<&mut StagedWrite, StepError> {
         self.begin().await?;
         let is_object = self.staged.as_ref().is_some_and(|(store, _)| store.bucket().is_some());
@@ -156,7 +158,8 @@ impl<'a> Publication<'a> {
     /// Appends bytes.
     pub(super) async fn write(&mut self, bytes: Bytes) -> Result<(), StepError> {
         let written = self.begin_with_metadata(false).await?.write(bytes).await;
-        // Also after a failure: a store that refused the parts may refuse their removal too, and the master can retry that.
+        // Log the upload even if the write failed. A store that refused the parts may refuse their removal too, and the
+        // master can then retry the removal.
         let logged = self.log_upload().await;
         written.map_err(|error| self.store_error(WRITING, &error)).and(logged)
     }
@@ -187,11 +190,11 @@ impl<'a> Publication<'a> {
         Ok(())
     }
 
-    /// Has the under-store fill the file with a copy of another one, and waits until it has.
+    /// Asks the under-store to copy `source` into the file, and waits until the copy is complete.
     pub(super) async fn copy(&mut self, source: &CopySource) -> Result<(), StepError> {
         let from = if source.mount == self.mount { source.path.clone() } else { self.begin_beside(source).await? };
         let begun = self.begin_with_metadata(true).await?.copy(&from, &source.token, source.length).await;
-        // Before the long wait for the copy.
+        // Log the upload now, because waiting for the copy may take long.
         let logged = self.log_upload().await;
         begun.map_err(|error| self.copy_error(&error)).and(logged)?;
         let sealed = self.begin().await?.seal().await;
@@ -203,14 +206,14 @@ impl<'a> Publication<'a> {
         let sealed = self.begin_with_metadata(false).await?.seal().await;
         let record = sealed.map_err(|error| self.store_error(WRITING, &error))?;
         self.log_upload().await?;
-        // This worker may have lost the right to write there meanwhile.
+        // This also checks that the worker may still write to the mount.
         let record = self.relative_to_mount(record).await?;
         self.turn.gather().await;
         Ok(record)
     }
 
-    /// Logs that the file is about to appear, once it has the attributes that its store keeps. That changes `record`.
-    /// The log may have the intent even if this fails.
+    /// Logs the intent to publish the file. The staged file first gets the attributes that its store can keep, which
+    /// updates `record`. The intent may be in the log even if this call fails.
     pub(super) async fn log_intent(
         &mut self,
         record: &mut StagedRecord,
@@ -230,7 +233,7 @@ impl<'a> Publication<'a> {
         }
     }
 
-    /// Returns the change if the staged file has got it.
+    /// Sets attributes on the staged file and updates `record`. Returns the change if the store has applied it.
     async fn set_attributes(
         &mut self,
         change: Box<AttributeChange>,
@@ -337,7 +340,7 @@ impl<'a> Publication<'a> {
         let bucket = self.node.view().shared_bucket([source.mount, self.mount]).ok_or_else(apart)?;
         let [from, to] = bucket.paths(&source.path, &to).map_err(|_| apart())?;
         if !bucket.has_same_options
-            && bucket.store.stat(&from).await.is_err_and(|it| it.status() == Status::PermissionDenied)
+            && bucket.store.stat(&from).await.is_err_and(|error| error.status() == Status::PermissionDenied)
         {
             return Err(apart());
         }
@@ -346,7 +349,7 @@ impl<'a> Publication<'a> {
         Ok(from)
     }
 
-    /// A record as the under-store of the mount needs it, which settles the write.
+    /// Makes the record's path relative to the mount, because the mount's under-store settles the write after a crash.
     async fn relative_to_mount(&self, record: StagedRecord) -> Result<StagedRecord, StepError> {
         self.target().await.map(|(_, path)| StagedRecord { path, ..record })
     }
@@ -373,8 +376,8 @@ impl<'a> Publication<'a> {
         StepError::Store(self.failure(doing, error))
     }
 
-    /// A missing source is reported as changed, as it is to readers: the master may not know yet that it is gone, and is then
-    /// asked again.
+    /// Converts the error of a copy. A missing source becomes `VersionChanged`, as it does for readers, so that the
+    /// client asks the master again. The master may not know yet that the source is gone.
     fn copy_error(&self, error: &StoreError) -> StepError {
         let failure = self.failure(COPYING, error);
         let status = if error.is_not_found() { Status::VersionChanged } else { failure.status };
@@ -382,15 +385,16 @@ impl<'a> Publication<'a> {
     }
 }
 
-/// The change that the master will most likely ask for, given the attributes of a close. Making it first saves a
-/// request. Only the master can allow a link or an owner.
+/// Predicts the attribute change that the master will ask for when a file is closed. Applying it in advance saves a
+/// request. Symbolic links and owners are left out, because only the master can allow them.
 fn likely_change(closing: &Attributes, kept: KeptAttributes) -> Option<AttributeChange> {
     let attributes = Attributes { owner: None, group: None, ..closing.clone() };
     (kept == KeptAttributes::AllButOwners && closing.mode != Some(SYMLINK_MODE) && !attributes.is_empty())
         .then(|| AttributeChange { attributes, ..AttributeChange::default() })
 }
 
-/// A group of files is written by one thread, which has the rights of only one user.
+/// Whether the store's files can use group commit. A store that keeps owners cannot, because one thread writes the
+/// whole group with the rights of one user.
 fn shares_syncs(store: &dyn UnderStore) -> bool {
     store.local().is_some() && store.kept_attributes() != KeptAttributes::All
 }

@@ -8,21 +8,23 @@ use citius_wire::{MountSecret, Secret};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Options with these words in their names choose the server or the account, in which the name of a bucket has its meaning.
+/// Options whose names contain one of these words select the server or the account. Equal bucket names mean the same
+/// bucket only if these options match.
 const ADDRESS_WORDS: [&str; 9] =
     ["endpoint", "url", "account", "connection", "emulator", "tenant", "project", "profile", "user"];
 
 /// An under-store that contains a source mount and a target mount.
 pub(super) struct SharedBucket {
     pub(super) store: Arc<dyn UnderStore>,
-    /// With other options, the target's keys may not read the source.
+    /// Whether both mounts have the same options. If not, the target's credentials might be unable to read the source.
     pub(super) has_same_options: bool,
     /// The paths of both mounts in `store`: empty, or ending with a slash.
     prefixes: [String; 2],
 }
 
 impl SharedBucket {
-    /// `None` unless both URIs name one bucket of an object store. Its requests count as those of `target`.
+    /// Opens the bucket that contains both mounts, or returns `None` if they are not in one bucket. Its requests are
+    /// counted in the traffic of `target`.
     pub(super) fn open(registry: Registry, [from, to]: [&MountSecret; 2], target: &dyn UnderStore) -> Option<Self> {
         if address(registry, from) != address(registry, to) {
             return None;
@@ -49,10 +51,10 @@ fn address(registry: Registry, mount: &MountSecret) -> (Option<usize>, BTreeMap<
     (registry.backends().position(|backend| backend.schemes().contains(&scheme)), chosen.collect())
 }
 
-/// The longest URI that contains two others, with the scheme of the second, and their paths in it.
+/// Splits two URIs into their longest common URI, with the scheme of `to`, and the remaining path of each.
 fn split(from: &str, to: &str) -> Option<(String, [String; 2])> {
     let ((_, from), (scheme, to)) = from.split_once("://").zip(to.split_once("://"))?;
-    let [from, to] = [from, to].map(|it| it.trim_end_matches('/').split('/').collect::<Vec<_>>());
+    let [from, to] = [from, to].map(|uri| uri.trim_end_matches('/').split('/').collect::<Vec<_>>());
     let shared = from.iter().zip(&to).take_while(|(one, other)| one == other).count();
     let prefix = |names: &[&str]| names[shared..].iter().flat_map(|name| [name, "/"]).collect();
     (shared > 0).then(|| (format!("{scheme}://{}", to[..shared].join("/")), [prefix(&from), prefix(&to)]))

@@ -1,4 +1,4 @@
-//! The parts of a worker that hold blocks, as the agent uses them. The simulator has stand-ins for both.
+//! The interfaces through which the agent uses the shards and the journal. The simulator has stand-ins for both.
 
 use bytes::Bytes;
 use citius_wire::{BlockId, Counters, Failure, FileKey, JournalUsage};
@@ -8,9 +8,9 @@ use std::time::Duration;
 
 /// A complete block in the memory of a shard. It stays there while `bytes` lives.
 pub struct SealedBlock {
-    /// Its content.
+    /// The content of the block.
     pub bytes: Bytes,
-    /// The checksums of its sectors, computed when the content arrived.
+    /// The checksums of the block's sectors, computed when the content arrived.
     pub crcs: Vec<u32>,
 }
 
@@ -19,9 +19,9 @@ pub type ReadPiece<'a> = dyn Fn(Range<u32>) -> BoxFuture<'a, Result<Bytes, Failu
 
 /// All shards of a worker. No call blocks.
 pub trait Shards: Send + Sync {
-    /// Tells them that the agent has a newer view of the cluster.
+    /// Tells all shards that the agent has a newer view of the cluster.
     fn notify_view(&self);
-    /// Tells one of them that the under-store has a block too, and whether to keep it cached.
+    /// Tells one shard that the under-store has a block too, and whether to keep it cached.
     fn notify_staged(&self, shard: u16, block: BlockId, keep: bool);
     /// Gives the blocks of a persisted file their new key. Returns whether all shards were told.
     fn rekey(&self, from: FileKey, to: FileKey) -> bool;
@@ -29,7 +29,7 @@ pub trait Shards: Send + Sync {
     fn drop_file(&self, file: FileKey) -> bool;
     /// Shares a sealed block for reading.
     fn share_block(&self, shard: u16, block: BlockId) -> BoxFuture<'_, Result<SealedBlock, Failure>>;
-    /// Their counters, summed.
+    /// The sum of the counters of all shards.
     fn counters(&self) -> BoxFuture<'_, Counters>;
     /// The files that have been dirty for longer than `age`.
     fn dirty_files(&self, age: Duration) -> BoxFuture<'_, Vec<FileKey>>;
@@ -45,7 +45,7 @@ pub trait JournaledBlocks: Send + Sync {
     fn has(&self, block: BlockId) -> bool;
     /// The acknowledged blocks that are not on the disk.
     fn usage(&self) -> JournalUsage;
-    /// Acknowledges no more blocks before they are on the disk.
+    /// From now on, blocks are acknowledged only after they are on the disk.
     fn close(&self);
     /// Removes the blocks of a file that was persisted or deleted. Never blocks.
     fn remove(&self, file: FileKey);

@@ -1,24 +1,24 @@
 //! Extra copies: blocks that another worker owns, and that this one keeps for readers.
 //!
-//! They are the first victims, are outside of pins and quotas, and never move to a device. So the cluster still holds a
-//! data set as large as all its tiers, or as its quota.
+//! Extra copies are evicted first, count towards no pin or quota, and never move to a device. So they do not reduce the
+//! size of the data set that the cluster can hold.
 
 use super::Cache;
 use super::event::{EntryId, FilePath};
 use citius_wire::{BlockId, FileKey};
 
-/// Copies that are still arriving cannot be evicted. They take at most one part in this many of the room that owned
-/// blocks leave, so that those can grow meanwhile.
+/// Extra copies that are still arriving cannot be evicted. They may take at most `1 / ARRIVING_PART` of the memory that
+/// owned blocks leave free, so that owned blocks can still grow.
 const ARRIVING_PART: u64 = 2;
 
 impl Cache {
-    /// Whether an extra copy of this size would displace nothing but older ones.
+    /// Whether an extra copy of this size would displace nothing but older extra copies.
     pub(crate) fn has_room_for_extra(&self, bytes: u64) -> bool {
         let arriving_bytes = self.entries.memory().busy_extra_bytes + self.budget.awaited_bytes() + bytes;
         arriving_bytes <= self.room_for_extras() / ARRIVING_PART
     }
 
-    /// The memory that is free, or has extra copies.
+    /// The memory that is free or is used by extra copies.
     pub(crate) fn room_for_extras(&self) -> u64 {
         let totals = self.entries.memory();
         let capacity = self.budget.capacity_bytes;
@@ -26,14 +26,14 @@ impl Cache {
         capacity.saturating_sub(taken)
     }
 
-    /// Names a copy that a draining worker should hand on: it is no extra one, and of the current version of a file in
-    /// an under-store.
+    /// Returns the entry's block and file if a draining worker should hand it over. Extra copies are skipped, and so is
+    /// anything but the current version of a file in an under-store.
     pub(crate) fn block_to_hand_on(&self, id: EntryId) -> Option<(BlockId, FilePath)> {
         let entry = self.entries.get(id).filter(|entry| !entry.is_extra)?;
         (self.entries.version_at(&entry.file) == Some(entry.block.file)).then(|| (entry.block, entry.file.clone()))
     }
 
-    /// The version that this worker takes for the current one at a path.
+    /// The version of the file at a path that this worker believes to be current.
     pub(crate) fn version_at(&self, file: &FilePath) -> Option<FileKey> {
         self.entries.version_at(file)
     }

@@ -1,4 +1,4 @@
-//! The limit of file maps: files that are passed through by a mount, or that a program maps as a whole.
+//! Limits the memory of *file maps*: files that a mount serves by FUSE passthrough, or that a program maps as a whole.
 //!
 //! No client gives such memory back before it closes the file. So the limit is checked before the memory is handed out,
 //! and a client that is refused reads the file in another way.
@@ -8,15 +8,16 @@ use super::entries::{Class, Entry, Location};
 use citius_wire::FileKey;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 
-/// File maps leave one part in this many of the memory to writers, but no more than [`WRITER_BYTES_MAX`]. That is more
-/// than pins leave, because a waiting writer can take further room from pins.
+/// File maps leave `1 / WRITER_PART` of the memory to writers, up to [`WRITER_BYTES_MAX`]. Pins leave less, because a
+/// waiting writer can take more room from pins but not from file maps.
 const WRITER_PART: u64 = 2;
 
-/// Two blocks, because an upload can hold the end of one block until it has got enough of the next.
+/// The cap on the memory reserved for writers. It is two blocks, because an upload can hold the end of one block until
+/// it has got enough of the next.
 const WRITER_BYTES_MAX: u64 = 2 * BLOCK_BYTES_DEFAULT as u64;
 
 impl Cache {
-    /// Whether writers keep their room if the file maps of now, among them this file, are never evicted.
+    /// Whether writers still have enough memory if the current file maps, including this file, are never evicted.
     pub(crate) fn can_keep_file_map(&self, file: FileKey) -> bool {
         // `room_max` has already left out the pins that must stay in memory.
         let can_move_pins = self.can_move_pins();
@@ -40,7 +41,8 @@ impl Cache {
             .filter(|entry| matches!(entry.location, Location::Memory { .. }))
     }
 
-    /// Whether a join can hold all of a file and `more_bytes`, and the file could be a file map afterwards.
+    /// Whether there is room to join a file's blocks into one memfd, with `more_bytes` on top, and to map the file
+    /// afterwards.
     pub(crate) fn has_room_to_join(&self, file: FileKey, more_bytes: u64) -> bool {
         let evictable_bytes: u64 = self
             .blocks_in_memory(file)

@@ -1,13 +1,14 @@
-//! Idle blocks, which alone make room for a speculative load.
+//! Finds idle blocks. A speculative load may evict only these blocks.
 //!
-//! The victim of a policy is only the least useful block, and may well be in use. So this goes by the clock.
+//! The eviction policy picks the least useful block, which may still be in use. So idleness is decided by the time
+//! since the last read.
 
 use super::Cache;
 use super::event::EntryId;
 
 /// A block that was read once is idle after this time.
 pub(super) const IDLE_TIMEOUT_MS: u64 = 60_000;
-/// The same for a block that was read again.
+/// A block that was read more than once is idle after this time.
 pub(super) const REUSED_IDLE_TIMEOUT_MS: u64 = 600_000;
 
 impl Cache {
@@ -21,7 +22,7 @@ impl Cache {
         self.entries.touch(id, self.events, self.now_ms + REUSED_IDLE_TIMEOUT_MS);
     }
 
-    /// The block in memory that has been idle longest. The caller must make it leave.
+    /// The block in memory that has been idle longest. The caller must evict it.
     pub(super) fn idle_victim(&mut self) -> Option<EntryId> {
         let id = self.entries.first_idle(self.now_ms)?;
         self.entries.update(id, |entry| entry.is_taken_for_idle = true);

@@ -203,7 +203,7 @@ impl Cache {
     /// Evicts blocks for the waiting requests, for the headroom, and for the limit on memfds.
     pub(super) fn make_room(&mut self) {
         let is_speculative =
-            self.writers.admitted.is_empty() && self.budget.reads.front().is_some_and(|it| it.is_speculative);
+            self.writers.admitted.is_empty() && self.budget.reads.front().is_some_and(|read| read.is_speculative);
         let mut shortage = self.demand(is_speculative).saturating_sub(self.budget.free_bytes());
         if shortage > 0 {
             shortage = shortage.saturating_sub(self.trim());
@@ -247,8 +247,11 @@ impl Cache {
     fn demand(&self, is_speculative: bool) -> u64 {
         let capacity = self.budget.capacity_bytes;
         let may_load = self.entries.memory().own_busy_bytes() < capacity / FETCHING_PART;
-        let reads =
-            self.budget.reads.iter().take_while(|it| (may_load || !it.is_load) && it.is_speculative == is_speculative);
+        let reads = self
+            .budget
+            .reads
+            .iter()
+            .take_while(|read| (may_load || !read.is_load) && read.is_speculative == is_speculative);
         let mut demand = 0;
         for bytes in self.writers.admitted.iter().map(|request| request.bytes).chain(reads.map(|request| request.bytes))
         {

@@ -1,10 +1,10 @@
-//! When a worker compares its cache with the pinned files.
+//! Schedules the *rounds* in which a worker compares its cache with the pinned files and loads missing blocks.
 
 use super::event::PinState;
 
 /// The time between rounds while nothing happens. Only a round finds what other programs have changed.
 const ROUND_INTERVAL_MS: u64 = 60_000;
-/// The least time from a change to its round, so that one round covers a burst of changes.
+/// The minimum delay between a change and the round that it triggers, so that one round covers a burst of changes.
 const DELAY_MS: u64 = 1_000;
 /// The pause after a round is this many times as long as the round, which bounds the cost of large pins.
 const PAUSE_FACTOR: u64 = 10;
@@ -25,7 +25,7 @@ pub struct PinSchedule {
     changed_ms: Option<u64>,
     begun_ms: u64,
     ended_ms: u64,
-    /// Doubles with each incomplete round; 0 after a complete one.
+    /// The pause before a retry. It doubles with each incomplete round, and is 0 after a complete round.
     retry_ms: u64,
 }
 
@@ -39,7 +39,7 @@ impl PinSchedule {
             true => *self.changed_ms.get_or_insert(now_ms) + DELAY_MS,
             false => self.ended_ms + ROUND_INTERVAL_MS,
         };
-        // Other pins or workers are a reason to try at once.
+        // A new view skips the pause, because the pins or the workers may have changed.
         let pause_ms = ((self.ended_ms - self.begun_ms) * PAUSE_FACTOR).min(PAUSE_MS_MAX).max(self.retry_ms);
         if now_ms < changed_ms || !is_new_view && now_ms < self.ended_ms + pause_ms {
             return None;
@@ -48,7 +48,7 @@ impl PinSchedule {
         Some(PinRound { may_have_lost })
     }
 
-    /// Ends the round. One that has not loaded everything is repeated.
+    /// Ends the round. A round that has not loaded everything is repeated.
     pub fn end(&mut self, is_complete: bool, now_ms: u64) {
         self.ended_ms = now_ms;
         self.retry_ms = if is_complete { 0 } else { (2 * self.retry_ms).clamp(DELAY_MS, ROUND_INTERVAL_MS) };

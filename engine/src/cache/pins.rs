@@ -1,4 +1,4 @@
-//! The limit of pins in memory, and the end of blocks that no name leads to.
+//! Limits the memory that pins take, and retires the blocks of versions that no path refers to any more.
 //!
 //! The cache learns that a version is gone in three ways: another version is cached at its path, the master reports that the
 //! path was deleted or renamed, or a listing of a pin lacks it. Its blocks then lose their pin, and are the next victims.
@@ -9,7 +9,7 @@ use super::event::{EntryId, FilePath, PinListing, PinState, Refusal};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{Failure, FairShare, SharedLimit};
 
-/// Pins leave one part in this many of the memory to writers, but no more than a block.
+/// Pins leave `1 / WRITER_PART` of the memory to writers, up to one block.
 const WRITER_PART: u64 = 4;
 
 impl Cache {
@@ -17,7 +17,7 @@ impl Cache {
         self.entries.pin_state()
     }
 
-    /// Why a block of a pinned file has no pin, if that is the limit.
+    /// Returns the refusal to report if a block of a pinned file is unpinned because of the pin limit.
     pub(crate) fn pin_refusal(&self, id: EntryId) -> Option<Refusal> {
         let limit_bytes = self.pinned_bytes_max();
         self.entries.get(id)?.is_over_pin_limit.then_some(Refusal::PinLimit { limit_bytes })
@@ -49,19 +49,20 @@ impl Cache {
         (self.budget.capacity_bytes - self.room_max()).saturating_sub(self.entries.memory().scratch_bytes)
     }
 
-    /// A quota over a file that `must-cache` files would exceed with `more_bytes`.
+    /// Returns a quota that covers `file`, if `must-cache` files would exceed it after growing by `more_bytes`.
     pub(crate) fn quota_full_of_kept(&self, file: &FilePath, more_bytes: u64) -> Option<u64> {
         self.entries.rules().quota_full_of_kept(file, more_bytes)
     }
 
-    /// In a memory of less than four blocks, the room for writers grows with the block that waits for it.
+    /// The memory that pins may take. If the memory is smaller than four blocks, the part reserved for writers grows to
+    /// fit a waiting writer's block.
     fn pinned_bytes_max(&self) -> u64 {
         let (capacity, block) = (self.budget.capacity_bytes, u64::from(BLOCK_BYTES_DEFAULT));
         capacity.saturating_sub((capacity / WRITER_PART).min(block).max(self.writers.room_for_waiting(block)))
     }
 
-    /// Takes the pin from the block that got it last, if pins exceed their limit and no device takes them, or if its
-    /// user has no room for it. Returns whether it did.
+    /// Unpins the most recently pinned block if pins exceed their limit and cannot move to a device, or if the pinning
+    /// user is over their share. Returns whether a block was unpinned.
     pub(super) fn limit_pins(&mut self) -> bool {
         let Some(id) = self.entries.newest_pin() else { return false };
         let is_over = self.entries.memory().pinned_by_rules() > self.pinned_bytes_max() && !self.can_move_pins()
@@ -72,7 +73,8 @@ impl Cache {
         is_over
     }
 
-    /// Ends the versions at or below a path. Idle pinned copies are dropped at once, so that the use of their pin is right.
+    /// Retires the cached versions at or below a path. Unused pinned blocks are dropped at once, so that the pin's
+    /// reported usage is correct.
     pub(super) fn free_path(&mut self, path: &FilePath) {
         for key in self.entries.versions_within(path) {
             let was_pinned = self.is_pinned(key);
@@ -84,7 +86,8 @@ impl Cache {
         }
     }
 
-    /// Leaves the pin to the listed blocks. The listing says nothing about copies that were pinned after it began.
+    /// Keeps only the listed blocks pinned. Blocks that were pinned after the listing began are left alone, because the
+    /// listing may have missed them.
     pub(super) fn apply_listing(&mut self, listing: &PinListing) {
         for key in self.entries.versions_within(&FilePath::new(listing.mount, &listing.path)) {
             let is_newer = self.entries.of_file(key).any(|(_, entry)| entry.pinned_at > listing.serial);
@@ -94,7 +97,8 @@ impl Cache {
         }
         for (key, listed) in &listing.files {
             let is_owned = |index: u32| listed.owned_blocks.binary_search(&index).is_ok();
-            let copies: Vec<_> = self.entries.of_file(*key).map(|(id, it)| (id, is_owned(it.block.index))).collect();
+            let copies: Vec<_> =
+                self.entries.of_file(*key).map(|(id, entry)| (id, is_owned(entry.block.index))).collect();
             let file = FilePath::new(listing.mount, &listed.path);
             if let Some((id, _)) = copies.first().filter(|_| self.entries.version_at(&file).is_none()) {
                 self.entries.confirm_at(*id, &file);

@@ -1,19 +1,20 @@
 //! The room for the files of scratch directories.
 //!
-//! Only the master evicts them, because their names must go first and it knows which are open. The worker tells it how
-//! many bytes it has too much.
+//! Only the master evicts scratch files, because their names must be removed first and only the master knows which
+//! files are open. The worker reports by how many bytes it is over its limit.
 
 use super::Cache;
 use super::entries::{Class, Totals};
 use super::event::{EntryId, Key};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 
-/// Scratch files leave one part in this many of each tier to other blocks.
+/// Scratch files leave `1 / OTHERS_PART` of each tier to other blocks.
 const OTHERS_PART: u64 = 4;
-/// Eviction keeps one part in this many of their room free, so that writers need not wait for it.
+/// Eviction keeps `1 / HEADROOM_PART` of the room for scratch files free, so that writers need not wait for an
+/// eviction.
 const HEADROOM_PART: u64 = 16;
 
-/// The scratch files in all tiers of a worker.
+/// The usage and the limit of scratch files, summed over all tiers of a worker.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ScratchRoom {
     pub(crate) used_bytes: u64,
@@ -30,7 +31,8 @@ impl ScratchRoom {
         self.used_bytes.saturating_sub(self.limit_bytes - self.limit_bytes / HEADROOM_PART)
     }
 
-    /// Adds the memory or a device. Pins and unpersisted files come first.
+    /// Adds the usage and the limit of the memory or of one device. Scratch files get only the room that pins and
+    /// unpersisted files leave.
     fn with(self, capacity_bytes: u64, totals: &Totals) -> Self {
         let room = capacity_bytes.saturating_sub(totals.of(Class::Kept) + totals.pinned_by_rules());
         // Even in a small tier, a writer must be able to finish its block.

@@ -12,13 +12,15 @@ use super::writers::{STALL_MS, TURN_MS};
 pub(super) const WAIT_MS_MAX: u64 = 2_000;
 /// How long nothing is spilled after the disk has refused a block.
 const FAILURE_PAUSE_MS: u64 = 60_000;
-/// Stalled writers are spilled, for the sake of readers, while unfinished blocks take more than one part in this many of the room.
+/// Stalled writers are spilled while unfinished blocks take more than `1 / UNFINISHED_PART` of the room, so that
+/// readers still get memory.
 const UNFINISHED_PART: u64 = 2;
 
 #[derive(Default)]
 pub(super) struct Spills {
     paused_until_ms: u64,
-    /// When written blocks were last on their way to an under-store, or writers waited for evictions.
+    /// The last time at which memory was being freed without spilling: blocks were being uploaded, or writers waited
+    /// for evictions.
     pub(super) draining_ms: u64,
 }
 
@@ -27,7 +29,7 @@ impl Cache {
         self.now_ms >= self.spills.paused_until_ms
     }
 
-    /// Spills idle blocks, so that each queued writer could finish its own.
+    /// Spills idle blocks, so that each queued writer has room to finish its block.
     pub(super) fn spill_for_queued(&mut self) {
         self.spill(self.writers.lacking_bytes(self.room()), TURN_MS);
     }
@@ -36,7 +38,8 @@ impl Cache {
         self.spill(self.writers.held_bytes().saturating_sub(self.room() / UNFINISHED_PART), STALL_MS);
     }
 
-    /// Has at least `bytes` on their way out, as far as writers have been idle for `idle_ms`.
+    /// Starts spills until at least `bytes` are leaving memory. Only writers that have been idle for `idle_ms` are
+    /// chosen.
     fn spill(&mut self, bytes: u64, idle_ms: u64) {
         if bytes > 0 && self.can_spill() {
             let chosen = self.writers.begin_spills(bytes, idle_ms, self.now_ms);
@@ -44,7 +47,8 @@ impl Cache {
         }
     }
 
-    /// A queued request that has waited long enough, or for writers that all wait too.
+    /// Chooses a queued request whose block should be spilled, because the request has waited too long or the writers
+    /// are deadlocked.
     pub(super) fn request_to_spill(&self) -> Option<Ticket> {
         if self.writers.queued.is_empty() || !self.can_spill() {
             return None;

@@ -241,7 +241,8 @@ impl Writers {
         let spilling = self.writers.values().filter(|writer| writer.is_spilling);
         let mut rest = bytes.saturating_sub(spilling.map(|writer| writer.held_bytes).sum());
         let is_due = |writer: &Writer| writer.is_idle(idle_ms, now_ms) && now_ms >= writer.spared_ms + idle_ms;
-        let mut idle: Vec<_> = self.writers.iter_mut().filter(|(_, it)| !it.is_spilling && is_due(it)).collect();
+        let mut idle: Vec<_> =
+            self.writers.iter_mut().filter(|(_, writer)| !writer.is_spilling && is_due(writer)).collect();
         idle.sort_by_key(|(_, writer)| writer.granted_ms);
         let mut chosen = Vec::new();
         for (id, writer) in idle {

@@ -1,7 +1,7 @@
 //! Spreads copies and checksums over the rounds of the event loop. A round ends with a look at the sockets.
 //!
-//! Task queues alone would not do: a read that is still in its socket is in no queue. And io_uring copies bytes of the
-//! page cache during their submission, outside any task.
+//! Task priorities alone would not be enough, because a read request that is still in its socket is in no task queue.
+//! Also, io_uring copies bytes from the page cache during submission, outside any task.
 //!
 //! Budget: a cached read waits for at most two rounds, which is 1 MiB of such work.
 

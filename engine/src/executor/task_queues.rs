@@ -15,21 +15,22 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-/// Reads are in glommio's default queue, which has 1,000 shares.
+/// The CPU shares of the background queue. Reads run in glommio's default queue, which has 1,000 shares.
 const BACKGROUND_SHARES: usize = 250;
 /// Entries of each of glommio's io_urings.
 const RING_ENTRIES: usize = 16;
-/// Locked memory for each shard. With less, glommio could take what a later shard needs for its own io_uring.
+/// The locked memory that each shard needs. With a lower limit, glommio could use up the memory that a later shard
+/// needs for its own io_uring.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
-/// Tasks yield by themselves, and the timer must never fire. If it did just after glommio has polled for I/O, version
-/// 0.9 would go to sleep although tasks are ready.
+/// An interval so long that glommio's preemption timer never fires; tasks yield by themselves. If it did just after
+/// glommio has polled for I/O, version 0.9 would go to sleep although tasks are ready.
 const PREEMPT_INTERVAL: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// The glommio executor of this thread, before it runs.
 pub(crate) struct Glommio(LocalExecutor);
 
 impl Glommio {
-    /// Starts it for one of `shards` shards. io_uring must be allowed.
+    /// Starts the executor for one of `shards` shards. io_uring must be allowed.
     ///
     /// # Errors
     /// The reason why it cannot start.
@@ -102,8 +103,8 @@ impl TaskQueues {
         self.0.wakers.borrow().iter().flatten().for_each(Waker::wake_by_ref);
     }
 
-    /// Lets the ready reads run, and the background for its share. If no task has run then, the background gets the
-    /// core beyond its share.
+    /// Yields to the ready reads, and to background tasks within their CPU share. If no task has run after that,
+    /// background tasks may exceed their share.
     pub(super) fn turn<HasRun: Fn() -> bool>(&self, has_run: HasRun) -> impl Future<Output = ()> + use<HasRun> {
         let background = Some(self.0.background).filter(|_| self.0.background_tasks.get() > 0);
         async move {

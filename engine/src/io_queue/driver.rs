@@ -10,7 +10,7 @@ use std::time::Duration;
 /// How the shards of a worker talk to the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoEngine {
-    /// One system call for all operations of a turn.
+    /// io_uring, which submits all operations of an event-loop turn with one system call.
     IoUring,
     /// epoll for sockets, and threads for disks and memory. It needs no locked memory, and every seccomp profile allows it.
     Epoll,
@@ -22,12 +22,13 @@ impl IoEngine {
     /// # Errors
     /// The error of the kernel, with its cause.
     pub fn check_io_uring() -> io::Result<()> {
-        // Closing an io_uring interrupts the next system call of the thread that has opened it.
+        // Probe on a separate thread, because closing an io_uring interrupts the next system call of the thread that
+        // opened it.
         let checked = std::thread::spawn(|| Uring::new(1).map(drop)).join();
         checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// For tests, which run on both: the engine that `CITIUS_IO_ENGINE` names, or else io_uring.
+    /// The engine that `CITIUS_IO_ENGINE` names, or else io_uring. This lets the tests run on both engines.
     pub fn of_environment() -> Self {
         std::env::var("CITIUS_IO_ENGINE").ok().and_then(|name| name.parse().ok()).unwrap_or(Self::IoUring)
     }
@@ -68,7 +69,7 @@ unsafe impl Send for Call {}
 /// A slot, and the result of its request: a negative errno for an error.
 pub(super) type Completion = (u32, i32);
 
-/// Invariant: each request that was pushed completes exactly once, in any order.
+/// Executes I/O requests. Each request that was pushed completes exactly once, in any order.
 pub(super) trait Driver {
     /// Queues a request.
     ///
@@ -80,16 +81,17 @@ pub(super) trait Driver {
     /// Lets a request complete with `ECANCELED`, unless it is about to complete anyway.
     fn cancel(&mut self, slot: u32);
 
-    /// The same for all that are submitted.
+    /// Cancels all submitted requests.
     fn cancel_all(&mut self);
 
-    /// Returns the number of requests.
+    /// Submits the queued requests, and returns their number.
     fn submit(&mut self) -> io::Result<usize>;
 
-    /// Returns at once if a completion is waiting to be taken.
+    /// Submits the queued requests, and waits for a completion or the timeout. Returns at once if a completion is
+    /// waiting to be taken.
     fn submit_and_wait(&mut self, timeout: Option<Duration>);
 
-    /// Makes completions available that have arrived outside these two calls.
+    /// Collects the completions that have arrived outside `submit` and `submit_and_wait`.
     fn collect(&mut self) {}
 
     fn next_completion(&mut self) -> Option<Completion>;

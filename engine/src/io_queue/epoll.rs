@@ -1,7 +1,7 @@
 //! The driver for containers that forbid io_uring: epoll waits for sockets, and threads make the calls that block.
 //!
-//! Invariant: a descriptor is armed only while a request waits for it, and so keeps it open. A number that is used again therefore gets no
-//! event of its former file.
+//! Invariant: a descriptor is armed only while a request waits for it, and that request keeps it open. So a reused
+//! descriptor number never gets an event of the file that had the number before.
 //!
 //! Budget: an `epoll_ctl` for each wait of a socket, and an `epoll_wait` for each turn of the shard. A call costs two wake-ups.
 
@@ -21,21 +21,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-/// Threads of a shard. They start when they are needed.
+/// The maximum number of threads for the disk calls of one shard. They start on demand.
 const DISK_THREADS_MAX: usize = 32;
-/// Memory has threads of its own, so that a disk that hangs does not stop it.
+/// The maximum number of threads for memory calls. They are separate, so that a hung disk cannot block memory
+/// allocation.
 const MEMORY_THREADS_MAX: usize = 4;
-/// Threads stay, because a process at its limit of threads could not start the first one again.
+/// Idle threads never exit, because a process that has reached its thread limit could not start them again.
 const THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
 const EVENTS_MAX: usize = 256;
-/// Stands in the place of a descriptor, in the event that says that threads have results.
+/// The epoll token, used instead of a descriptor number, of the event that signals results from the threads.
 const RESULTS_EVENT: u64 = u64::MAX;
 
 pub(super) struct Epoll {
     epoll: OwnedFd,
     queued: VecDeque<(u32, Request)>,
     queued_max: usize,
-    /// An entry stays when nobody waits, so that waiting allocates nothing.
+    /// The waiting requests of each descriptor. Empty entries are kept, so that the next wait does not allocate.
     watches: HashMap<RawFd, Watch>,
     /// The descriptor for which each slot waits.
     polled: HashMap<u32, RawFd>,
@@ -47,18 +48,20 @@ pub(super) struct Epoll {
 
 #[derive(Default)]
 struct Watch {
-    /// Slots with their events. A socket has one for receiving and one for sending.
+    /// The slots of the waiting requests, with their events. A socket can have one request for receiving and one for
+    /// sending.
     waiting: Vec<(u32, u32)>,
     armed: u32,
 }
 
-/// The eventfd is signalled when the list gets its first entry.
+/// The results of the calls that the threads have finished. The eventfd is signalled when the list gets its first
+/// entry.
 struct Results {
     list: Mutex<Vec<Completion>>,
     eventfd: OwnedFd,
 }
 
-/// Only the pool of blocking threads of this runtime is used.
+/// A thread pool. It is a tokio runtime of which only the blocking threads are used.
 struct Threads(Option<Runtime>);
 
 impl Epoll {
@@ -102,16 +105,18 @@ impl Epoll {
         }
     }
 
-    /// Asks for the next event that any request waits for. If the kernel refuses, they all fail.
+    /// Registers a descriptor with epoll for the events that its requests wait for. If the kernel refuses, all of these
+    /// requests fail.
     fn arm(&mut self, raw: RawFd) {
         let watch = self.watches.entry(raw).or_default();
         let wanted = watch.waiting.iter().fold(0, |all, (_, events)| all | events);
         if std::mem::replace(&mut watch.armed, wanted) == wanted {
             return;
         }
-        // SAFETY: a request for it is waiting, or has just been cancelled, and its completion has not been taken.
+        // SAFETY: a request for this descriptor is waiting, or has just been cancelled, and its completion has not been
+        // taken.
         let fd = unsafe { BorrowedFd::borrow_raw(raw) };
-        // poll(2) and epoll have the same bits.
+        // The event bits of poll(2) and epoll are the same, so they need no conversion.
         let (data, flags) =
             (EventData::new_u64(raw as u64), EventFlags::from_bits_retain(wanted) | EventFlags::ONESHOT);
         let armed = match wanted {
@@ -127,7 +132,8 @@ impl Epoll {
         }
     }
 
-    /// Completes the requests for a descriptor for whose slot and events there is a result. The others go on waiting.
+    /// Completes each request on `fd` for which `result_of(slot, events)` returns a result. The other requests keep
+    /// waiting.
     fn complete_polls(&mut self, fd: RawFd, result_of: impl Fn(u32, u32) -> Option<i32>) {
         self.watches.entry(fd).or_default().waiting.retain(|&(slot, events)| {
             let Some(result) = result_of(slot, events) else { return true };
@@ -141,7 +147,7 @@ impl Epoll {
     fn wait(&mut self, timeout: Option<Duration>) {
         let mut events = [MaybeUninit::uninit(); EVENTS_MAX];
         let timeout = timeout.and_then(|time| time.try_into().ok());
-        // Only a signal makes it fail.
+        // The wait fails only if a signal interrupts it.
         let Ok((events, _)) = epoll::wait(&self.epoll, &mut events, timeout.as_ref()) else { return };
         for &mut epoll::Event { flags, data, .. } in events {
             if data.u64() == RESULTS_EVENT {
@@ -214,7 +220,7 @@ impl Results {
 
 impl Threads {
     fn new(name: &str, count_max: usize) -> io::Result<Self> {
-        // A new thread would stay on the core of its shard. It works there too, if this fails.
+        // A new thread inherits its shard's pinning to one core, so unpin it. If that fails, the thread still works.
         let unpin =
             || _ = sched_getaffinity(Some(rustix::process::getpid())).and_then(|cores| sched_setaffinity(None, &cores));
         let mut builder = Builder::new_current_thread();
@@ -234,13 +240,13 @@ impl Threads {
 }
 
 impl Drop for Threads {
-    /// A thread may hang in a disk.
+    /// Does not wait for the threads, because one of them may be stuck on a hung disk.
     fn drop(&mut self) {
         self.0.take().into_iter().for_each(Runtime::shutdown_background);
     }
 }
 
-/// Returns what io_uring would.
+/// Makes a system call, and returns its result as io_uring would: a negative errno for an error.
 ///
 /// # Safety
 /// As [`Driver::push`].
@@ -262,7 +268,7 @@ unsafe fn execute(call: Call) -> i32 {
             }
         };
         match io::Error::last_os_error().raw_os_error().filter(|_| result < 0) {
-            // An interrupted close has closed its descriptor.
+            // Do not retry `close`: the descriptor is closed even if the call is interrupted.
             Some(libc::EINTR) if !matches!(call, Call::Close(_)) => {}
             errno => return errno.map_or(result, |errno| -errno),
         }

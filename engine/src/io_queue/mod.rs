@@ -65,9 +65,10 @@ pub struct IoHandle {
 struct Core {
     driver: RefCell<Box<dyn Driver>>,
     slots: RefCell<Slots>,
-    /// New operations are refused.
+    /// Whether the queue refuses new operations.
     closed: Cell<bool>,
-    /// The table is empty. Operations that complete after this were leaked.
+    /// Whether the queue has stopped waiting for its operations and leaked their resources. Later completions are
+    /// ignored.
     abandoned: Cell<bool>,
 }
 

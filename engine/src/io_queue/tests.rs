@@ -106,7 +106,7 @@ fn polls_of_one_socket_end_or_are_cancelled_one_by_one() {
         let (near, mut far) = UnixStream::pair().unwrap();
         let near = Rc::new(near);
         let [dropped, mut readable, writable] =
-            [libc::POLLIN, libc::POLLIN, libc::POLLOUT].map(|it| io.poll_add(&near, it as u32));
+            [libc::POLLIN, libc::POLLIN, libc::POLLOUT].map(|events| io.poll_add(&near, events as u32));
         assert_eq!(block_on(&io, writable).unwrap(), libc::POLLOUT as u32);
         drop(dropped);
         assert!(io.drain(Duration::from_secs(20)), "the peer has not sent, so only the cancellation can end it");

@@ -37,7 +37,7 @@ impl Uring {
         Ok(Self { uring, completions: VecDeque::new() })
     }
 
-    /// Submits first if the queue is full.
+    /// Adds an entry to the submission queue, after submitting the queue if it is full.
     ///
     /// # Safety
     /// As [`Driver::push`].
@@ -72,13 +72,14 @@ impl Driver for Uring {
                 Call::Close(fd) => opcode::Close::new(Fd(fd)).build().flags(Flags::ASYNC),
             },
         };
-        // SAFETY: the contract is the same.
+        // SAFETY: `push_entry` has the same contract as this function.
         unsafe { self.push_entry(&entry.user_data(slot.into())) }
     }
 
     fn cancel(&mut self, slot: u32) {
         let entry = opcode::AsyncCancel::new(slot.into()).build().user_data(USER_DATA_IGNORED);
-        // SAFETY: it names no memory and no descriptor. If it is refused, the request ends later, when its peer acts.
+        // SAFETY: a cancellation refers to no memory and no descriptor. If it is refused, the request ends later, when
+        // its peer acts.
         let _ = unsafe { self.push_entry(&entry) };
     }
 
@@ -108,7 +109,8 @@ impl Driver for Uring {
 
     fn submit_and_wait(&mut self, timeout: Option<Duration>) {
         if self.completions.is_empty() {
-            // After a timeout, a signal or a full completion queue, the caller's next turn continues.
+            // The error can be ignored. After a timeout, a signal or a full completion queue, the caller's next turn
+            // tries again.
             let _ = match timeout.map(types::Timespec::from) {
                 Some(time) => self.uring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&time)),
                 None => self.uring.submit_and_wait(1),
@@ -116,7 +118,7 @@ impl Driver for Uring {
         }
     }
 
-    /// Enters the kernel only if that has flagged more completions.
+    /// Makes a system call only if the kernel has flagged that more completions are waiting.
     fn collect(&mut self) {
         let has_more = {
             let queue = self.uring.submission();

@@ -1,4 +1,4 @@
-//! Journals a block that is one of a pending file with some changes, without writing its other bytes again.
+//! Journals a modified version of a pending file's block, without writing the unchanged bytes again.
 
 use super::block_file::{self, Changes};
 use super::{Journal, remove_partial, sync_dir};
@@ -8,7 +8,8 @@ use citius_wire::{BlockId, Failure, FileKey, PatchedBlock, Right, Status};
 use std::sync::Arc;
 
 impl Journal {
-    /// Writes and syncs a block of `file`. It can be repeated. A failure of the disk is left to the commit.
+    /// Writes and syncs a patched block of `file`. The call can be repeated. A disk error is reported later, by the
+    /// commit.
     ///
     /// # Errors
     /// `NotFound` if the block of the source is not here.

@@ -21,13 +21,14 @@ pub struct RescuedFile {
     pub has_gap: bool,
 }
 
-/// Joins the verified blocks in the folders of `journals`, and writes one file for each key into `to`. Blocks.
+/// Joins the verified blocks in the folders of `journals`, and writes one file for each key into `to`. This call
+/// blocks.
 ///
 /// # Errors
 /// If a journal cannot be listed, or a copy cannot be written.
 pub fn rescue_journals(journals: &[PathBuf], to: &Path) -> io::Result<Vec<RescuedFile>> {
     let mut files: BTreeMap<FileKey, BTreeMap<u32, Vec<PathBuf>>> = BTreeMap::new();
-    // The folder that a worker is given has a folder for each worker id.
+    // Also search one level down, because a journal folder has a subfolder for each worker id.
     let mut paths = list(journals)?;
     paths.extend(list(&paths.iter().filter(|path| path.is_dir()).cloned().collect::<Vec<_>>())?);
     for path in paths {
@@ -39,7 +40,7 @@ pub fn rescue_journals(journals: &[PathBuf], to: &Path) -> io::Result<Vec<Rescue
         let mut rescued = RescuedFile { path: to.join(file.to_string()), length: 0, has_gap: false };
         let mut copy = File::options().write(true).create_new(true).mode(0o600).open(&rescued.path)?;
         for (index, paths) in (0..).zip(blocks.values()) {
-            // A block with another index fails the check of its footer.
+            // If a block is missing, the next block is read under the wrong index and fails the check of its footer.
             let read = |path: &PathBuf| block_file::read_whole(path, BlockId { file, index }).ok();
             let Some(bytes) = paths.iter().find_map(read) else {
                 rescued.has_gap = true;
@@ -79,8 +80,9 @@ mod tests {
         write(0, 1, 1, b"two", b"two");
         write(0, 2, 0, b"one", b"one");
         write(1, 2, 2, b"end", b"end");
-        let rescued = rescue_journals(&[0, 1].map(|it| dirs[it].path().to_owned()), dirs[2].path()).unwrap();
-        let seen: Vec<_> = rescued.iter().map(|it| (std::fs::read_to_string(&it.path).unwrap(), it.has_gap)).collect();
+        let rescued = rescue_journals(&[0, 1].map(|index| dirs[index].path().to_owned()), dirs[2].path()).unwrap();
+        let seen: Vec<_> =
+            rescued.iter().map(|file| (std::fs::read_to_string(&file.path).unwrap(), file.has_gap)).collect();
         assert_eq!(seen, [("onetwo".to_owned(), false), ("one".to_owned(), true)]);
     }
 }

@@ -1,14 +1,16 @@
-//! The blocks of a journal, and the decision when a writer may be told that its file is safe. Pure.
+//! Tracks the blocks of a journal, and decides when a writer may be told that its file is safe. This module does no
+//! I/O.
 //!
-//! A commit without a sync leaves acknowledged blocks that only memory holds. There are never more of them than the
-//! limits below, and no new ones while one of them cannot be written. Other commits wait for their own blocks.
+//! A commit without a sync acknowledges blocks that are only in memory. Such a commit is allowed only within the limits
+//! below, and only while no acknowledged block is failing to be written. Otherwise the commit waits until its blocks
+//! are on the disk.
 
 use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};
 use std::collections::{HashMap, HashSet};
 
-/// Limit for the acknowledged bytes that are not synced: a second of a common disk.
+/// Limit for the acknowledged bytes that are not synced: about what a common disk writes in a second.
 const UNSYNCED_BYTES_MAX: u64 = 256 << 20;
-/// Limit for their blocks, each of which takes a sync.
+/// Limit for the number of acknowledged blocks that are not synced. Each block costs one sync.
 const UNSYNCED_BLOCKS_MAX: usize = 1024;
 
 #[derive(Default)]
@@ -16,7 +18,7 @@ pub(super) struct Table {
     files: HashMap<FileKey, JournaledFile>,
     /// The acknowledged blocks that are not on the disk yet.
     unsynced: HashMap<BlockId, Unsynced>,
-    /// Whether the worker stops, and promises nothing more.
+    /// Whether the worker is stopping, so that every commit must wait for its sync.
     is_closed: bool,
 }
 
@@ -24,17 +26,17 @@ pub(super) struct Table {
 struct JournaledFile {
     /// Indexes of the blocks that are on the disk.
     synced: HashSet<u32>,
-    /// Lengths of the blocks that are on their way there, by index.
+    /// Lengths of the blocks that are being written to the disk, by index.
     appending: HashMap<u32, u64>,
     /// Whether the writer may have been told that the file is safe.
     is_committed: bool,
-    /// The first failure of an append before that. It ends the write.
+    /// The first failure of an append before the commit. It makes the write fail.
     failure: Option<Failure>,
 }
 
 struct Unsynced {
     bytes: u64,
-    /// The last failure to write it.
+    /// The error of the last attempt to write the block.
     failure: Option<Failure>,
 }
 
@@ -43,9 +45,9 @@ struct Unsynced {
 pub(super) enum AppendEnd {
     /// The block may leave memory: it is synced, or its write fails.
     Release,
-    /// Its file was persisted or deleted meanwhile.
+    /// The block must be removed, because its file was persisted or deleted meanwhile.
     Unlink,
-    /// It is acknowledged, so it stays in memory and is written again.
+    /// The append failed, but the block is already acknowledged. It stays in memory and is written again.
     Retry,
 }
 
@@ -71,7 +73,8 @@ impl Table {
         self.files.entry(block.file).or_default().synced.insert(block.index);
     }
 
-    /// Returns whether the block is new, or the failure of an earlier block of its file.
+    /// Records that an append begins, and returns whether the block is new. Fails if an earlier block of the file has
+    /// failed.
     pub(super) fn begin_append(&mut self, block: BlockId, bytes: u64) -> Result<bool, Failure> {
         let file = self.files.entry(block.file).or_default();
         if let Some(failure) = &file.failure {
@@ -91,7 +94,8 @@ impl Table {
                 unsynced.failure = Some(failure);
                 return AppendEnd::Retry;
             }
-            // The write will fail, and its writer must not wait for the memory of this block before it learns that.
+            // Release the block at once. The write will fail, and its writer must not be stuck waiting for this block's
+            // memory before it learns of the failure.
             (Err(failure), None) => drop(file.failure.get_or_insert(failure)),
         }
         file.appending.remove(&block.index);
@@ -99,7 +103,8 @@ impl Table {
         AppendEnd::Release
     }
 
-    /// Promises to keep the blocks of a file. `None` if the caller has to wait for appends.
+    /// Commits a file, which obliges the journal to keep its blocks. Returns `None` if the caller must first wait for
+    /// appends.
     pub(super) fn commit(&mut self, key: FileKey, must_sync: bool) -> Option<Result<(), Failure>> {
         let Some(file) = self.files.get_mut(&key) else {
             let text = "the write was aborted: the file was deleted or renamed, or its writer lease expired";

@@ -138,7 +138,7 @@ impl Acceptor {
             .await
             .unwrap_or_else(|_| Err(Failure::new(Status::Unavailable, "the handshake took too long")));
         let (client, (permit, shard)) =
-            match client.and_then(|client| self.reserve(&client.hello).map(|it| (client, it))) {
+            match client.and_then(|client| self.reserve(&client.hello).map(|reservation| (client, reservation))) {
                 Ok(accepted) => accepted,
                 Err(failure) => {
                     handshake.refuse(&failure, &mut answer);

@@ -20,15 +20,15 @@ use lru::LruCache;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 
-/// Blocks of this shard whose readers and copiers are known.
+/// The maximum number of blocks for which this shard tracks readers and copiers.
 const SPREADING_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
-/// Blocks of other workers for which the misses of this host are counted.
+/// The maximum number of other workers' blocks for which this shard counts misses.
 const MISSED_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
-/// A block is copied by the first read after one part in this many of it was missed. For a small file that is the
-/// second read.
+/// A block is copied to this worker at the first read after misses have added up to `1 / MISSED_PART` of its length.
+/// For a small file, that is the second read.
 const MISSED_PART: u32 = 4;
 
-/// A shard's knowledge of the blocks that were asked for last.
+/// The sources, the demand and the misses that a shard tracks for recently requested blocks.
 pub(super) struct Spreading {
     sources: LruCache<BlockId, Sources>,
     demands: LruCache<BlockId, Demand>,
@@ -45,7 +45,7 @@ impl Default for Spreading {
     }
 }
 
-/// For the blocks of other workers.
+/// Making and serving extra copies of other workers' blocks.
 impl Shard {
     /// Serves a read in [`ReadMode::IfCopied`] or [`ReadMode::Copy`] whose bytes no tier has.
     pub(super) async fn read_extra(
@@ -60,7 +60,7 @@ impl Shard {
         self.read_cached(wanted).inspect(|_| add(&self.counters.hits, 1)).ok_or_else(|| not_cached(wanted))
     }
 
-    /// Returns whether the block should be copied now.
+    /// Counts a miss, and returns whether the block should be copied now.
     fn count_miss(&self, wanted: &BlockRange) -> bool {
         let mut spreading = self.spreading.borrow_mut();
         let missed = spreading.missed_bytes.get_or_insert_mut(wanted.block, || 0);
@@ -74,8 +74,8 @@ impl Shard {
             || self.cache.shared.ask(|cache| cache.has_room_for_extra(wanted.block_length.into()))
     }
 
-    /// Tells the cache whether another worker owns a block. A block that this worker has owned is not asked about
-    /// again: it stays the only copy until its new owner has fetched it.
+    /// Marks a block as an extra copy if another worker owns it. The check is not repeated when the ring changes,
+    /// because a block that this worker used to own is the only copy until its new owner has fetched it.
     pub(super) fn mark_if_extra(&self, entry: &CacheEntry) {
         let ring = &self.view().ring;
         let owner = ring.owner(entry.place, entry.block.get().index).map(|owner| ring.members[owner.member].worker);
@@ -83,9 +83,10 @@ impl Shard {
     }
 }
 
-/// For its own blocks.
+/// Helping other workers to copy the blocks that this shard owns.
 impl Shard {
-    /// Answers [`FindSource`]. The sender may be unable to reach the owner, so this shard need not be it.
+    /// Answers [`FindSource`]. This shard need not own the block, because a sender that cannot reach the owner asks
+    /// another worker.
     pub(crate) async fn find_source(self: &Rc<Self>, request: &FindSource) -> Result<FoundSource, Failure> {
         let file = Rc::new(AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?);
         let wanted = file.whole_block(request.index)?;

@@ -1,20 +1,20 @@
 //! Keeps the files that clients hold as a whole within the limit of the cache, so that writers have room.
 //!
-//! The kernel does not tell when a client closes such a file. So its blocks count until the limit is in the way, and
-//! only then do the shards ask the kernel, with one system call for each of these blocks.
+//! The kernel does not report when a client closes such a file. So the file's blocks stay counted until the limit is
+//! reached. Only then do the shards ask the kernel which blocks are still in use, with one system call for each block.
 
 use super::{AttachedFile, Shard, ShardMessage};
 use citius_wire::{Failure, Status};
 use tokio::sync::oneshot;
 
 impl Shard {
-    /// Checks that the blocks which are marked as in file maps, among them this file, leave writers their room.
+    /// Checks that all file maps together, including this file, leave enough memory for writers.
     ///
     /// # Errors
     /// `NoSpace`.
     pub(super) async fn check_file_map_limit(&self, file: &AttachedFile) -> Result<(), Failure> {
         let fits = || self.cache.shared.ask(|cache| cache.can_keep_file_map(file.right.file));
-        // A file without a source is not evicted anyway.
+        // The limit does not apply to a file that cannot be fetched again, because such a file is never evicted anyway.
         if !file.has_source() || fits() {
             return Ok(());
         }

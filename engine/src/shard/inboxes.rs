@@ -67,7 +67,7 @@ impl Shards for Inboxes {
 }
 
 impl Inboxes {
-    /// Those in memory.
+    /// The blocks in memory that a draining worker should hand over to their next owners.
     pub(crate) async fn blocks_to_hand_on(&self) -> Vec<HeldBlock> {
         self.query(ShardMessage::BlocksToHandOn).await.into_iter().flatten().collect()
     }

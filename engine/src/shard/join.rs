@@ -1,4 +1,4 @@
-//! Moves the blocks of a cached file into one memfd, because FUSE passes a file through to exactly one other.
+//! Moves the blocks of a cached file into one memfd, because FUSE passthrough needs a single backing file.
 //!
 //! ```text
 //!  the joining shard:   Find ──▶ Lend ──▶ for each block: reserve, copy, verify, Move ──▶ seal
@@ -9,8 +9,9 @@
 //! Budget: a join copies the file once, and needs room for one more block. No open waits for it. An open costs two
 //! messages for each block.
 //!
-//! A joined file leaves memory as a whole, and extra copies leave first. So if a file has any, only they move into it.
-//! The blocks that this worker owns keep their own memory too.
+//! A joined file is evicted as a whole, and extra copies are evicted first. So if some blocks of a file are extra
+//! copies, only these blocks give up their old memory. The blocks that this worker owns also keep their separate
+//! memory.
 //!
 //! Rejected: fetching into one memfd from the start. It could not be sealed before the last block has arrived, so no client could map
 //! the others, and files that are never passed through would lose eviction by blocks.
@@ -31,7 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, Sender};
 
-/// The old memory of a block stays until clients have unmapped it, for which they take up to two seconds.
+/// How often a join retries to reserve memory. A moved block's old memory is freed only when clients have unmapped it,
+/// which takes up to two seconds.
 const ROOM_INTERVAL: Duration = Duration::from_millis(25);
 const ROOM_ATTEMPTS_MAX: usize = 120;
 
@@ -58,23 +60,23 @@ impl Layout {
 /// The memory that a join may take for its next block.
 #[derive(Clone, Copy)]
 pub(super) enum Room {
-    /// Free memory, and that of idle blocks.
+    /// Only free memory and the memory of idle blocks.
     Spare,
     OfAnyBlock,
 }
 
-/// A request to the shard of a block. It drops the sender unless it has all of the block in memory.
+/// A request to the shard that has a block. The shard drops the reply channel unless the whole block is in memory.
 pub(crate) enum JoinStep {
-    /// Asks where it is.
+    /// Asks where the block's memory is.
     Find(Sender<FoundBlock>),
-    /// Asks for a descriptor of the joined file that it is in.
+    /// Asks for a descriptor of the joined file that contains the block.
     Open(Sender<Result<OwnedFd, Failure>>),
-    /// Asks for its bytes. It is not evicted while they are lent.
+    /// Borrows the block's bytes. The block is not evicted while they are borrowed.
     Lend(Sender<SharedBlock>),
-    /// Makes a range of a joined file its memory, and returns the lent bytes. It is not evicted until the join has
-    /// ended. Asks whether a client still maps its old memory.
+    /// Switches the block to a range of a joined file, and gives the borrowed bytes back. The block is not evicted
+    /// until the join has ended. The reply says whether a client still maps the old memory.
     Move(Arc<JoinedFile>, Range<usize>, SharedBlock, Sender<bool>),
-    /// Says whether a client holds the joined file, and asks whether that is a change.
+    /// Sets whether a client holds the joined file. The reply says whether the mark has changed.
     Mark(bool, Sender<bool>),
 }
 
@@ -92,7 +94,8 @@ struct Parts {
     are_joined: bool,
     /// Whether a client may still map the file as a whole, and would keep its old memory.
     may_be_held: bool,
-    /// Blocks in an earlier joined file, whose memory is free only when all of them have moved.
+    /// The number of blocks that are in an earlier joined file. That file's memory is freed only when all of them have
+    /// moved.
     stranded: u64,
 }
 
@@ -102,12 +105,13 @@ impl Shard {
     /// # Errors
     /// `NotFound`, `NoSpace`; `Unsupported` if this worker joins no files.
     pub(crate) async fn map_file(self: &Rc<Self>, file: &AttachedFile) -> Result<OwnedFd, Failure> {
-        // An empty file has nothing to map.
+        // Fail early for an empty file, which has nothing to map.
         file.whole_block(0)?;
         let layout = Layout::of(&file.right);
         let parts = self.find_parts(layout).await?;
         if !parts.are_joined {
-            // A running join takes room for a moment, and may be that of this file.
+            // Skip the check while a join is running: that join takes memory only briefly, and may be joining this very
+            // file.
             if self.file_being_joined().is_none() {
                 self.check_joinable(layout, &parts)?;
             }
@@ -122,8 +126,8 @@ impl Shard {
         Ok(descriptor)
     }
 
-    /// Marks first and checks then, so that files which are opened at the same time see each other. The caller has a
-    /// descriptor already, so no shard takes the file for closed.
+    /// Marks a file as a file map, and then checks the limit. This order makes concurrent opens count each other. The
+    /// caller already has a descriptor, so no shard mistakes the file for closed.
     async fn mark_as_file_map(&self, file: &AttachedFile) -> Result<(), Failure> {
         let layout = Layout::of(&file.right);
         let changes = self.ask_shards(layout, |reply| JoinStep::Mark(true, reply)).await?;
@@ -147,8 +151,8 @@ impl Shard {
         Ok(Parts { indexes, are_extras, are_joined, may_be_held, stranded })
     }
 
-    /// Joins a file, unless it is joined. With spare room only, it also leaves a file map alone. After a failure, the
-    /// blocks that have moved go on serving reads.
+    /// Joins a file, unless it is joined. With `Room::Spare`, a file that a client may still map is skipped too. After
+    /// a failure, the blocks that have moved go on serving reads.
     pub(super) async fn join(&self, file: Layout, mut room: Room) -> Result<(), Failure> {
         let parts = self.find_parts(file).await?;
         if parts.are_joined || parts.may_be_held && matches!(room, Room::Spare) {
@@ -158,7 +162,7 @@ impl Shard {
         let blocks = self.ask_shards(file, JoinStep::Lend).await?;
         let (joined, mut filler) =
             JoinedFile::create(file.length as usize, self.pool.backing()).map_err(failure_of_io)?;
-        // An empty part, which frees the pages if no block takes them.
+        // This empty part owns the joined file, so that the pages are freed even if no block moves into it.
         let owner = FilePart::new(&self.pool, Arc::new(joined), 0..0);
         for (index, block) in (0..).zip(blocks) {
             let range = file.range_of(index);
@@ -171,7 +175,8 @@ impl Shard {
                 .await?;
             if parts.indexes.binary_search(&index).is_ok() {
                 let step = |reply| JoinStep::Move(Arc::clone(owner.file()), range, copied, reply);
-                // Others may take the memory that this frees. But nothing is evicted for memory that a client keeps.
+                // Others may take the memory that the move frees, so the next block may evict to get it back. But if a
+                // client still maps the old memory, only spare room is used.
                 room = if self.ask_shard(file, index, step).await? { Room::Spare } else { Room::OfAnyBlock };
             }
         }
@@ -196,7 +201,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Reserves like a reader. A load would wait for the blocks that this join holds.
+    /// Reserves memory as a read does. A reservation for a load would wait for the blocks that this join holds.
     async fn reserve_for_join(&self, pages: usize, room: Room, attempts_max: usize) -> Result<(), Failure> {
         let purpose = match room {
             Room::Spare => Purpose::Speculation(None),
@@ -211,7 +216,8 @@ impl Shard {
         }
     }
 
-    /// A thread that the shard started itself would be pinned to its core.
+    /// Runs `work` on a blocking thread of the agent. A thread started by the shard would be pinned to the shard's
+    /// core.
     async fn on_other_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -266,7 +272,7 @@ impl Shard {
             }
             JoinStep::Mark(is_in_map, reply) => {
                 if let Some(cached) = self.blocks.borrow().memory(block) {
-                    // The reads of a mount are invisible here, so its open counts as one.
+                    // The worker does not see passthrough reads, so the open counts as one read of the whole block.
                     cached.entry.record_read(cached.memory.length() as u32);
                     cached.entry.count_served(cached.memory.length());
                     let _ = reply.send(cached.entry.set_in_file_map(is_in_map));
@@ -300,13 +306,14 @@ impl Shard {
         if !self.move_block(block, &Memory::Part(Rc::clone(&part))) {
             return;
         }
-        // The next block needs the pages of the old memory, which the pool would keep for reuse.
+        // Free the old memory now. The pool would keep its pages for reuse, but the next block of the join needs them.
         self.release_returned();
         self.pool.trim().await;
         self.return_pages();
         let _ = reply.send(is_mapped);
         part.file().until_ended().await;
-        // It may have been persisted meanwhile, or have come from an abandoned join.
+        // Record the moved block for a warm restart. Even if it had no record before, it may need one now: it may have
+        // been persisted meanwhile, or have come from an abandoned join.
         let is_current = self.cache.shared.ask(|cache| cache.version_at(&hold.file)) == Some(hold.block.get().file);
         if was_kept || is_current && !hold.is_dirty() {
             self.keep(hold.block.get());

@@ -6,7 +6,8 @@
 //! | reads, or a `cache-through` write | when such reads and writes pause, if there is room |
 //! | anything else | after its next open on a mount |
 //!
-//! A join costs a copy, and eviction by blocks. So a worker joins nothing until a mount of its host has asked for it.
+//! A join costs a copy, and the file can no longer be evicted block by block. So a worker joins nothing until a mount
+//! of its host has asked for it.
 
 use super::Shard;
 use super::join::{Layout, Room};
@@ -19,15 +20,15 @@ use std::rc::Rc;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Files that wait to be joined. The oldest are forgotten.
+/// The maximum number of files that wait to be joined. Beyond it, the oldest are forgotten.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
-/// Readers that wait for fetches need the cores more, so a join waits for a pause of this length.
+/// A join starts only when no block has arrived for this long, because readers that wait for fetches need the CPU more.
 const PAUSE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The joins of a worker.
 pub(super) struct JoinSchedule {
     state: Mutex<State>,
-    /// Held during a join. Two at a time could each hold the blocks that the other needs to evict.
+    /// Held during a join. Two concurrent joins could deadlock, each holding the blocks that the other needs to evict.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -82,7 +83,8 @@ impl Shard {
         }
     }
 
-    /// Call it when a block of the file was loaded.
+    /// Called after a block of the file was loaded. Joins a large file at once if a mount uses this worker, and
+    /// otherwise leaves it for later.
     pub(super) async fn join_loaded(self: &Rc<Self>, file: Layout) {
         if file.length >= JOINED_BYTES_MIN && self.joins().joiner != Joiner::Unwanted {
             Box::pin(self.join_in_turn(file, Room::OfAnyBlock)).await;
@@ -91,7 +93,8 @@ impl Shard {
         }
     }
 
-    /// Call it when a mount has opened a complete file that is not joined.
+    /// Called when a mount has opened a complete file that is not joined. Starts the join, or queues it if another join
+    /// is running.
     pub(super) fn join_opened(self: &Rc<Self>, file: Layout) {
         self.joins().note_mount();
         if self.file_being_joined().is_some() {
@@ -101,7 +104,7 @@ impl Shard {
         self.executor.spawn(async move { this.join_in_turn(file, Room::OfAnyBlock).await });
     }
 
-    /// Call it when a block of the file has become complete.
+    /// Queues a file to be joined when blocks stop arriving. Called when a block of the file has become complete.
     pub(super) fn join_in_a_pause(self: &Rc<Self>, file: Layout) {
         if file.length < JOINED_BYTES_MIN {
             return;
@@ -127,7 +130,8 @@ impl Shard {
     }
 
     async fn join_in_turn(&self, file: Layout, room: Room) {
-        // Most callers have completed one block of many, and must not wait for the join of another file.
+        // Return before taking the lock if the file is incomplete. That is the common case, and must not wait for the
+        // join of another file.
         if self.cache.shared.ask(|cache| cache.bytes_in_memory(file.key)) < file.length {
             return;
         }

@@ -27,7 +27,7 @@ impl Charges {
 }
 
 impl Shard {
-    /// Lets a block grow to `length` bytes.
+    /// Charges the user of a `must-cache` file for growing a block to `length` bytes.
     ///
     /// # Errors
     /// `NoSpace` if its file is `must-cache`, and a quota or the share of its user is used up.
@@ -51,7 +51,7 @@ impl Shard {
             return Err(Failure::new(Status::NoSpace, message));
         }
         let Some(user) = view.limited_user(self.node()?.worker, &right.user) else { return Ok(()) };
-        // The master is then asked about the file, if its end is never reported.
+        // Record the file, so that the master is asked about it if the end of the write is never reported.
         self.writes.record_file(right, self.now_ms());
         let mut charges = self.writes.charges.0.borrow_mut();
         let blocks = charges.entry(right.file).or_default();

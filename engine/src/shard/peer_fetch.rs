@@ -1,4 +1,4 @@
-//! Fetches from other workers: the blocks that they have owned before this one, and extra copies.
+//! Fetches blocks from other workers: from a block's former owner, or to make an extra copy.
 //!
 //! Budget of an extra copy: one request to the owner, and for each piece three round trips to the source and one copy
 //! in memory. The under-store gets a request only if no worker delivers.
@@ -19,14 +19,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A worker passes a piece on once it has all of it. So each link of a chain adds the time of the pieces in flight.
+/// The unit in which blocks are copied. A worker forwards a piece only when it is complete, so larger pieces add more
+/// delay at each hop of a chain.
 const PIECE_BYTES: u32 = 512 << 10;
 const PIECES_IN_FLIGHT_MAX: usize = 2;
-/// Sources that are tried for one copy.
+/// The maximum number of sources that are tried for one copy.
 const SOURCES_MAX: usize = 6;
-/// A source is first compared with the owner after this time. The interval then doubles.
+/// A source's speed is first compared with the owner's after this time. The interval then doubles.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(2);
-/// A source is given up if the owner is this many times as fast. A slow link of the copier slows both.
+/// A source is given up if the owner is this many times as fast. The limit is relative, because the copier's own link
+/// may be the slow part.
 const SLOWNESS_MAX: f64 = 8.0;
 
 impl Shard {
@@ -62,7 +64,8 @@ impl Shard {
         fetched.ok().inspect(|_| add(&self.counters.moved_bytes, length))
     }
 
-    /// Starts to copy all that a block lacks. It is in flight before the owner offers it to others, who wait for it.
+    /// Starts to copy the missing parts of a block. They are marked as in flight before the owner names this worker as
+    /// a source, so that other copiers wait for them.
     pub(super) fn start_copy(self: &Rc<Self>, task: FetchTask, wanted: &BlockRange) {
         let whole = BlockRange { range: 0..wanted.block_length, ..*wanted };
         if self.indexed(task.hold.id).is_none() {
@@ -88,7 +91,8 @@ impl Shard {
         if left.is_empty() {
             return;
         }
-        // The under-store wants larger requests. They begin before any reader looks again.
+        // Fetch the rest from the under-store, in larger requests. The new fetches start before any waiting reader runs
+        // again.
         for fetch in left {
             self.blocks.borrow_mut().fail_fetch(fetch);
             self.in_flight.finish(whole.block, Ok(()));
@@ -129,12 +133,12 @@ impl Shard {
     async fn until_slow(&self, source: WorkerId, task: &FetchTask, copied_bytes: &Cell<usize>) -> Result<(), Failure> {
         let index = task.hold.block.get().index;
         let mut interval = COMPARISON_INTERVAL;
-        // The first piece has to pass through the whole chain.
+        // Start measuring only after the first piece, which has to pass through the whole chain.
         while copied_bytes.get() == 0 {
             self.sleep(interval / 4).await?;
         }
         loop {
-            // The pieces in flight count as delivered.
+            // Count the pieces in flight as delivered, so that the source's speed is not underestimated.
             copied_bytes.set(PIECES_IN_FLIGHT_MAX * PIECE_BYTES as usize);
             self.sleep(interval).await?;
             let speed = copied_bytes.get() as f64 / interval.as_secs_f64();

@@ -1,4 +1,4 @@
-//! Reads around a worker that cannot use an under-store.
+//! Relays reads through other workers when this worker cannot use an under-store.
 //!
 //! ```text
 //!  client --Read--> owner of the block --Read(Relay)--> another worker --> under-store
@@ -78,7 +78,8 @@ impl Shard {
     }
 }
 
-/// The failure of a read from a store with a fault. In the wrong folder, every file seems to have changed.
+/// Replaces `VersionChanged` with the fault of the mount. If the worker has the wrong folder, every file merely seems
+/// to have changed.
 pub(super) fn explain(failure: Failure, fault: String) -> Failure {
     if failure.status == Status::VersionChanged { Failure::new(Status::UnderStore, fault) } else { failure }
 }

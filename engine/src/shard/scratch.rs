@@ -11,12 +11,14 @@ use citius_wire::{Failure, Right, Status};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// A heartbeat follows after this many bytes of scratch files, or sooner in a small worker.
+/// An extra heartbeat is sent after this many bytes were written to scratch files, or sooner if the worker has little
+/// memory.
 const HEARTBEAT_BYTES_MAX: u64 = 32 << 20;
-/// How long a writer waits for room, and how often it asks for it. The files to evict may be open for a moment.
+/// How long a writer waits for scratch files to be evicted, which is delayed while they are open. The next constant is
+/// how often it checks.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
 const ROOM_INTERVAL: Duration = Duration::from_millis(5);
-/// Others may take the room that a request has waited for.
+/// Attempts to get memory. One is not enough, because other requests may take the room that an eviction has freed.
 const ATTEMPTS_MAX: usize = 4;
 
 impl Shard {
@@ -31,7 +33,7 @@ impl Shard {
     pub(super) async fn admit_block(&self, right: &Right, index: u32) -> Result<(), Failure> {
         let offset = u64::from(index) * u64::from(right.block_bytes);
         let exceeded_size = || self.view().scratch_bytes(right.mount).filter(|size| offset >= *size);
-        // The mount may be new, or have a new size.
+        // Refresh the view first, because the mount may be new or may have been resized.
         if self.view().store(right.mount).is_err_and(|failure| failure.status == Status::NotFound)
             || exceeded_size().is_some()
         {
@@ -45,7 +47,7 @@ impl Shard {
         if self.is_scratch(right) { self.wait_for_evictions().await } else { Ok(()) }
     }
 
-    /// Repeats an attempt that has found the memory full, after scratch files have given way to what has grown.
+    /// Runs `attempt`. If the memory is full, waits for scratch files to be evicted and tries again.
     pub(super) async fn retry_after_evictions<T>(
         &self,
         attempt: impl AsyncFn() -> Result<T, Failure>,

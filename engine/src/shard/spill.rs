@@ -76,7 +76,7 @@ impl SpillFile {
 impl Drop for SpillFile {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.path);
-        // It may never have been created. What else remains is removed at the next start.
+        // Errors are ignored: the file may never have been created, and leftovers are removed at the next start.
         self.runtime.spawn_blocking(move || drop(fs::remove_file(path)));
     }
 }
@@ -128,7 +128,8 @@ impl Shard {
         Ok(file)
     }
 
-    /// Creates a file with the first bytes of some memory, or an empty one. A failure is reported to the cache.
+    /// Creates a spill file with the bytes written so far, or an empty file if `content` is `None`. A failure is
+    /// reported to the cache.
     async fn write_spill_file(&self, writer: WriterId, content: Option<(&Memory, usize)>) -> Option<Arc<SpillFile>> {
         let node = self.node().ok()?;
         let path = node.spill_dir.join(self.cache.shared.next_number().to_string());
@@ -145,7 +146,7 @@ impl Shard {
         Some(file)
     }
 
-    /// If a locked block is spilled, reads it into memory. Waits for its turn.
+    /// Reads a spilled block back into memory, and waits for memory if necessary. The caller has locked the block.
     ///
     /// # Errors
     /// `NoSpace`; `Corrupt` if the disk has changed its bytes; `Aborted`.

@@ -348,7 +348,8 @@ impl Shard {
     /// Ends the requests of an aborted file that wait for memory. They would keep its pages and their place in the queue.
     pub(super) fn abort_waiting_writes(&self, file: FileKey) {
         let mut locked = self.writes.locked.borrow_mut();
-        let count = locked.iter_mut().filter(|(block, _)| block.file == file).map(|(_, it)| *it = true).count();
+        let count =
+            locked.iter_mut().filter(|(block, _)| block.file == file).map(|(_, is_aborted)| *is_aborted = true).count();
         drop(locked);
         if count > 0 {
             self.slots_changed.notify();

@@ -1,14 +1,15 @@
 //! The demand for one block at its owner, and the number of workers that should share it.
 //!
-//! The owner sees only its own share, and adds a worker for each [`BYTES_PER_COPY`] of that. So the copies grow with
-//! the demand, but more slowly, and each has several readers.
+//! The owner counts only the bytes that it serves itself, and adds a worker for each [`BYTES_PER_COPY`] of them. So the
+//! number of copies grows more slowly than the demand, and each copy has several readers.
 
 use citius_wire::ClientId;
 
-/// The first readers stay with the owner, and do not count. A copy costs the owner as much as a reader does.
+/// This many first readers are always served by the owner, and do not count as demand. Making a copy costs the owner as
+/// much as serving one reader.
 const FIRST_READERS_MAX: usize = 3;
 const BYTES_PER_COPY: u64 = 16 << 20;
-/// Bytes count half after this time.
+/// The half-life with which the count of served bytes decays.
 const HALF_LIFE_MS: u64 = 10_000;
 
 #[derive(Default)]
@@ -31,7 +32,7 @@ impl Demand {
             return 0;
         }
         let holders = (1 + self.bytes / BYTES_PER_COPY).min(workers as u64);
-        // The ids of clients are random.
+        // Client ids are random, so they spread the readers evenly without hashing.
         let rank = (u128::from_le_bytes(reader.0) % u128::from(holders)) as usize;
         self.bytes += if rank == 0 { bytes.into() } else { 0 };
         rank
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// The ranks that clients get who each read 10 MiB.
+    /// The ranks that are assigned to `readers` if each of them reads 10 MiB.
     fn ranks(demand: &mut Demand, readers: impl Iterator<Item = u128>, now_ms: u64) -> BTreeSet<usize> {
         readers.map(|reader| demand.rank_for(ClientId(reader.to_le_bytes()), 10 << 20, 4, now_ms)).collect()
     }

@@ -1,11 +1,12 @@
-//! How a block reaches many hosts. Its owner decides, so no master knows of extra copies. Pure.
+//! Decides how a block spreads to many hosts. The block's owner decides, so masters know nothing about extra copies.
+//! This module does no I/O.
 //!
 //! | file | decides |
 //! |---|---|
 //! | `sources` | which worker copies the block from which |
 //! | `demand` | which of the owner's readers are sent to a copy |
 //!
-//! All of it is advice: a copier or a reader that is let down turns to the owner.
+//! These decisions are only hints. If a copy fails to deliver, the copier or reader falls back to the owner.
 
 mod demand;
 mod sources;

@@ -6,13 +6,14 @@
 //!    └─────▶ 17 ─▶ 18 ─▶ … ──▶ 32        then branches, because each hop adds the time of a piece
 //! ```
 //!
-//! Invariant: a source has asked before its copiers, so no two workers wait for each other.
+//! Invariant: a worker copies only from a worker that asked for the block earlier, so two workers never wait for each
+//! other.
 
 use citius_wire::{WORKERS_MAX, WorkerId};
 
-/// The longest chain.
+/// The maximum length of a chain of copiers.
 const DEPTH_MAX: u16 = 16;
-/// A copier that so many sources have failed gets the owner. The other copies were probably evicted too.
+/// After this many sources have failed, a copier is sent to the owner. The other copies were probably evicted too.
 const FAILURES_MAX: usize = 3;
 
 /// The owner, and then the copiers in the order of their first requests.
@@ -20,7 +21,7 @@ pub(crate) struct Sources(Vec<Holder>);
 
 struct Holder {
     worker: WorkerId,
-    /// The position of its source. `None` for the owner, and for a holder that has failed a copier.
+    /// The index of this holder's source. `None` for the owner, and for a holder that has failed to serve a copier.
     source: Option<usize>,
     depth: u16,
     copiers: u16,
@@ -37,7 +38,8 @@ impl Sources {
         Self(vec![Holder::new(owner)])
     }
 
-    /// Chooses the source of a copier. Those that have `failed` it are offered to nobody until they ask again.
+    /// Chooses the source for a copier. The workers in `failed` are no longer offered as sources until they ask for the
+    /// block again.
     pub(crate) fn assign(&mut self, copier: WorkerId, failed: &[WorkerId]) -> WorkerId {
         if self.0.len() > WORKERS_MAX {
             *self = Self::new(self.0[0].worker);
@@ -58,7 +60,7 @@ impl Sources {
         worker
     }
 
-    /// Takes a copier from its source, and returns its position.
+    /// Detaches a copier from its source, and returns the copier's index.
     fn detach(&mut self, worker: WorkerId) -> Option<usize> {
         let at = (1..self.0.len()).find(|at| self.0[*at].worker == worker)?;
         if let Some(source) = self.0[at].source.take() {
@@ -73,8 +75,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The time until all hosts have a block of 128 pieces, in units of the time that one link needs for it, and the
-    /// most copies that one host sends. A host's link carries one piece at a time.
+    /// Simulates spreading a block of 128 pieces over links that carry one piece at a time. Returns the total time,
+    /// relative to one transfer of the block, and the most copies that one host sends.
     fn spread(hosts: usize) -> (f64, usize) {
         const PIECES: u32 = 128;
         let mut tree = Sources::new(WorkerId(0));

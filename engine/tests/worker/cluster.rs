@@ -309,7 +309,9 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                     let outcome = match &batch.operations[..] {
                         [Operation::AwaitBacklog(_)] => continue,
                         [Operation::WallClock { .. } | Operation::ReportAccess(_)] => Outcome::Done,
-                        [Operation::CompareFolder(it)] => Outcome::SameFolder(Some(Box::new(it.folder))),
+                        [Operation::CompareFolder(comparison)] => {
+                            Outcome::SameFolder(Some(Box::new(comparison.folder)))
+                        }
                         other => panic!("the test's master does not support {other:?}"),
                     };
                     let reply = citius_wire::BatchReply { results: vec![Ok(outcome)] };

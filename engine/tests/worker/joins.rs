@@ -9,7 +9,7 @@ use std::io::Read;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
-/// Two blocks, of which the second ends within a sector.
+/// A file length of two blocks, of which the second ends in the middle of a sector.
 const LENGTH: usize = (25 << 20) + 5;
 const JOINED_BYTES: u64 = 26 << 20;
 
@@ -89,7 +89,8 @@ fn files_that_were_cached_before_a_mount_are_ready_for_its_first_open() {
     peer.ask(&MapFile { handle }).unwrap();
 }
 
-/// The mount's own mapping was taken for the file map that had ended, so the file was never passed through.
+/// Regression: the mount's own mapping was mistaken for an earlier mapping of the whole file, so the file was never
+/// passed through.
 #[test]
 fn a_file_that_was_mapped_as_a_whole_is_joined_at_its_next_open() {
     let cluster = Cluster::start();
@@ -157,7 +158,7 @@ fn old_blocks_and_a_freed_file_count_while_they_are_open() {
     let handle = cache(&cluster, &mut peer, "f", &noise(LENGTH, 4));
     peer.ask(&Map { handle, index: 0, mode: MapMode::Resident, accepts_offset: true }).unwrap();
     let (block, file) = (peer.descriptor(), join(&mut peer, handle));
-    // As FUSE passthrough does.
+    // Reopen the file, as FUSE passthrough does.
     let reopened = File::open(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap();
     drop(file);
     peer.ask(&Free { handle }).unwrap();
@@ -178,7 +179,7 @@ fn a_joined_file_is_evicted_as_a_whole_and_gives_all_pages_back() {
         fetch(peer, handle, MEMORY_BYTES as usize / 2)
     };
     let older = cache_half(&mut peer, "older");
-    // By itself, this block would now outlast the other file.
+    // If blocks were evicted one by one, this read would make the block outlast the older file.
     peer.read(joined, 0, 4096).unwrap();
     let newer = cache_half(&mut peer, "newer");
     assert_eq!([joined, older, newer].map(|handle| peer.ask(&Resident { handle }).unwrap().blocks.len()), [0, 2, 2]);

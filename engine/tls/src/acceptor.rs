@@ -1,4 +1,5 @@
-//! Begins the connections of a listener. One port serves both TLS and plain connections; their first byte tells them apart.
+//! Sets up the connections that a listener has accepted. One port serves both TLS and plain connections; their first
+//! byte tells them apart.
 
 use crate::authority::Identity;
 use crate::files::CertificateFiles;
@@ -15,7 +16,7 @@ use tokio::time::timeout_at;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// The type of a TLS record with a handshake. It begins neither a frame nor an HTTP request.
+/// The first byte of a TLS handshake. No Citius frame or HTTP request begins with this byte.
 const TLS_FIRST_BYTE: u8 = 0x16;
 
 /// The message for the requests of an [`HttpStream::Refused`].
@@ -25,9 +26,9 @@ pub const HTTPS_REQUIRED: &str =
 /// The certificates of a server, and the connections on which it insists on TLS.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
-    /// By default that of the process.
+    /// Which connections must use TLS. The default is the mode of the process.
     pub mode: TlsMode,
-    /// Takes the place of the cluster's certificates for HTTP.
+    /// An administrator's certificate, which HTTP uses instead of the cluster's certificates.
     pub files: Option<Arc<CertificateFiles>>,
     issued: Arc<Issued>,
 }
@@ -35,16 +36,17 @@ pub struct Acceptor {
 /// A new connection of an HTTP server.
 #[derive(Debug)]
 pub enum HttpStream {
-    /// Its handshake is complete.
+    /// A connection that has completed its TLS handshake.
     Tls(Box<TlsStream<TcpStream>>),
-    /// It needs no TLS.
+    /// A plain connection that does not need TLS.
     Plain(TcpStream),
-    /// It needs TLS, and is plain.
+    /// A plain connection that must be refused, because TLS is required.
     Refused(TcpStream),
 }
 
 impl Acceptor {
-    /// `token` is the cluster's. Certificates are valid for `names`, for loopback, and for the address that a client has reached.
+    /// Creates an acceptor from the cluster's `token`. Certificates are valid for `names`, for loopback, and for the
+    /// address that a client has reached.
     pub fn new(token: &Token, names: impl IntoIterator<Item = String>) -> Self {
         Self { mode: TlsMode::of_process(), files: None, issued: Arc::new(Issued::new(token, names)) }
     }
@@ -98,7 +100,8 @@ async fn begins_with_tls(socket: &TcpStream) -> io::Result<bool> {
     Ok(first == [TLS_FIRST_BYTE])
 }
 
-/// Only TLS 1.3, because the exporter of older versions is not unique to a session. Clients resume no sessions.
+/// The TLS configuration for RPC, without session resumption. It allows only TLS 1.3, because in older versions the
+/// exported channel binding is not unique to a session.
 pub(crate) fn rpc_config(identity: Identity) -> io::Result<Arc<ServerConfig>> {
     let mut config = config(identity, &[&version::TLS13])?;
     (config.send_tls13_tickets, config.session_storage) = (0, Arc::new(NoServerSessionStorage {}));

@@ -17,10 +17,10 @@ const KEY_CONTEXT: &str = "citius 2026-12-29 key of the certificate authority";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A certificate is valid for this long after it is issued.
 const LIFETIME: Duration = DAY.saturating_mul(7);
-/// And for this long before, for clients whose clock is behind.
+/// A certificate's validity starts this long before it is issued, for clients whose clock is behind.
 const BACKDATING: Duration = DAY;
 
-/// A chain of certificates from the server's on, and its key.
+/// A certificate chain that starts with the server's certificate, and the server's private key.
 pub(crate) struct Identity {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
@@ -28,7 +28,7 @@ pub(crate) struct Identity {
 
 pub(crate) struct Authority {
     key: ecdsa::SigningKey,
-    /// An uncompressed point.
+    /// The public key, as an uncompressed curve point.
     public_key: Vec<u8>,
 }
 
@@ -56,7 +56,8 @@ impl Authority {
 
     fn parameters(&self) -> CertificateParams {
         let mut own = CertificateParams::default();
-        // A client that trusts several clusters finds an issuer by its name.
+        // Make the name unique to the cluster, because a client that trusts several clusters looks an issuer up by its
+        // name.
         own.distinguished_name = common_name(format!("Citius CA {}", &blake3::hash(self.der_bytes()).to_hex()[..16]));
         (own.not_before, own.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2120, 1, 1));
         own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A new connection has the files read again after this time.
+/// After this time, the next connection reloads the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A certificate and its key in PEM files.
@@ -33,7 +33,8 @@ impl CertificateFiles {
         Ok(Self { certificate: certificate.to_owned(), key: key.to_owned(), loaded })
     }
 
-    /// The configuration from the last files that were valid. Two files cannot be replaced at the same instant.
+    /// The current configuration, reloaded when it is due. If the files are invalid, the previous configuration stays:
+    /// the certificate and the key cannot be replaced at the same instant.
     pub(crate) fn get(&self, now: Instant) -> Arc<ServerConfig> {
         let (read_at, config) = &mut *self.loaded.lock();
         if now.saturating_duration_since(*read_at) >= RELOAD_INTERVAL {
@@ -51,7 +52,7 @@ fn load(certificate: &Path, key: &Path) -> io::Result<Arc<ServerConfig>> {
     let invalid =
         |file: &Path, why: &dyn core::fmt::Display| io::Error::other(format!("cannot use {}: {why}", file.display()));
     let read = |file: &Path| std::fs::read(file).map_err(|error| invalid(file, &error));
-    // The errors of the parser quote the file.
+    // Drop the parser's errors, because they quote the file, which may hold a private key.
     let chain = CertificateDer::pem_slice_iter(&read(certificate)?)
         .collect::<Result<_, _>>()
         .map_err(|_| invalid(certificate, &"it is not PEM"))?;

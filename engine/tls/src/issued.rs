@@ -14,14 +14,15 @@ use std::time::SystemTime;
 
 /// New connections get a new key and certificate after this time.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Addresses of this machine whose certificates are kept.
+/// The maximum number of local addresses for which certificates are cached.
 const ADDRESSES_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Issued {
     token: Token,
     names: Vec<String>,
-    /// A listener on all interfaces learns its addresses only from its connections.
+    /// The certificates by local address. They are issued on demand, because a listener on all interfaces learns its
+    /// addresses only from its connections.
     by_address: Mutex<BTreeMap<IpAddr, Configs>>,
 }
 
@@ -34,7 +35,7 @@ pub(crate) struct Configs {
 
 impl Issued {
     pub(crate) fn new(token: &Token, names: impl IntoIterator<Item = String>) -> Self {
-        // Loopback is the name of every server for those who forward its port.
+        // Add the loopback names, under which clients reach the server through a forwarded port.
         let names = names.into_iter().chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
         let names = names.filter(|name| name.is_ascii() && !name.is_empty());
         let names = names.map(|name| name.trim_matches(['[', ']']).to_owned()).collect();
@@ -44,14 +45,16 @@ impl Issued {
     /// The configurations for a connection to this address of the machine.
     pub(crate) fn get(&self, address: IpAddr, now: SystemTime) -> io::Result<Configs> {
         let mut by_address = self.by_address.lock();
-        let is_fresh = |it: &&Configs| now.duration_since(it.issued_at).is_ok_and(|age| age < RENEWAL_INTERVAL);
+        let is_fresh =
+            |configs: &&Configs| now.duration_since(configs.issued_at).is_ok_and(|age| age < RENEWAL_INTERVAL);
         if let Some(configs) = by_address.get(&address).filter(is_fresh) {
             return Ok(configs.clone());
         }
         let mut names = [&self.names[..], &[address.to_canonical().to_string()]].concat();
         names.sort_unstable();
         names.dedup();
-        let identity = Authority::of(&self.token).and_then(|it| it.issue(names, now)).map_err(io::Error::other)?;
+        let identity =
+            Authority::of(&self.token).and_then(|authority| authority.issue(names, now)).map_err(io::Error::other)?;
         let own = Identity { chain: identity.chain[..1].to_vec(), key: identity.key.clone_key() };
         let configs = Configs { rpc: rpc_config(identity)?, http: http_config(own)?, issued_at: now };
         if by_address.len() >= ADDRESSES_MAX {

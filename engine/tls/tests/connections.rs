@@ -130,7 +130,8 @@ async fn a_forged_record_ends_the_connection() {
     assert!(matches!(stream.read(&mut [0]).await, Ok(0) | Err(_)));
 }
 
-/// Nobody flushes a connection. Channels that share one also repeat each other's sends, with fewer bytes.
+/// No background task flushes a connection, so sent bytes must not stay in a buffer. Channels that share a connection
+/// may also retry each other's sends with fewer bytes.
 #[tokio::test]
 async fn every_byte_that_counts_as_sent_arrives_once_through_a_full_socket() {
     let mut stream = dial(server(TlsMode::Always).await, TlsMode::Always).await.unwrap();

@@ -20,9 +20,9 @@ pub struct FolderId {
 pub enum FolderSample {
     /// An entry of the folder; a new one with a random name if the folder can be written.
     Entry {
-        /// Its name.
+        /// The name of the entry.
         name: String,
-        /// Its inode number.
+        /// The inode number of the entry.
         inode: u64,
     },
     /// The folder has no entry, and none can be created.
@@ -34,7 +34,7 @@ pub enum FolderSample {
 pub struct FolderComparison {
     /// The worker.
     pub worker: WorkerId,
-    /// Its incarnation.
+    /// The worker's incarnation.
     pub incarnation: Incarnation,
     /// The mount.
     pub mount: MountId,
@@ -42,17 +42,17 @@ pub struct FolderComparison {
     pub folder: FolderId,
     /// The folder of a master that an earlier comparison found to be the same as `folder`.
     pub same_as: Option<FolderId>,
-    /// Sent in a second request, if the ids were not enough.
+    /// A sample of the worker's folder. It is sent in a second request, if the ids could not decide the comparison.
     pub sample: Option<FolderSample>,
 }
 
-/// The mounts whose under-stores a worker cannot use. It replaces the worker's previous report.
+/// The mounts whose under-stores a worker cannot use. The report replaces the worker's previous report.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct AccessReport {
     /// The worker.
     pub worker: WorkerId,
-    /// Its incarnation.
+    /// The worker's incarnation.
     pub incarnation: Incarnation,
-    /// Each such mount, with the reason.
+    /// Each mount that the worker cannot use, with the reason.
     pub faults: Vec<(MountId, String)>,
 }

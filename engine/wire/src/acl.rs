@@ -41,22 +41,23 @@ pub enum AclTag {
 /// An entry, such as `user:ada:r-x`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct AclEntry {
-    /// Its subject.
+    /// The user or group to which the entry applies.
     pub tag: AclTag,
-    /// [`READ`], [`WRITE`] and [`SEARCH`].
+    /// A combination of the bits [`READ`], [`WRITE`] and [`SEARCH`].
     pub rights: u8,
 }
 
-/// Entries, sorted by their tags. Only a default ACL can be empty. As text they have commas between them.
+/// An access control list, sorted by the tags of its entries. Only a default ACL can be empty. In text form, commas
+/// separate the entries.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acl(pub Vec<AclEntry>);
 
 /// Everything that decides who may use a file or a directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Permissions {
-    /// `None` if it belongs to nobody.
+    /// The owning user, if there is one.
     pub owner: Option<String>,
-    /// `None` if it has no group.
+    /// The owning group, if there is one.
     pub group: Option<String>,
     /// Setuid, setgid and sticky, as in a mode.
     pub flags: u32,
@@ -69,9 +70,9 @@ pub struct Permissions {
 /// A change of one ACL, as by setfacl(1). Its steps are taken in the order of the fields.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct AclEdit {
-    /// Removes all entries that a mode cannot express; of a default ACL, all.
+    /// Whether to remove all entries that a mode cannot express. A default ACL loses all of its entries.
     pub strip: bool,
-    /// Named entries or the mask.
+    /// The entries to remove. Only named entries and the mask can be removed.
     pub remove: Vec<AclTag>,
     /// Entries to add or to replace. The mask is computed unless it is among them.
     pub set: Vec<AclEntry>,
@@ -80,9 +81,9 @@ pub struct AclEdit {
 /// A change of both ACLs of a path.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct AclChange {
-    /// Of [`Permissions::access`].
+    /// The change to the access ACL, [`Permissions::access`].
     pub access: AclEdit,
-    /// Of [`Permissions::default`].
+    /// The change to the default ACL, [`Permissions::default`].
     pub default: AclEdit,
 }
 
@@ -91,7 +92,7 @@ fn invalid(message: String) -> Failure {
 }
 
 impl AclChange {
-    /// The subjects of the entries that it sets.
+    /// The users and groups whose entries this change sets.
     pub fn names(&self) -> Vec<AclTag> {
         self.access.set.iter().chain(&self.default.set).map(|entry| entry.tag.clone()).collect()
     }
@@ -111,7 +112,7 @@ impl AclTag {
 }
 
 impl Acl {
-    /// The three entries of a mode.
+    /// The minimal ACL for a mode, with entries for owner, group and others.
     pub fn of_mode(mode: u32) -> Self {
         let entry = |tag, shift: u32| AclEntry { tag, rights: (mode >> shift & 7) as u8 };
         Self(vec![entry(AclTag::Owner, 6), entry(AclTag::OwningGroup, 3), entry(AclTag::Other, 0)])
@@ -159,12 +160,12 @@ impl Acl {
         [2_u32.to_le_bytes()].into_iter().chain(words).flatten().collect()
     }
 
-    /// Whether it has more than a mode can express.
+    /// Whether the ACL has entries that a mode cannot express.
     pub fn is_extended(&self) -> bool {
         self.get(&AclTag::Mask).is_some()
     }
 
-    /// The nine bits of the mode. Those of the group show the mask, if there is one.
+    /// The nine permission bits of the mode. The group's bits show the mask, if there is one.
     pub fn mode(&self) -> u32 {
         self.mode_tags().iter().fold(0, |mode, tag| mode << 3 | u32::from(self.get(tag).unwrap_or(0)))
     }
@@ -245,7 +246,8 @@ impl Permissions {
         Self { owner: None, group: None, flags: 0, access: Acl::of_mode(0), default: Acl::default() }
     }
 
-    /// Those of a path that a folder lacks. Whoever can reach it may learn that.
+    /// The permissions assumed for a path that does not exist in a folder. Anybody who can reach the path may learn
+    /// that it is missing.
     pub fn of_missing_path() -> Self {
         Self { access: Acl::of_mode(0o555), ..Self::closed() }
     }
@@ -255,7 +257,7 @@ impl Permissions {
         self.flags | self.access.mode()
     }
 
-    /// Those of an entry that a user creates in this directory.
+    /// The permissions of a file or directory that `user` creates in this directory.
     #[must_use]
     pub fn of_new_entry(&self, user: &User, is_directory: bool) -> Self {
         let wanted = if is_directory { 0o777 } else { 0o666 };
@@ -284,14 +286,14 @@ impl Permissions {
             || self.access.allows(user, self.group.as_deref(), READ)
     }
 
-    /// The mode that a file with these permissions needs as a copy of `source`, so that nobody but its owner can read
-    /// it who cannot read the source. `None` if it can stay as it is.
+    /// The mode that a copy with these permissions needs in order to be no more readable than `source`, except to its
+    /// owner. Returns `None` if the current mode is strict enough.
     pub fn mode_as_copy_of(&self, source: &Self) -> Option<u32> {
         if source.is_public() || self.subjects().eq(source.subjects()) {
             return None;
         }
         let has = |permissions: &Self, subject: &(AclTag, bool)| permissions.subjects().any(|own| own == *subject);
-        // The entry of a user can keep that user out of a group's rights.
+        // A named user's entry can deny a read that the user's group would allow, so the copy needs such entries too.
         let mut kept_out = source.subjects().filter(|subject| matches!(subject, (AclTag::User(_), false)));
         let mut readers = self.subjects().filter(|(tag, can_read)| *can_read && *tag != AclTag::Other);
         let keeps_group = readers.all(|reader| has(source, &reader)) && kept_out.all(|user| has(self, &user));
@@ -318,7 +320,7 @@ impl Permissions {
     /// `InvalidArgument` for an invalid name, over 32 entries, and the removal of an entry that every ACL has.
     pub fn change(mut self, AclChange { access, default }: &AclChange) -> Result<Self, Failure> {
         if access.strip {
-            // The group must not gain what the mask has withheld.
+            // Apply the mask before it is removed, so that the group gains no rights.
             let (mask, mode) = (self.access.mode(), self.access.entries_of_mode().mode());
             self.access = Acl::of_mode(mode & mask);
         }
@@ -338,7 +340,7 @@ impl Permissions {
 pub fn rights_text(rights: u8) -> String {
     [(READ, 'r'), (WRITE, 'w'), (SEARCH, 'x')]
         .iter()
-        .map(|(bit, it)| if rights & bit == 0 { '-' } else { *it })
+        .map(|(bit, letter)| if rights & bit == 0 { '-' } else { *letter })
         .collect()
 }
 
@@ -449,7 +451,7 @@ mod tests {
             assert!(text.parse::<AclEntry>().is_err(), "{text}");
         }
         let change = |access| directory(0).change(&AclChange { access, ..AclChange::default() });
-        let users = |count| setting(&(0..count).map(|it| format!("u:u{it}:r,")).collect::<String>());
+        let users = |count| setting(&(0..count).map(|number| format!("u:u{number}:r,")).collect::<String>());
         assert!(change(users(ENTRIES_MAX - 4)).is_ok() && change(users(ENTRIES_MAX - 3)).is_err());
         assert!(change(AclEdit { remove: vec![AclTag::Other], ..AclEdit::default() }).is_err());
         let injected = AclEntry { tag: AclTag::User("a:rwx,user:b".into()), rights: 0 };

@@ -26,14 +26,14 @@ pub(crate) type Deserializer<'a> = Strategy<TableReader<'a>, ArchiveError>;
 
 /// Marks a field that was added to a struct or a variant: `#[rkyv(with = Added<1>)] pub user: String`.
 ///
-/// A reader that lacks the field ignores it, and one whose writer lacks it sees its default. `NUMBER` identifies it in the
-/// whole protocol, and is never used again. In the archive itself it is `()`.
+/// A reader that does not know the field ignores it. If the writer does not know it, the reader gets its default value.
+/// `NUMBER` identifies the field in the whole protocol, and is never reused. In the archive itself the field is `()`.
 ///
 /// Outside a frame, types with such a field need [`append_archive`]. rkyv's own functions do not compile for them.
 #[derive(Debug)]
 pub struct Added<const NUMBER: u16>;
 
-/// The form of a stored archive, which its owner must store with it.
+/// Whether a stored archive begins with a table of added fields. The layout must be stored together with the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
     /// All added fields have their defaults, so earlier releases can read it.
@@ -68,7 +68,7 @@ pub fn read_archive<T: Message>(bytes: &[u8], layout: Layout) -> Option<T> {
 struct Entry {
     number: u16,
     occurrence: u32,
-    /// A table, which is always there, and the archive of the value. So the value may have added fields too.
+    /// The archive of the field's value. It always begins with a table, so that the value can have added fields too.
     value: Vec<u8>,
 }
 
@@ -139,7 +139,7 @@ impl<E> Writer<E> for Serialized {
 /// The table of a message that is being deserialized.
 #[derive(Default)]
 pub struct TableReader<'a> {
-    /// Sorted by number and occurrence.
+    /// The table's entries, sorted by number and occurrence.
     entries: &'a [ArchivedEntry],
     occurrences: Occurrences,
 }
@@ -164,7 +164,9 @@ impl<'a> TableReader<'a> {
             return None;
         }
         let wanted = (number, self.occurrences.next(number));
-        let found = self.entries.binary_search_by_key(&wanted, |it| (it.number.to_native(), it.occurrence.to_native()));
+        let found = self
+            .entries
+            .binary_search_by_key(&wanted, |entry| (entry.number.to_native(), entry.occurrence.to_native()));
         Some(self.entries[found.ok()?].value.as_slice())
     }
 }

@@ -1,4 +1,4 @@
-//! The changes of names that a bucket may get after they were acknowledged.
+//! Namespace changes that may be applied to a bucket after they are acknowledged to the client.
 
 use crate::attributes::Attributes;
 use crate::ids::FileKey;
@@ -8,14 +8,14 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The change of [`Operation::Deferrable`], with the fields of the operation of the same name.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum DeferrableChange {
-    /// A directory in one that exists, with its attributes.
+    /// Creates a directory with these attributes. Its parent must exist.
     Mkdir(String, Option<Box<Attributes>>),
-    /// A file or an empty directory.
+    /// Deletes a file or an empty directory.
     Delete(String),
-    /// The old path, the new one, and whether a file there is replaced.
+    /// Renames the first path to the second. The flag says whether an existing file is replaced.
     Rename(String, String, bool),
-    /// The delete of a file with this version, or of a directory, that was made under a [write lease](crate::WriteLeaseId).
-    /// If that has ended and the path has anything else, it fails with `VersionChanged`.
+    /// A delete that was queued under a [write lease](crate::WriteLeaseId), with the version of the file, or `None` for
+    /// a directory. It fails with `VersionChanged` if the lease has ended and something else is at the path.
     QueuedDelete(String, Option<FileKey>),
 }
 
@@ -39,7 +39,7 @@ impl DeferrableChange {
         }
     }
 
-    /// Its first path.
+    /// The path that is changed. For a rename, this is the source.
     pub fn path(&self) -> &str {
         let (Self::Mkdir(path, _) | Self::Delete(path) | Self::Rename(path, ..) | Self::QueuedDelete(path, _)) = self;
         path

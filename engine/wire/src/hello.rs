@@ -47,7 +47,7 @@ const REQUEST_ID: u64 = 0;
 /// Random bytes from the operating system, new for each handshake.
 pub type Nonce = [u8; 32];
 
-/// The service that a connection is for. A server refuses those that it does not have.
+/// The service that a connection is for. A server refuses a target that it does not provide.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// The metadata RPC of a master.
@@ -58,7 +58,7 @@ pub enum Target {
     Log,
     /// Tells a master that its cluster was recovered without it. The welcome confirms it, and ends the connection.
     Retirement {
-        /// The id of that master.
+        /// The id of the master that must retire.
         master: u64,
     },
     /// One [`SignIn`](crate::SignIn) at a master.
@@ -85,11 +85,11 @@ pub struct Hello {
     pub nonce: Nonce,
     /// The client that connects.
     pub client: ClientId,
-    /// Its user.
+    /// The user who runs the client.
     pub user: String,
     /// The service to connect to.
     pub target: Target,
-    /// On whose behalf it connects.
+    /// The identity on whose behalf the client connects.
     #[rkyv(with = crate::Added<13>)]
     pub login: Login,
 }
@@ -102,17 +102,17 @@ pub const MOUNT_INTERFACE: &str = "mount";
 pub struct Login {
     /// The id of the token, if it is that of a user.
     pub token: Option<crate::TokenId>,
-    /// Another user, whose rights it asks for.
+    /// The user that the client wants to impersonate.
     pub acts_for: Option<String>,
     /// The kind of program, such as `python`, for the audit log. It is not verified.
     pub interface: String,
     /// The address of the client whose requests a server passes on, for the audit log. It is not verified.
     #[rkyv(with = crate::Added<15>)]
     pub forwarded_for: Option<IpAddr>,
-    /// Whether all of its changes are `async-through`, so that no call should wait for an under-store.
+    /// Whether all of the client's changes are `async-through`, so that no call should wait for an under-store.
     #[rkyv(with = crate::Added<50>)]
     pub is_async_through: bool,
-    /// Whether a worker may answer its reads with [`Status::Redirected`].
+    /// Whether a worker may answer the client's reads with [`Status::Redirected`].
     #[rkyv(with = crate::Added<51>)]
     pub follows_redirections: bool,
     /// The name of the S3 key whose requests an endpoint passes on, for the audit log. It is not verified.
@@ -144,7 +144,7 @@ pub struct Proof {
 pub struct Admission {
     /// The server's MAC.
     pub mac: [u8; 32],
-    /// The server.
+    /// The identity of the server.
     pub welcome: Welcome,
 }
 
@@ -158,11 +158,11 @@ impl Request for Proof {
 pub struct Welcome {
     /// The worker; 0 for a master.
     pub worker: WorkerId,
-    /// The newest ring epoch that it knows.
+    /// The newest ring epoch that the server knows.
     pub epoch: Epoch,
-    /// Number of its shards.
+    /// The number of the server's shards.
     pub shards: u16,
-    /// Its Citius release, for error messages.
+    /// The server's Citius release, for error messages.
     pub release: String,
 }
 
@@ -180,7 +180,7 @@ pub struct ClientHandshake {
 #[derive(Debug)]
 enum ClientState {
     Start(Hello),
-    /// With the header of the hello.
+    /// The hello has been sent. Its header is kept for computing the MACs.
     AwaitsChallenge(Vec<u8>),
     AwaitsAdmission(Transcript),
 }
@@ -193,7 +193,7 @@ impl ClientHandshake {
         Self { token, state: ClientState::Start(Hello { nonce, client, user, target, login }), binding: None }
     }
 
-    /// Sets all of the [`Login`] but its token, before the first step.
+    /// Sets all fields of the [`Login`] except the token id. Call it before the first step of the handshake.
     pub fn introduce(&mut self, claimed: Login) {
         if let ClientState::Start(Hello { login, .. }) = &mut self.state {
             *login = Login { token: login.token, ..claimed };
@@ -231,7 +231,8 @@ impl ClientHandshake {
                 let mac = transcript.mac(CLIENT_CONTEXT, &self.token).into();
                 Encoder::default().request(output, REQUEST_ID, &Proof { mac }, 0);
                 self.state = ClientState::AwaitsAdmission(transcript);
-                // The server has refused already if this side was paused for too long.
+                // Check for another frame at once: if this process was paused for too long, the server's refusal has
+                // arrived already.
                 return self.advance(input, output);
             }
             ClientState::AwaitsAdmission(transcript) => {
@@ -276,9 +277,9 @@ pub struct ServerHandshake {
 /// A client that has proven a token.
 #[derive(Debug)]
 pub struct Authenticated {
-    /// Its hello.
+    /// The client's hello.
     pub hello: Hello,
-    /// The rights of its token.
+    /// The rights that the client's token grants.
     pub role: Role,
     server_mac: [u8; 32],
     request_id: u64,
@@ -297,7 +298,7 @@ impl ServerHandshake {
         }
     }
 
-    /// Says how the connection is protected. Without this it counts as plain, and allowed to be.
+    /// Sets how the connection is protected. The default is a plain connection that needs no TLS.
     #[must_use]
     pub fn over(self, protection: Protection) -> Self {
         Self { protection, ..self }
@@ -330,7 +331,8 @@ impl ServerHandshake {
             Encoder::default().reply::<Hello>(output, request_id, &Ok(Challenge { nonce: self.nonce }));
             self.challenged = Some((hello, Transcript::of(head.header, header_from(output, start), binding)));
             check_turn(input)?;
-            // If the proof comes too late, the refusal is the reply to it.
+            // If the handshake times out now, the refusal must look like a reply to the proof, which the client expects
+            // next.
             self.request.0 = Kind::Proof;
             return Ok(None);
         };
@@ -350,7 +352,7 @@ impl ServerHandshake {
         Ok(Some(Authenticated { hello: hello.clone(), role: *role, server_mac, request_id }))
     }
 
-    /// The target in the hello, if that has arrived. Anybody may have sent it.
+    /// The target that the client's hello names, once the hello has arrived. It is not authenticated yet.
     pub fn claimed_target(&self) -> Option<Target> {
         self.challenged.as_ref().map(|(hello, _)| hello.target)
     }
@@ -399,12 +401,13 @@ struct Transcript(blake3::Hash);
 
 impl Transcript {
     fn of(hello: &[u8], challenge: &[u8], binding: Option<ChannelBinding>) -> Self {
-        // As the key, not as more input: a relay could append the binding to the challenge for a plain client.
+        // Use the binding as the hash key. If it were appended to the input, a relay could get the same hash from a
+        // plain client by appending the binding to the challenge.
         let mut hasher = binding.map_or_else(blake3::Hasher::new, |binding| blake3::Hasher::new_keyed(&binding.0));
         Self(hasher.update(blake3::hash(hello).as_bytes()).update(challenge).finalize())
     }
 
-    /// The result is compared in constant time.
+    /// Computes the MAC of the transcript. It is a `blake3::Hash`, because that type compares in constant time.
     fn mac(&self, context: &str, token: &Token) -> blake3::Hash {
         blake3::Hasher::new_derive_key(context).update(&token.0).update(self.0.as_bytes()).finalize()
     }
@@ -424,7 +427,7 @@ fn expect<R: Request>(head: &Head<'_>) -> Result<R, Failure> {
     Ok(head.read()?)
 }
 
-/// The sides take turns, so nothing may follow a frame until it is answered.
+/// Checks that no bytes follow the last frame. In a handshake each side must wait for the other's reply.
 fn check_turn(input: &FrameBuffer) -> Result<(), Failure> {
     if input.buffered() > 0 {
         return Err(Failure::new(Status::Protocol, "the peer did not wait for the reply during the handshake"));
@@ -432,8 +435,8 @@ fn check_turn(input: &FrameBuffer) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Limits a failure to those of a handshake. Its sender has proven nothing, and must not make the caller believe that a file
-/// is missing, or hand it a ring.
+/// Reduces a failure to the statuses that a handshake can produce. The server is not authenticated yet, so it must not
+/// be able to claim that a file is missing, or to supply a ring.
 fn unproven(Failure { status, message, .. }: Failure) -> Failure {
     let is_refusal = matches!(status, Status::Unauthenticated | Status::Busy | Status::Unavailable);
     Failure::new(if is_refusal { status } else { Status::Protocol }, message)

@@ -3,7 +3,7 @@
 use crate::added::Added;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A way to Citius that has a server of its own.
+/// An interface through which programs reach Citius by way of a separate server.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interface {
     /// The S3 endpoints of workers.
@@ -12,16 +12,17 @@ pub enum Interface {
     Fuse,
 }
 
-/// The counters of an interface. A server reports their growth, and the leader their sums since it took over.
+/// The traffic counters of an interface. Each server reports increments, and the leader reports the totals since it was
+/// elected.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct InterfaceTraffic {
     /// The interface.
     pub interface: Interface,
-    /// The URLs at which it is served.
+    /// The URLs at which the interface is served.
     pub urls: Vec<String>,
     /// Requests that were answered.
     pub requests: u64,
-    /// Requests that failed, and not by a mistake of their sender.
+    /// Requests that failed, not counting client errors.
     pub failures: u64,
     /// Bytes of files sent to programs.
     pub read_bytes: u64,
@@ -30,10 +31,10 @@ pub struct InterfaceTraffic {
     /// The part of `read_bytes` that was read again from mapped blocks, and that no worker has counted.
     #[rkyv(with = Added<18>)]
     pub reread_bytes: u64,
-    /// The number of an S3 endpoint's turns for changes, and those that each account holds now.
+    /// How many changes an S3 endpoint can run at once, and how many of these slots each account holds now.
     #[rkyv(with = crate::Added<69>)]
     pub turns: Option<(u64, Vec<(crate::Account, u64)>)>,
-    /// The same for the bytes of its unverified request bodies.
+    /// How many bytes of unverified request bodies an S3 endpoint can buffer, and how many each account holds now.
     #[rkyv(with = Added<74>)]
     pub buffers: Option<(u64, Vec<(crate::Account, u64)>)>,
     /// The largest users of a mount's spool. They are uids or volumes, not users of the cluster.
@@ -45,7 +46,7 @@ impl Interface {
     /// All interfaces, in the order of their declaration.
     pub const ALL: [Self; 2] = [Self::S3, Self::Fuse];
 
-    /// Its name in metrics and tables.
+    /// The interface's name in metrics and tables.
     pub fn name(self) -> &'static str {
         match self {
             Self::S3 => "s3",
@@ -55,7 +56,7 @@ impl Interface {
 }
 
 impl InterfaceTraffic {
-    /// No traffic.
+    /// Counters that are all zero.
     pub fn none(interface: Interface) -> Self {
         Self {
             interface,

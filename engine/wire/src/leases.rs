@@ -9,19 +9,20 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// How long a client uses its cache after it has sent a renewal.
 pub const SESSION_TERM: Duration = Duration::from_millis(1000);
-/// How long the master respects a renewal that it has received. The rates of the two clocks may differ by 15%.
+/// How long the master honours a session after it has received a renewal. This exceeds the term, because the rates of
+/// the two clocks may differ by 15%.
 pub const SESSION_TIMEOUT: Duration = Duration::from_millis(1150);
 /// How long the master holds a poll that has no recall to deliver. Three polls fit into a term.
 pub const RECALL_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The leases of one client at one leader.
+/// Identifies a session, which groups the leases of one client at one leader.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionId(pub u64);
 
-/// Allows a client to cache the answer to a read that follows the request for it.
+/// A lease. It allows a client to cache the answer to a read that was sent after the lease request.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseGrant {
-    /// The session in which it is recalled. The leases of all other sessions have ended.
+    /// The session to which the lease belongs. The client's leases from all other sessions have ended.
     pub session: SessionId,
     /// How long the answer may be used, from the sending of the request.
     pub valid_ms: u32,
@@ -34,9 +35,9 @@ pub struct RecallPoll {
     pub session: SessionId,
     /// [`Recalls::count`] of the last reply that the client has carried out.
     pub acknowledged: u64,
-    /// Whether it renews the session.
+    /// Whether this poll renews the session.
     pub is_renewal: bool,
-    /// Whether the master may hold it for [`RECALL_POLL_INTERVAL`].
+    /// Whether the master may delay its reply for [`RECALL_POLL_INTERVAL`] while there are no recalls.
     pub can_wait: bool,
 }
 

@@ -9,33 +9,33 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// How long locks are safe without a renewal.
 pub const LOCK_LEASE: Duration = Duration::from_secs(20);
-/// Locks of one holder on one file.
+/// The maximum number of locks that one holder can have on one file.
 pub const LOCKS_MAX: usize = 1024;
 
 /// One lock.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lock {
-    /// The process or open file that has it, as its holder numbers them.
+    /// The holder's number for the process or open file that owns the lock.
     pub owner: u64,
     /// The first byte.
     pub first: u64,
     /// The last byte.
     pub last: u64,
-    /// The id of its process, on the holder's host.
+    /// The id of the locking process on the holder's host.
     pub pid: u32,
     /// Whether it is a write lock.
     pub is_exclusive: bool,
-    /// Whether it is of `flock`. These and the locks of `fcntl` ignore each other, as on a local disk.
+    /// Whether this is a `flock` lock. As on a local disk, `flock` locks and `fcntl` locks ignore each other.
     pub is_flock: bool,
 }
 
 impl Lock {
-    /// Whether both are of one kind, and have a byte in common.
+    /// Whether both locks are of the same kind and have a byte in common.
     pub fn overlaps(&self, other: &Self) -> bool {
         self.is_flock == other.is_flock && self.first <= other.last && other.first <= self.last
     }
 
-    /// Whether two owners cannot have both.
+    /// Whether the two locks conflict if they have different owners.
     pub fn excludes(&self, other: &Self) -> bool {
         self.overlaps(other) && (self.is_exclusive || other.is_exclusive)
     }
@@ -48,7 +48,7 @@ pub struct LockedFile {
     pub holder: ClientId,
     /// The holder's number of the file.
     pub number: u64,
-    /// The path. It counts only for the first lock; from then on the master follows renames and deletes.
+    /// The path of the file. The master uses it only for the first lock, and then follows renames and deletes itself.
     pub path: String,
 }
 
@@ -57,17 +57,18 @@ pub struct LockedFile {
 pub struct LockChange {
     /// The file.
     pub file: LockedFile,
-    /// At most [`LOCKS_MAX`].
+    /// All locks that the holder now has on the file, at most [`LOCKS_MAX`].
     pub locks: Vec<Lock>,
-    /// Whether the holder relies on earlier locks. The change then fails with `Aborted` if it has lost them.
+    /// Whether the holder believes that it already has locks on the file. If they were lost, the change fails with
+    /// `Aborted`.
     pub is_held: bool,
 }
 
 /// The locks on a file.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct FileLocks {
-    /// Those of the holder that asks.
+    /// The locks of the holder that asks.
     pub own: Vec<Lock>,
-    /// At most [`LOCKS_MAX`] of other holders, whose leases last.
+    /// The locks of other holders whose leases have not expired, at most [`LOCKS_MAX`].
     pub others: Vec<Lock>,
 }

@@ -8,13 +8,13 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// A mount as users see it, without secrets.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MountInfo {
-    /// Its id.
+    /// The id of the mount.
     pub mount: MountId,
     /// The mount point.
     pub path: String,
     /// The URI of the under-store, without user and password.
     pub uri: String,
-    /// Its options, with secrets masked.
+    /// The mount's options, with secrets masked.
     pub options: Vec<(String, String)>,
     /// Whether writes are refused.
     pub read_only: bool,
@@ -23,16 +23,18 @@ pub struct MountInfo {
     /// The requests of all workers and masters to its under-store, since each of them started. It is boxed to keep
     /// [`crate::Outcome`] small: every result of a batch takes as much memory as the largest variant.
     pub traffic: Box<MountTraffic>,
-    /// The number of paths whose attributes only the masters keep, so that they end with the mount.
+    /// The number of paths whose attributes only the masters keep. These attributes are lost when the mount is removed.
     #[rkyv(with = Added<20>)]
     pub attributed_paths: u64,
-    /// Whether it is a bucket with room in its backlog, so that files with temporary names can wait for their rename.
+    /// Whether files with temporary names are uploaded only after their rename. That requires a bucket with room in its
+    /// backlog.
     #[rkyv(with = Added<42>)]
     pub holds_back: bool,
-    /// Whether a path without permissions has those of its directory. Otherwise it has those of the root.
+    /// Whether a path without permissions of its own inherits them from its directory. Otherwise it gets the
+    /// permissions of the root.
     #[rkyv(with = Added<61>)]
     pub inherits_permissions: bool,
-    /// Its use, if it is a scratch directory.
+    /// The usage of the mount, if it is a scratch directory.
     #[rkyv(with = Added<71>)]
     pub scratch: Option<crate::ScratchUsage>,
 }
@@ -40,7 +42,8 @@ pub struct MountInfo {
 impl MountInfo {
     /// Whether the URIs of both mounts name the same bucket or server.
     pub fn shares_bucket_with(&self, other: &Self) -> bool {
-        let [one, other] = [self, other].map(|it| it.uri.split_once("://").and_then(|it| it.1.split('/').next()));
+        let [one, other] =
+            [self, other].map(|mount| mount.uri.split_once("://").and_then(|parts| parts.1.split('/').next()));
         one == other && one.is_some_and(|name| !name.is_empty())
     }
 }

@@ -9,7 +9,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The beginning of the names of files that belong to unfinished uploads. Listings of objects leave them out.
 pub const UPLOAD_FILE_PREFIX: &str = ".citius-upload-";
-/// The rest of the name of a part: two ids and a dash. Clients have temporary files with the same prefix.
+/// The length of a part's file name after the prefix: two ids and a dash. It tells parts from clients' temporary files,
+/// which have the same prefix.
 const PART_IDS_BYTES: usize = 65;
 /// The property of a directory that exists only for the keys below it. Only such a directory is pruned.
 pub const IMPLIED_PROPERTY: &str = "implied";
@@ -19,19 +20,19 @@ pub const PARTS_PROPERTY: &str = "parts";
 pub const TAGS_PROPERTY: &str = "tags";
 /// The highest number of a part, as in S3.
 pub const PART_NUMBER_MAX: u16 = 10_000;
-/// Uploads in one reply.
+/// The maximum number of uploads in one reply.
 pub const UPLOADS_LISTED_MAX: usize = 256;
 
-/// Whether a name is that of a file which holds a part of a multipart upload. The master shows those only to S3
-/// endpoints.
+/// Whether a file name belongs to a part of a multipart upload. The master shows such files only to S3 endpoints.
 pub fn is_part_name(name: &str) -> bool {
     name.strip_prefix(UPLOAD_FILE_PREFIX).is_some_and(|ids| ids.len() == PART_IDS_BYTES)
 }
 
-/// Names and values that describe one version of a file, such as its content type, or a directory. New content ends them.
+/// Names and values, such as a content type, that describe a directory or one version of a file. Overwriting the file
+/// discards them.
 pub type Properties = Vec<(String, String)>;
 
-/// An operation on objects. Those that name no outcome return `Outcome::Done`.
+/// An operation on objects. It returns `Outcome::Done` unless its documentation names another outcome.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ObjectOperation {
     /// A change that needs only the log.
@@ -44,12 +45,13 @@ pub enum ObjectOperation {
     /// Deletes an empty directory that has [`IMPLIED_PROPERTY`], and no other property, attributes, pin, quota or TTL.
     /// Fails with `NotEmpty` for any other directory.
     PruneDirectory(String),
-    /// Returns [`ObjectOutcome::Properties`] of a directory, without [`IMPLIED_PROPERTY`]. Those of a file come with
-    /// its open.
+    /// Returns [`ObjectOutcome::Properties`] of a directory, without [`IMPLIED_PROPERTY`]. A file's properties are
+    /// returned when the file is opened.
     DirectoryProperties(String),
     /// Returns [`ObjectOutcome::Upload`], with its parts if the flag is set.
     Upload(UploadName, bool),
-    /// Returns [`ObjectOutcome::Uploads`] that are open, whose paths begin with this text, and that follow this name.
+    /// Returns the open [`ObjectOutcome::Uploads`] whose paths begin with the given prefix, starting after the given
+    /// upload.
     OpenUploads(String, UploadName),
     /// Returns [`ObjectOutcome::Uploads`] that have ended a while ago, or have been idle for this many milliseconds.
     ExpiredUploads(u64),
@@ -58,10 +60,10 @@ pub enum ObjectOperation {
     /// Returns as [`ObjectOutcome::Properties`] the metadata that a bucket has for this version of a file, or fails
     /// with `VersionChanged`.
     StoredMetadata(String, FileKey, TagLookup),
-    /// Returns as [`ObjectOutcome::Properties`] the metadata for the object that a publication creates, by its key or
-    /// that of its attempt. Returns `Outcome::Done` for a copy that keeps the metadata of its source.
+    /// Returns, as [`ObjectOutcome::Properties`], the metadata to set on the object that a write creates. Returns
+    /// `Outcome::Done` for a copy that keeps the metadata of its source.
     MetadataOfWrite {
-        /// The key.
+        /// The key of the file, or of the attempt to publish it.
         id: FileKey,
         /// Whether the under-store copies the content.
         is_copy: bool,
@@ -71,9 +73,9 @@ pub enum ObjectOperation {
 /// When the tags of an object are read, which takes a request of its own.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TagLookup {
-    /// If the store says that it has some. Not every store does.
+    /// Tags are read only if the store reports that the object has some. Not every store reports that.
     IfCounted,
-    /// Always.
+    /// Tags are always read.
     Always,
 }
 
@@ -86,9 +88,10 @@ pub enum ObjectChange {
     SetProperties {
         /// A file or directory.
         path: String,
-        /// Its present version, or the change fails with `VersionChanged`; `None` for a directory.
+        /// The version that the file must have, or `None` for a directory. On a mismatch the change fails with
+        /// `VersionChanged`.
         version: Option<FileKey>,
-        /// The other properties stay.
+        /// The properties to set or remove. All other properties stay.
         changes: Vec<(String, Option<String>)>,
     },
     /// Begins a multipart upload, for a file with these properties.
@@ -135,27 +138,32 @@ pub enum Expected {
 /// The condition of a write, and the changes that take effect in the same step as its content.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteTerms {
-    /// The file that it may replace.
+    /// The file that the write may replace.
     pub replaces: Expected,
-    /// Those of the new version.
+    /// The properties of the new version.
     pub properties: Properties,
-    /// An upload to this path, and a digest of the chosen parts. Unless it is open, setting the terms fails with `Aborted`.
+    /// The multipart upload that this write completes, and a digest of the chosen parts. If the upload is not open,
+    /// setting the terms fails with `Aborted`.
     pub completes: Option<(UploadId, [u8; 16])>,
-    /// The file gets them with its content. A change of its rights during the write overrules those among them.
+    /// The attributes that the file gets together with its content. If the file's permissions are changed during the
+    /// write, that change takes precedence.
     #[rkyv(with = Added<23>)]
     pub attributes: Attributes,
-    /// The id that the path must have. The write fails with `NotFound` if that file has left it.
+    /// The stable id that the file at the path must have. The write fails with `NotFound` if that file was moved or
+    /// deleted.
     #[rkyv(with = Added<24>)]
     pub id: Option<StableId>,
-    /// Whether a program has the file open for writing. Its owner can then replace it, whatever mode it has got since.
+    /// Whether a program has the file open for writing. The file's owner can then replace its content, even if the mode
+    /// has become read-only since the open.
     #[rkyv(with = Added<25>)]
     pub is_open: bool,
-    /// Whether the write is only a head start for the upload that it `completes`, until it gets other terms. Any
-    /// change that it is in the way of ends it, and so does the upload's abort. A superuser's may lack its directory in a bucket.
+    /// Whether the write only passes parts on ahead of the completion of the upload in `completes`. It stays tentative
+    /// until its terms are replaced. A conflicting change, or an abort of the upload, ends a tentative write. In a
+    /// bucket, a superuser can begin one before its directory exists.
     #[rkyv(with = Added<47>)]
     pub is_tentative: bool,
-    /// The permissions of the private files whose bytes it copies. The create gives it a mode that keeps the same users
-    /// out, or fails with `PermissionDenied` if its user cannot.
+    /// The permissions of the private files from which the write copies bytes. The new file gets a mode that keeps the
+    /// same users out. The create fails with `PermissionDenied` if the user cannot set that mode.
     #[rkyv(with = Added<55>)]
     pub sources: Vec<Permissions>,
 }
@@ -163,26 +171,26 @@ pub struct WriteTerms {
 /// Identifies a multipart upload.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct UploadName {
-    /// The file that it will become.
+    /// The path of the file that the upload will create.
     pub path: String,
-    /// Its id.
+    /// The id of the upload.
     pub id: UploadId,
 }
 
 /// A multipart upload. Its parts are files of their own, so any worker takes any part.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Upload {
-    /// Its name.
+    /// The path and the id of the upload.
     pub name: UploadName,
-    /// The directory of its files: the root of its mount.
+    /// The directory that holds the files of the parts. It is the root of the upload's mount.
     pub directory: String,
-    /// Those of the file.
+    /// The properties that the completed file will get.
     pub properties: Properties,
-    /// Its start, in milliseconds since 1970.
+    /// When the upload began, in milliseconds since 1970.
     pub began_ms: u64,
-    /// Its last change, by the clock of the log.
+    /// When the upload last changed, by the clock of the log.
     pub changed_ms: u64,
-    /// Whether it has ended.
+    /// Whether the upload is open, completed or aborted.
     pub phase: UploadPhase,
     /// The permissions of the private files from which parts were copied; see [`WriteTerms::sources`].
     #[rkyv(with = Added<56>)]
@@ -192,51 +200,51 @@ pub struct Upload {
 /// The progress of an upload.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadPhase {
-    /// It takes parts.
+    /// The upload accepts parts.
     Open,
-    /// It has become this version, from the parts with this digest.
+    /// The upload is complete. The fields are the version of the new file, and the digest of the chosen parts.
     Completed(FileKey, [u8; 16]),
-    /// It was aborted, or has expired.
+    /// The upload was aborted, or has expired.
     Aborted,
 }
 
 /// A part of an upload.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// From 1 to [`PART_NUMBER_MAX`].
+    /// The part number, from 1 to [`PART_NUMBER_MAX`].
     pub number: u16,
-    /// Distinguishes the attempts at this number, and names the file.
+    /// Distinguishes repeated uploads of the same part number, and names the part's file.
     pub attempt: UploadId,
     /// Length in bytes.
     pub length: u64,
-    /// A digest of its content, so that all attempts with the same bytes are equally good.
+    /// A digest of the part's content, so that attempts with the same bytes are interchangeable.
     pub digest: [u8; 8],
-    /// Its arrival, in milliseconds since 1970.
+    /// When the part arrived, in milliseconds since 1970.
     pub modified_ms: u64,
-    /// The verified checksum that came with it, if any; at most 64 bytes.
+    /// The verified checksum that came with the part, if any; at most 64 bytes.
     pub checksum: Vec<u8>,
 }
 
 /// A key with which S3 clients sign their requests.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct AccessKey {
-    /// Its name, for people.
+    /// A human-readable name for the key.
     pub name: String,
     /// The access key id.
     pub id: String,
     /// The secret access key.
     pub secret: Secret,
-    /// Whether it has the rights of the cluster's token, and not only those of the client token.
+    /// Whether the key has the rights of the cluster's token, and not only those of the client token.
     pub is_administrator: bool,
 }
 
 impl ObjectOperation {
-    /// Whether it goes through the log.
+    /// Whether the operation goes through the log.
     pub const fn is_mutation(&self) -> bool {
         matches!(self, Self::Change(_) | Self::DeleteFile(..) | Self::DeleteDirectory(_) | Self::PruneDirectory(_))
     }
 
-    /// The file or directory that it changes.
+    /// The file or directory that the operation changes.
     pub fn changed_path(&self) -> Option<&str> {
         match self {
             Self::DeleteFile(path, _)
@@ -255,7 +263,7 @@ impl From<Attributes> for WriteTerms {
 }
 
 impl Upload {
-    /// The beginning of the names of its files.
+    /// The name prefix of the files that hold this upload's parts.
     pub fn file_prefix(&self) -> String {
         format!("{UPLOAD_FILE_PREFIX}{}-", self.name.id)
     }

@@ -10,9 +10,9 @@ pub const CLOSE_NOTICE: Duration = Duration::from_secs(2);
 
 /// Creates a file that must not exist, as `O_EXCL` does, and reserves its name.
 ///
-/// An ordinary write keeps other writers away only as long as it lasts. A reserved name outlasts a write that ends by
-/// a fault: the death of its client or its worker, or a refusal of the under-store. It ends with the file's close, with
-/// an `Abort`, or with the lease, which `Renew` goes on extending.
+/// An ordinary write excludes other writers only while it lasts. A reserved name outlasts a write that ends by a fault:
+/// the death of its client or its worker, or a refusal of the under-store. The reservation ends with the file's close,
+/// with an `Abort`, or with the lease, which `Renew` goes on extending.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ReservedCreate {
     /// The path. Its directory must exist.

@@ -1,9 +1,10 @@
-//! The TLS below a connection, as far as its handshake needs to know.
+//! Tells the token handshake whether its connection runs over TLS.
 
 use crate::status::{Failure, Status};
 use core::fmt;
 
-/// Clients recognise the refusal by these words, because older ones cannot decode a new status. They must not change.
+/// The message with which a server refuses a plain connection. It must not change, because clients recognise the
+/// refusal by this text. Older clients could not decode a new status.
 const TLS_REQUIRED: &str = "this server requires TLS: upgrade the client, or start the server with --tls off";
 
 /// A value that only the two ends of a TLS session know: `tls-exporter` of RFC 9266.
@@ -13,11 +14,11 @@ pub struct ChannelBinding(pub [u8; 32]);
 /// The protection of a connection that a server has accepted.
 #[derive(Clone, Copy, Debug)]
 pub enum Protection {
-    /// It runs inside this TLS session.
+    /// The connection runs inside the TLS session with this binding.
     Tls(ChannelBinding),
-    /// It is plain, and may be.
+    /// The connection is plain, and the server allows that.
     Plain,
-    /// It is plain, and the server requires TLS.
+    /// The connection is plain, but the server requires TLS.
     Missing,
 }
 

@@ -12,7 +12,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The cluster, as `citius cluster` shows it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ClusterInfo {
-    /// Its id.
+    /// The id of the cluster.
     pub cluster: ClusterId,
     /// The Citius release of the master.
     pub release: String,
@@ -44,7 +44,7 @@ pub struct ClusterInfo {
 }
 
 impl ClusterInfo {
-    /// The beginning of a warning of something that is open to more users than it may be meant for.
+    /// The prefix of a warning that something may be accessible to more users than intended.
     pub const STILL_OPEN: &str = "still open: ";
     /// Begins a warning about work that normally ends by itself.
     pub const IN_PROGRESS: &str = "in progress: ";
@@ -53,9 +53,9 @@ impl ClusterInfo {
 /// A worker, as `citius cluster` shows it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WorkerInfo {
-    /// Its id.
+    /// The id of the worker.
     pub worker: WorkerId,
-    /// Its incarnation.
+    /// The worker's incarnation.
     pub incarnation: Incarnation,
     /// `HOST:PORT` of its data listener.
     pub data_address: String,
@@ -63,7 +63,7 @@ pub struct WorkerInfo {
     pub shards: u16,
     /// The kind of memory behind its memory tier.
     pub backing: String,
-    /// Whether it is in the ring.
+    /// Whether the worker is in the ring.
     pub live: bool,
     /// Milliseconds since its last heartbeat.
     pub seen_ms_ago: u64,

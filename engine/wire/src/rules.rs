@@ -1,4 +1,4 @@
-//! The rule of each operation: who may ask for it, and how the audit log calls it.
+//! The access rule of each operation: who may ask for it, and its name in the audit log.
 //!
 //! The matches here have no default, so an operation without a rule does not compile.
 
@@ -20,22 +20,23 @@ pub enum Callers {
     Users(UserRole),
     /// Processes with the cluster's token, for whichever user they act.
     Servers,
-    /// Those, and administrators.
+    /// Processes with the cluster's token, and administrators.
     ServersOrAdministrators,
 }
 
-/// The rule of an operation. Changes of names need further rights, which depend on what exists.
+/// The access rule of an operation. Creates, renames and deletes need further rights, which depend on what exists at
+/// their paths.
 #[derive(Clone, Copy, Debug)]
 pub struct Rule<'a> {
     /// The name of the operation.
     pub action: &'static str,
-    /// The callers that may ask for it.
+    /// The callers that may ask for the operation.
     pub callers: Callers,
-    /// Its paths. The caller must be allowed to pass through all directories above them.
+    /// The operation's paths. The caller must be allowed to pass through all directories above them.
     pub paths: [Option<&'a str>; 2],
     /// The rights that the caller needs on the first path.
     pub rights: u8,
-    /// Whether the audit log has it even if it is not refused.
+    /// Whether the audit log records the operation even when it is allowed.
     pub is_audited: bool,
 }
 
@@ -85,12 +86,12 @@ const fn internal<'a>(action: &'static str) -> Rule<'a> {
 }
 
 impl Operation {
-    /// Whether the client token is never enough for it.
+    /// Whether the operation needs more rights than the client token can have.
     pub fn is_administrative(&self) -> bool {
         !matches!(self.rule().callers, Callers::Users(role) if role < Administrator)
     }
 
-    /// Its rule.
+    /// The access rule of this operation.
     pub fn rule(&self) -> Rule<'_> {
         match self {
             Self::Stat { path } => query("stat", Reader).on(path),
@@ -105,7 +106,7 @@ impl Operation {
             Self::Identify(path) => query("identify", Reader).on(path),
             Self::Locate(_) => query("locate", Reader),
             Self::Locks(file) => query("test-lock", Reader).on(&file.path),
-            Self::SetLocks(it) => query("lock", Reader).on(&it.file.path),
+            Self::SetLocks(locks) => query("lock", Reader).on(&locks.file.path),
             Self::Writers { path } => query("writers", Reader).on(path),
             Self::WaitReason { path } => query("wait-reason", Reader).on(path),
             Self::Backlog { path, .. } | Self::CommittedBacklog { path, .. } => query("backlog", Reader).on(path),
@@ -125,23 +126,24 @@ impl Operation {
                 }
                 DeferrableChange::Rename(from, to, _) => change("rename", Writer).on(from).and(to),
             },
-            // Its holder acknowledges changes that no master has checked.
-            Self::WriteLease(it) => Rule { paths: [it.step.path(), None], ..query("write-lease", Superuser) },
+            // Only superusers get a write lease, because its holder acknowledges changes that no master has checked.
+            Self::WriteLease(request) => Rule { paths: [request.step.path(), None], ..query("write-lease", Superuser) },
             Self::Exchange(one, other) => change("exchange", Writer).on(one).and(other),
             Self::Link(from, to) => change("link", Writer).on(from).and(to),
             Self::SetAttributes { path, .. } => change("setattr", Writer).on(path),
-            Self::SetExtendedAttribute(it) => change("setxattr", Writer).on(&it.path).needs(WRITE),
+            Self::SetExtendedAttribute(attribute) => change("setxattr", Writer).on(&attribute.path).needs(WRITE),
             Self::SetPinned { path, is_pinned: true } => change("pin", Writer).on(path).needs(WRITE),
             Self::SetPinned { path, is_pinned: false } => change("unpin", Writer).on(path).needs(WRITE),
             Self::Persist { path } => change("persist", Writer).on(path),
-            // The id of a client is its secret, and the state accepts these only from the client that writes.
+            // These need no path check. They are accepted only from the client that writes the file, and a client's id
+            // is secret.
             Self::Renew { .. } => query("renew", Writer),
             Self::Complete { .. } => query("complete", Writer),
             Self::Abort { .. } | Self::RestartWrite { .. } | Self::AbortWrites(_) => query("abort", Reader),
             Self::AnnounceClose { path, .. } => query("announce-close", Writer).on(path).needs(WRITE),
 
             Self::Cluster | Self::Ring { .. } | Self::MountList => query("status", Monitor),
-            // Users send their data to these URLs.
+            // Only servers may announce URLs, because users send their data there.
             Self::ReportTraffic(traffic) if !traffic.urls.is_empty() => internal("announce-endpoint"),
             Self::ReportTraffic(_) => query("report-traffic", Reader),
             Self::MountCheck { path, .. } => query("mount-check", Superuser).on(path),
@@ -177,7 +179,7 @@ fn of_masters(operation: &MastersOperation) -> Rule<'_> {
         MastersOperation::FinishRecovery => change("finish-recovery", Administrator),
         MastersOperation::Join { .. } => internal("masters-join").audited(),
         MastersOperation::Probe(_) => internal("probe"),
-        // A backup has the keys of under-stores and of capabilities.
+        // A backup needs the cluster's token, because it contains the keys of under-stores and of capabilities.
         MastersOperation::Backup { offset, .. } => Rule { is_audited: *offset == 0, ..internal("backup") },
     }
 }
@@ -193,7 +195,7 @@ fn of_workers(operation: &WorkersOperation) -> Rule<'_> {
 
 fn of_job(operation: &JobOperation) -> Rule<'_> {
     match operation {
-        // Its tasks run with the rights of the caller.
+        // Submitting needs few rights, because the job's tasks are checked with the rights of the caller.
         JobOperation::Submit(spec) => Rule {
             paths: [&spec.paths, &spec.targets].map(|paths| paths.first().map(String::as_str)),
             ..change(spec.kind.name(), if spec.targets.is_empty() { Reader } else { Writer })
@@ -226,7 +228,7 @@ fn of_lineage(operation: &LineageOperation) -> Rule<'_> {
 
 fn of_object(operation: &ObjectOperation) -> Rule<'_> {
     match operation {
-        ObjectOperation::Change(it) => match it {
+        ObjectOperation::Change(object_change) => match object_change {
             ObjectChange::SetTerms(..) => query("set-terms", Writer),
             ObjectChange::SetProperties { path, .. } => change("set-properties", Writer).on(path).needs(WRITE),
             ObjectChange::BeginUpload(name, _) => change("upload-begin", Writer).on(&name.path),
@@ -260,7 +262,8 @@ fn of_access(operation: &AccessOperation) -> Rule<'_> {
         AccessOperation::SetUser(_) => change("user-set", Administrator),
         AccessOperation::RemoveUser(_) => change("user-rm", Administrator),
         AccessOperation::Tokens(_) => query("tokens", Monitor),
-        // Workers get one for each run of a command, while they act for its owner.
+        // Servers may issue tokens too: a worker gets one for each run of a command, while it acts for the command's
+        // owner.
         AccessOperation::IssueToken { .. } => {
             Rule { callers: Callers::ServersOrAdministrators, ..change("token-add", Administrator) }
         }

@@ -12,28 +12,29 @@ pub const SCRATCH_URI: &str = "scratch:";
 pub const SCRATCH_SIZE_OPTION: &str = "size";
 /// How long a hold lasts after a renewal.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for a new hold. It is shorter, because a program that ends right after a read sends no release.
+/// How long a new hold lasts until its first renewal. This is short, because a program that exits right after a read
+/// sends no release.
 pub const NEW_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The news that a client has about one of its holds. Repeating it does no harm.
+/// A client's report on one of its holds. Sending it twice does no harm.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldUpdate {
     /// The file is still open.
     Renewed(HoldId),
     /// The file was closed.
     Released(HoldId),
-    /// A worker has lost a block of the file, so its name must go too.
+    /// A worker has lost a block of the file, so the file must be removed from the directory.
     Lost(HoldId),
 }
 
-/// The use of a scratch directory.
+/// The size limit and the usage of a scratch directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScratchUsage {
-    /// The most bytes that its files may have together.
+    /// The limit for the total size of the directory's files.
     pub size_bytes: u64,
-    /// The bytes that they have. Each file counts as at least 4 KiB.
+    /// The total size of the files. Each file counts as at least 4 KiB.
     pub used_bytes: u64,
-    /// The number of its files.
+    /// The number of files in the directory.
     pub files: u64,
     /// The files that were evicted or lost since this leader took over.
     pub evicted_files: u64,

@@ -12,9 +12,9 @@ use crate::users::User;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One part in this many of each limit is reserved.
+/// `1 / RESERVED_PART` of each limit is reserved for superusers and administrators.
 const RESERVED_PART: u64 = 8;
-/// The id of a user's client ends with this mark and the user's account.
+/// The bytes that precede the account at the end of a client id, if the client belongs to a user.
 const CLIENT_MARK: [u8; 3] = [0xac, 0xc7, 0x1d];
 const CLIENT_MARK_AT: usize = 7;
 
@@ -39,7 +39,7 @@ impl ClientId {
         account.map_or(Account::CLUSTER, Account)
     }
 
-    /// Maps an id that a client has chosen into the range of an account.
+    /// Derives, from the id that a client has chosen, an id that is marked with `account`.
     #[must_use]
     pub fn in_account(mut self, account: Account) -> Self {
         if account != Account::CLUSTER {
@@ -61,20 +61,21 @@ macro_rules! shared_limits {
         }
 
         impl SharedLimit {
-            /// All of them.
+            /// All shared limits.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// Its name on the command line and in metrics.
+            /// The limit's name on the command line and in metrics.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
             }
 
-            /// The things that it counts.
+            /// Describes what the limit counts.
             pub const fn description(self) -> &'static str {
                 match self { $(Self::$variant => $description,)* }
             }
 
-            /// `Busy` if room comes back by itself, so that a client waits.
+            /// The status with which a request over the limit fails. It is `Busy` if room frees up by itself, so that
+            /// clients wait.
             const fn status(self) -> Status {
                 match self { $(Self::$variant => Status::$status,)* }
             }
@@ -112,12 +113,12 @@ shared_limits! {
 }
 
 impl SharedLimit {
-    /// Whether it counts bytes.
+    /// Whether the limit counts bytes.
     pub fn is_of_bytes(self) -> bool {
         self.name().ends_with("-bytes")
     }
 
-    /// An amount of it, for people.
+    /// Formats an amount in the limit's unit, for display.
     pub fn format(self, amount: u64) -> String {
         if self.is_of_bytes() { human_bytes(amount) } else { amount.to_string() }
     }
@@ -139,16 +140,16 @@ pub const fn unreserved(size: u64) -> u64 {
     size - size / RESERVED_PART
 }
 
-/// A limit, as one user meets it.
+/// The state of a shared limit, from which one user's allowance is computed.
 #[derive(Clone, Copy, Debug)]
 pub struct FairShare {
     /// The limit.
     pub limit: SharedLimit,
-    /// Its size, with the reserve.
+    /// The size of the limit, including the reserve.
     pub size: u64,
     /// The amount that all accounts hold together.
     pub used_by_all: u64,
-    /// The part of it that this user holds.
+    /// The amount that this user holds.
     pub used: u64,
 }
 
@@ -200,10 +201,11 @@ impl FairShare {
 
 /// The amount that each account holds of one limit.
 ///
-/// Sums wrap around, because the length of a file is whatever its client says.
+/// Sums use wrapping arithmetic, because file lengths come from clients and could overflow them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The cluster's account has no entry, so a cluster without users pays only for the total.
+    /// The amount of each user's account. The cluster's account has no entry, so a cluster without users only maintains
+    /// the total.
     by_user: BTreeMap<Account, u64>,
     total: u64,
 }

@@ -21,14 +21,15 @@ pub enum SignIn {
     IdToken(Secret),
     /// An account whose uid a worker has seen on its socket. Only servers send this.
     Account {
-        /// Its name.
+        /// The name of the account.
         name: String,
         /// The host of the worker.
         host: String,
     },
-    /// A credential that a server has found to be wrong. The leader logs and delays its refusal like any other.
+    /// Reports a credential that a server has rejected. The leader logs and delays the refusal like any other failed
+    /// sign-in.
     Rejected,
-    /// The number of such credentials that a server has had no time to report. The audit log counts them as lost.
+    /// The number of rejected credentials that a server has had no time to report. The audit log counts them as lost.
     Unreported(u64),
 }
 
@@ -37,9 +38,10 @@ pub enum SignIn {
 pub struct SignedIn {
     /// The digits of the token.
     pub token: Secret,
-    /// The time that it has left.
+    /// The remaining lifetime of the token.
     pub lifetime_ms: u64,
-    /// `HOST:PORT` of the masters, with commas between them. The caller of the leader fills it in.
+    /// `HOST:PORT` of the masters, with commas between them. The process that has called the leader fills this field
+    /// in.
     pub masters: String,
 }
 
@@ -49,7 +51,8 @@ impl Request for SignIn {
 }
 
 impl SignIn {
-    /// The request for a text that has the form of a JSON Web Token. White space around it is allowed.
+    /// Builds the request for an ID token, or returns `None` if the text does not look like a JSON Web Token.
+    /// Surrounding white space is ignored.
     pub fn with_id_token(text: &str) -> Option<Self> {
         let (text, is_base64) = (text.trim(), |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         let has_form = text.len() <= ID_TOKEN_BYTES_MAX && text.split('.').count() == 3 && text.bytes().all(is_base64);

@@ -1,13 +1,14 @@
 //! The names under which programs write a file before they rename it into place. An object store renames by copying, so
 //! such a file is better uploaded after its rename.
 
-/// The ends of temporary names: of many programs; of huggingface_hub; of rclone and browsers.
+/// The suffixes of temporary names. Many programs use `.tmp`, huggingface_hub uses `.incomplete`, and rclone and
+/// browsers use `.partial`.
 const SUFFIXES: [&str; 3] = [".tmp", ".incomplete", ".partial"];
-/// The end of the directories in which Orbax collects a checkpoint.
+/// The name suffix of the directories in which Orbax collects a checkpoint.
 const DIRECTORY_SUFFIX: &str = "-tmp";
 /// The beginnings of the names under which git writes objects and packs.
 const GIT_PREFIXES: [&str; 3] = ["tmp_obj_", "tmp_pack_", "tmp_idx_"];
-/// The random characters of `mkstemp`.
+/// The number of random characters in a name from `mkstemp`.
 const RANDOM_BYTES: usize = 6;
 
 /// Whether a path has a temporary name, or leads through a directory with one.
@@ -30,13 +31,15 @@ fn is_staging_name(name: &str) -> bool {
     name == "_temporary" || name.starts_with(".spark-staging-")
 }
 
-/// Git writes each file of a repository as `NAME.lock`. Elsewhere such a name lasts, as `Cargo.lock` does.
+/// Whether a path is a temporary file of git. `NAME.lock` counts only inside `.git`, because elsewhere such files are
+/// permanent, like `Cargo.lock`.
 fn is_of_git(path: &str, name: &str) -> bool {
     (name.ends_with(".lock") || GIT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
         && path.split('/').any(|directory| directory == ".git")
 }
 
-/// `.NAME.XXXXXX`. Without a capital it is more likely a word or a date, as in `.env.sample`.
+/// Whether a name has rsync's form `.NAME.XXXXXX`. The suffix must contain a capital letter, or it is more likely a
+/// word or a date, as in `.env.sample`.
 fn is_of_rsync(name: &str) -> bool {
     let Some((_, random)) = name.strip_prefix('.').and_then(|rest| rest.rsplit_once('.')) else { return false };
     random.len() == RANDOM_BYTES

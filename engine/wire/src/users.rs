@@ -17,7 +17,7 @@ const NAME_BYTES_MAX: usize = 128;
 /// The most groups of one user.
 const GROUPS_MAX: usize = 64;
 
-/// Each role has the rights of those before it.
+/// The role of a user. Each role includes the rights of the roles listed before it.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UserRole {
     /// Reads metrics and the state of the cluster, but no files.
@@ -36,7 +36,7 @@ impl UserRole {
     /// All roles, the weakest first.
     pub const ALL: [Self; 5] = [Self::Monitor, Self::Reader, Self::Writer, Self::Superuser, Self::Administrator];
 
-    /// Its name on the command line.
+    /// The role's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Monitor => "monitor",
@@ -51,13 +51,13 @@ impl UserRole {
 /// A user of a cluster.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// The name that files have as their owner.
+    /// The user's name, which is also shown as the owner of the user's files.
     pub name: String,
-    /// The most that the user may do.
+    /// The user's role, which limits what the user may do.
     pub role: UserRole,
-    /// New files get the first one, or else the name of the user as their group.
+    /// The user's groups. New files belong to the first group, or to a group named after the user if the list is empty.
     pub groups: Vec<String>,
-    /// Whether it may act for any user who is no superuser, as a shared service does.
+    /// Whether this user may impersonate any user except superusers, as a shared service needs to.
     pub can_impersonate: bool,
     /// Amounts that replace the user's fair share, by the names of their [limits](SharedLimit).
     #[rkyv(with = Added<54>)]
@@ -95,7 +95,8 @@ impl User {
         self.primary_group() == group || self.groups.iter().any(|own| own == group)
     }
 
-    /// Takes the first 64 of these groups that have valid names. The group of new files stays, if it is among them.
+    /// Sets the user's groups to at most 64 of the valid names in `groups`. The primary group stays the same if it is
+    /// among them.
     pub fn set_groups(&mut self, groups: &[String]) {
         let mut valid = Vec::from_iter(groups.iter().filter(|name| check_name(name).is_ok()).cloned());
         valid.sort_by_key(|name| (name != self.primary_group(), name.clone()));
@@ -122,7 +123,7 @@ impl User {
     }
 }
 
-/// Names have no `:` and no `,`, which separate the parts of an ACL.
+/// Checks the name of a user or a group. It must not contain `:` or `,`, which separate the parts of an ACL.
 pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_valid) && !name.starts_with('-') {
@@ -136,13 +137,14 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
 /// A token without its secret.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct TokenInfo {
-    /// Its id, which is no secret.
+    /// The id of the token, which is not secret.
     pub id: TokenId,
-    /// Its user.
+    /// The user to whom the token belongs.
     pub user: String,
     /// The purpose of the token.
     pub note: String,
-    /// Its end, if it has one: in the time of the log, and since 1970 in a reply.
+    /// When the token expires, if ever. The masters store this by the clock of the log; in a reply it is milliseconds
+    /// since 1970.
     pub expires_ms: Option<u64>,
 }
 
@@ -159,47 +161,48 @@ pub enum AccessOperation {
     SetUser(User),
     /// Removes a user with all tokens.
     RemoveUser(String),
-    /// Returns a page of the tokens whose ids follow this one. Only administrators see those of others.
+    /// Returns a page of the tokens whose ids follow this one. Only administrators see other users' tokens.
     Tokens(Option<TokenId>),
     /// Returns [`AccessOutcome::Issued`].
     IssueToken {
-        /// Its user.
+        /// The user for whom the token is issued.
         user: String,
         /// The purpose of the token.
         note: String,
-        /// `None` if it lasts until it is revoked.
+        /// How long the token is valid, or `None` if it lasts until it is revoked.
         lifetime_ms: Option<u64>,
     },
-    /// Revokes a token. Only administrators revoke those of others.
+    /// Revokes a token. Only administrators revoke other users' tokens.
     RevokeToken(TokenId),
     /// Returns the [`AccessOutcome::Permissions`] of a path.
     Permissions(String),
     /// Changes the ACLs of a path.
     ChangeAcl(String, AclChange),
-    /// Returns the [`AccessOutcome::Usage`] of one user, or of the largest users of each limit. Only administrators
-    /// see those of others.
+    /// Returns the [`AccessOutcome::Usage`] of one user, or of the largest users of each limit. Only administrators see
+    /// other users' usage.
     Usage(Option<String>),
-    /// Fails with `NotFound` if the cluster has users, and one of these users or groups means nobody at this path.
+    /// Checks that these users and groups are known at a path, and fails with `NotFound` otherwise. A cluster without
+    /// users accepts any name.
     CheckNames(String, Vec<AclTag>),
 }
 
 /// The result of an [`AccessOperation`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum AccessOutcome {
-    /// Sorted by name.
+    /// Users, sorted by name.
     Users(Vec<User>),
-    /// Sorted by id.
+    /// Tokens, sorted by id.
     Tokens(Vec<TokenInfo>),
     /// The digits of a new token. They cannot be asked for again.
     Issued(Secret),
-    /// Those in force, which may be inherited.
+    /// The effective permissions of a path, which may be inherited.
     Permissions(crate::Permissions),
-    /// In the order of [`SharedLimit::ALL`].
+    /// The usage of limits, in the order of [`SharedLimit::ALL`].
     Usage(Vec<LimitUse>),
 }
 
 impl AccessOperation {
-    /// Whether it needs a log entry.
+    /// Whether the operation needs a log entry.
     pub const fn is_mutation(&self) -> bool {
         !matches!(
             self,

@@ -1,4 +1,4 @@
-//! Draining and removing workers, and the copies of unpersisted files that replace those of dead and draining ones.
+//! The messages that drain and remove workers, and that copy unpersisted files again when a worker dies or drains.
 
 use crate::capability::{Origin, Right};
 use crate::ids::{Epoch, FileKey, Incarnation, WorkerId};
@@ -19,10 +19,10 @@ pub enum WorkersOperation {
     Drain {
         /// The worker.
         worker: WorkerId,
-        /// Its incarnation. The next one joins the ring again.
+        /// The incarnation to drain. After a restart the worker joins the ring again.
         incarnation: Incarnation,
     },
-    /// Declares a worker that does not run gone for good. Returns [`Outcome::Done`](crate::Outcome::Done).
+    /// Removes a stopped worker from the cluster for good. Returns [`Outcome::Done`](crate::Outcome::Done).
     Remove {
         /// The worker.
         worker: WorkerId,
@@ -47,85 +47,86 @@ pub enum WorkersOutcome {
     Status(WorkerStatus),
     /// The holders of a block.
     Holders(Holders),
-    /// The next work of a worker.
+    /// The copies that a worker should make next.
     Orders(CopyOrders),
 }
 
 /// A worker, with the unpersisted files that depend on it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WorkerStatus {
-    /// Its id, addresses and last incarnation.
+    /// The worker's id, addresses and last incarnation.
     pub member: Member,
-    /// Whether it runs and takes new blocks.
+    /// Whether the worker runs and takes new blocks.
     pub state: WorkerState,
-    /// Its journal, as it last reported it.
+    /// The state of the worker's journal at its last report.
     pub journal: JournalUsage,
-    /// The files of the backlog that depend on it.
+    /// The files of the backlog that depend on the worker.
     pub holdings: Holdings,
-    /// While it drains: writes in progress that may use it.
+    /// While the worker drains, the number of writes in progress that may still use it.
     pub writes: u64,
 }
 
-/// The part of a worker in the cluster.
+/// The membership state of a worker.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkerState {
-    /// It is in the ring.
+    /// The worker is in the ring.
     Live,
-    /// It runs, but has left the ring.
+    /// The worker runs, but has left the ring.
     Draining,
-    /// It has stopped, or misses its heartbeats.
+    /// The worker has stopped, or misses its heartbeats.
     Down,
 }
 
 /// The acknowledged blocks that a worker has only in its memory.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct JournalUsage {
-    /// Their bytes.
+    /// The total size of the acknowledged blocks that are not synced.
     pub unsynced_bytes: u64,
-    /// The reason why one of them could not be written.
+    /// The reason why an acknowledged block could not be written to the journal.
     pub failure: Option<Failure>,
 }
 
-/// Files with a block that no other worker of the ring has. For a draining worker also those that are being copied.
+/// The files that depend on a worker, because no other worker of the ring has one of their blocks. For a draining
+/// worker this includes files that are still being copied.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holdings {
-    /// Their number.
+    /// The number of files that depend on the worker.
     pub files: u64,
-    /// Sum of their lengths.
+    /// The total length of the files.
     pub bytes: u64,
-    /// The number of `must-cache` files among them, which end with the worker's process.
+    /// How many of the files are `must-cache`, and so are lost when the worker's process ends.
     pub memory_only_files: u64,
-    /// The number of those that are being copied, so far without a failure.
+    /// How many of the files are being copied, so far without a failure.
     pub copying_files: u64,
-    /// The paths of at most [`HOLDINGS_PATHS_MAX`]; those of `must-cache` files come first.
+    /// The paths of at most [`HOLDINGS_PATHS_MAX`] of the files, with `must-cache` files first.
     pub paths: Vec<String>,
-    /// The reason why one of them could not be copied or persisted.
+    /// The reason why one of the files could not be copied or persisted.
     pub failure: Option<Failure>,
 }
 
 /// The workers that hold a block.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Holders {
-    /// The origin of its file, which changes when the file is copied.
+    /// The origin of the block's file, which changes when the file is copied.
     pub origin: Origin,
-    /// Those that run, with their present addresses.
+    /// The holders that are running, with their current addresses.
     pub running: Vec<Member>,
-    /// Those that may return with the block in their journals.
+    /// The holders that are down, but may return with the block in their journals.
     pub down: Vec<WorkerId>,
 }
 
-/// A worker's account of its journal, and of the copies that it was ordered to make.
+/// A worker's report on its journal, and on the copies that it was ordered to make.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CopyReport {
     /// The worker.
     pub worker: WorkerId,
-    /// Its incarnation.
+    /// The worker's incarnation.
     pub incarnation: Incarnation,
-    /// Its journal.
+    /// The state of the worker's journal.
     pub journal: JournalUsage,
     /// The jobs that have ended since the last report: file, [`CopyJob::epoch`] and result.
     pub ended: Vec<(FileKey, Epoch, Result<(), Failure>)>,
-    /// Whether it takes new jobs.
+    /// Whether the worker takes new jobs.
     pub is_idle: bool,
 }
 
@@ -140,11 +141,11 @@ pub struct CopyOrders {
     pub is_released: bool,
 }
 
-/// An order to have in the journal, verified and synced, all blocks of a file that a ring places on this worker.
+/// Orders a worker to copy into its journal all blocks of a file that a ring places on it, and to verify and sync them.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CopyJob {
     /// The right to read the file.
     pub source: Right,
-    /// The epoch of that ring.
+    /// The epoch of the ring that places the blocks.
     pub epoch: Epoch,
 }

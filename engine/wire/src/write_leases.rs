@@ -7,27 +7,29 @@
 //!            └──────────── its holder is silent ────────┴───────────────────┘
 //! ```
 //!
-//! That client waits until the lease has ended. The log has the leases, so they outlast a failover.
+//! A client that asks for a leased path waits until the lease has ended. Leases are in the log, so they survive a
+//! failover.
 
 use crate::ids::ClientId;
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// How long a holder relies on its lease after it has sent a request that has confirmed it.
+/// How long a holder relies on its lease, counted from when it sent the last request that the master confirmed.
 pub const WRITE_LEASE_TERM: Duration = Duration::from_millis(5000);
-/// How long the master respects such a request. The rates of the two clocks may differ by 15%.
+/// How long the master honours a lease after the holder's last request. This exceeds the term, because the rates of the
+/// two clocks may differ by 15%.
 pub const WRITE_LEASE_TIMEOUT: Duration = Duration::from_millis(5750);
 /// How long the master holds a poll that has no recall to deliver.
 pub const WRITE_LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The trees of one lease.
+/// The maximum number of directory trees under one lease.
 pub const WRITE_LEASE_TREES_MAX: usize = 64;
 
-/// A lease, among those of its client.
+/// Identifies a write lease.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteLeaseId {
-    /// The mount, through all its restarts. It has one lease at a time.
+    /// The id of the mount that holds the lease. It stays the same across restarts. A mount has one lease at a time.
     pub holder: ClientId,
-    /// It grows with each lease, so that a late request does nothing to the next one.
+    /// A number that grows with each lease, so that a delayed request cannot affect the next lease.
     pub number: u64,
 }
 
@@ -43,32 +45,32 @@ pub struct WriteLeaseRequest {
 /// A step in the life of a write lease. Each can be repeated.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum WriteLeaseStep {
-    /// Begins it, for a directory and all below it. Fails with `FileBusy` if another client is at work there, and with
-    /// `Unsupported` if the tree can have no lease.
+    /// Begins the lease, for a directory and everything below it. Fails with `FileBusy` if another client is at work
+    /// there, and with `Unsupported` if the tree can have no lease.
     Take(String),
-    /// Adds a tree, with the same failures.
+    /// Adds a tree to the lease. It fails in the same cases as `Take`.
     Extend(String),
-    /// Begins it with the trees that the previous process of its holder had.
+    /// Begins the lease with the trees that the holder's previous process had.
     Inherit,
-    /// Renews it, and waits for a recall.
+    /// Renews the lease, and waits for a recall.
     Poll,
-    /// Ends it.
+    /// Ends the lease.
     Return,
 }
 
 /// The state of a write lease.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseStanding {
-    /// Nobody waits for it.
+    /// The lease is valid, and no other client waits for it.
     Held,
-    /// Another client waits for its end.
+    /// Another client waits for the lease to end.
     Recalled,
-    /// It protects nothing any more.
+    /// The lease is no longer valid.
     Ended,
 }
 
 impl WriteLeaseStep {
-    /// The tree that it asks for.
+    /// The root of the tree that this step asks for.
     pub fn path(&self) -> Option<&str> {
         match self {
             Self::Take(path) | Self::Extend(path) => Some(path),

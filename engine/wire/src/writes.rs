@@ -1,4 +1,4 @@
-//! A write, as its writer, its publisher and the master tell each other of it.
+//! The messages about a write that the client, the publishing worker and the master exchange.
 
 use crate::added::Added;
 use crate::attributes::Attributes;
@@ -12,11 +12,11 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// A file created for writing.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
 pub struct Created {
-    /// Its key until it is persisted.
+    /// The key of the file until it is persisted.
     pub file: FileKey,
-    /// The hash that places its blocks on workers.
+    /// The hash that decides which workers get the file's blocks.
     pub place: Place,
-    /// The epoch of the ring that places its blocks.
+    /// The epoch of the ring that places the file's blocks.
     pub epoch: Epoch,
     /// Block size in bytes.
     pub block_bytes: u32,
@@ -26,20 +26,21 @@ pub struct Created {
     pub capability: Vec<u8>,
     /// Milliseconds from now until the writer lease ends, unless it is renewed.
     pub lease_ms: u32,
-    /// Whether versions of this path have cancelled each other's uploads for minutes. The writer should then give way
-    /// for a while.
+    /// Whether new versions of this path have kept cancelling its upload for minutes. The writer should then pause, so
+    /// that one upload can finish.
     #[rkyv(with = Added<5>)]
     pub is_upload_overdue: bool,
-    /// For a write with terms: whether its path has no file.
+    /// Whether no file exists at the path yet. It is set only for a write with terms.
     #[rkyv(with = Added<30>)]
     pub is_new_file: bool,
-    /// For [`Closing::metadata`]. It holds until the terms are replaced.
+    /// The metadata that the writer passes on in [`Closing::metadata`]. It is valid until the write's terms are
+    /// replaced.
     #[rkyv(with = Added<31>)]
     pub metadata: Option<Properties>,
-    /// Its mount, if that takes [`Stage::copied`](crate::Stage::copied) ranges.
+    /// The file's mount, if its store can copy the ranges in [`Stage::copied`](crate::Stage::copied).
     #[rkyv(with = Added<46>)]
     pub copies_within: Option<MountId>,
-    /// Whether the masters take it for [tentative](crate::WriteTerms::is_tentative). Earlier releases do not.
+    /// Whether the masters treat the write as [tentative](crate::WriteTerms::is_tentative). Earlier releases do not.
     #[rkyv(with = Added<49>)]
     pub is_tentative: bool,
 }
@@ -61,31 +62,32 @@ impl fmt::Debug for Created {
 /// A file that is being written.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WriterInfo {
-    /// Its path.
+    /// The path of the file.
     pub path: String,
-    /// The client that writes it.
+    /// The client that writes the file.
     pub client: ClientId,
     /// The IP address of that client, if it has connected to this master recently.
     pub address: Option<String>,
-    /// Its write type.
+    /// The write type of the file.
     pub write_type: WriteType,
-    /// When it was created, in milliseconds since 1970.
+    /// When the file was created, in milliseconds since 1970.
     pub started_ms: u64,
-    /// Whether it is complete, and about to appear in the under-store.
+    /// Whether the file is complete, and about to appear in the under-store.
     pub is_publishing: bool,
 }
 
-/// The facts that a writer tells the publisher with its close. Each field saves a request to the master.
+/// The data that a writer sends to the publishing worker when it closes a file. Each field saves a request to the
+/// master.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Closing {
-    /// They are added to those of the write's terms, in the log entry of its intent.
+    /// Attributes to set in addition to those in the write's terms. They are logged with the intent to publish.
     pub attributes: Attributes,
-    /// The metadata of its object in a bucket. Without it the publisher asks the master.
+    /// The metadata for the file's object in a bucket. If it is `None`, the publisher asks the master.
     pub metadata: Option<Properties>,
 }
 
 impl Closing {
-    /// Makes the reply to its request from the new key of the file.
+    /// Returns a function that builds the reply to the close from the file's new key.
     pub fn reply(&self) -> impl FnOnce(FileKey) -> Published + use<> {
         let has_attributes = !self.attributes.is_empty();
         move |file| Published { file, has_attributes }
@@ -95,8 +97,8 @@ impl Closing {
 /// The attributes of a [`Closing`], as its worker passes them on.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WriterAttributes {
-    /// The user in the writer's capability, who must be allowed to set them.
+    /// The user in the writer's capability, who must be allowed to set the attributes.
     pub user: String,
-    /// They are added to those of the write's terms.
+    /// Attributes to set in addition to those in the write's terms.
     pub attributes: Attributes,
 }

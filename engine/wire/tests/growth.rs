@@ -1,4 +1,4 @@
-//! Releases that know more and less of a message understand each other.
+//! Older and newer releases understand each other, even if only one of them knows some fields of a message.
 
 #![allow(clippy::unwrap_used)]
 
@@ -41,7 +41,7 @@ mod newer {
     }
 }
 
-/// It adds a field whose type has an added field itself.
+/// A release that adds a field whose type has an added field itself.
 mod newest {
     use super::*;
 

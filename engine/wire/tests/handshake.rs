@@ -106,7 +106,8 @@ fn a_reflected_proof_is_refused() {
     assert_eq!(finish_client(&mut client, &reflected).unwrap_err().status, Status::Unauthenticated);
 }
 
-/// Both recordings have the same hello and challenge, so the second admission is all that the client token can compute.
+/// Both recordings have the same hello and challenge, so the second admission is the best forgery that a holder of the
+/// client token can make.
 #[test]
 fn the_client_token_cannot_answer_an_administrator() {
     let Recording { mut client, frames, .. } = record(TOKEN, &TOKEN);
@@ -160,7 +161,7 @@ fn frames_out_of_turn_or_past_a_limit_are_refused() {
     (0..hello.len()).for_each(|cut| assert_eq!(advance(&hello[..cut]), Ok(false)));
 }
 
-/// The MACs are part of the protocol.
+/// The bytes of a handshake, including its MACs, are part of the protocol and must not change.
 #[test]
 fn a_handshake_has_golden_bytes() {
     let frames = record(TOKEN, &TOKEN).frames.concat();
@@ -170,7 +171,8 @@ fn a_handshake_has_golden_bytes() {
     );
 }
 
-/// A server that was paused between challenge and proof seemed to speak another protocol, and a starting worker gave up.
+/// Regression: a server that was paused between challenge and proof seemed to speak another protocol, and a starting
+/// worker gave up.
 #[test]
 fn a_refusal_that_crosses_the_proof_keeps_its_status() {
     let (mut client, mut server) = (client(TOKEN, Target::Master, 1), ServerHandshake::new(&TOKEN, [2; 32]));

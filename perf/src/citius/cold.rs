@@ -72,7 +72,7 @@ impl Cold {
 
     /// Requests sent to the under-store so far. Waits until three consecutive queries return the same number.
     fn requests(client: &Client) -> Result<u64> {
-        let now = || Self::traffic(client).map(|it| it.read_requests + it.other_requests);
+        let now = || Self::traffic(client).map(|traffic| traffic.read_requests + traffic.other_requests);
         let (mut seen, mut last) = (0, now()?);
         for _ in 0..TRAFFIC_POLLS_MAX {
             std::thread::sleep(TRAFFIC_POLL_INTERVAL);
@@ -158,7 +158,7 @@ impl Side for Sequential {
     }
 
     fn cpu_seconds(&self) -> Option<f64> {
-        self.time_spent.map(|it| it.cpu_seconds)
+        self.time_spent.map(|spent| spent.cpu_seconds)
     }
 }
 

@@ -52,7 +52,7 @@ impl Side for Load<'_> {
     }
 
     fn cpu_seconds(&self) -> Option<f64> {
-        self.time_spent.map(|it| it.cpu_seconds)
+        self.time_spent.map(|spent| spent.cpu_seconds)
     }
 }
 
@@ -100,6 +100,6 @@ impl Side for Stream {
     }
 
     fn cpu_seconds(&self) -> Option<f64> {
-        self.time_spent.map(|it| it.cpu_seconds)
+        self.time_spent.map(|spent| spent.cpu_seconds)
     }
 }

@@ -87,6 +87,6 @@ impl Side for Copy<'_> {
     }
 
     fn cpu_seconds(&self) -> Option<f64> {
-        self.time_spent.map(|it| it.cpu_seconds)
+        self.time_spent.map(|spent| spent.cpu_seconds)
     }
 }

@@ -52,7 +52,8 @@ impl Comparison {
             let hits = SIZES_PERCENT.map(|percent| hits((blocks * percent / 100) as usize));
             Curve { name, hit_percent: hits.map(|hits| 100.0 * hits as f64 / reads.len() as f64) }
         };
-        let mut curves = Vec::from(Eviction::ALL.map(|it| curve(it.name(), &|size| replay::hits(it, reads, size))));
+        let mut curves =
+            Vec::from(Eviction::ALL.map(|policy| curve(policy.name(), &|size| replay::hits(policy, reads, size))));
         curves.push(curve(OPTIMUM, &|size| replay::optimal_hits(reads, size)));
         Self { trace: trace.name, description: trace.description, curves }
     }

@@ -67,7 +67,8 @@ pub(super) const READ_REQUESTS: Spec = Spec { name: "cold.read.requests", unit: 
 
 pub(super) fn read_requests(context: &Context) -> Result<Row> {
     let server = start(context)?;
-    let mut citius = Cold::new(context, &server, context.working_set_bytes)?.map(|it| Requests::new(it, Pass::First));
+    let mut citius =
+        Cold::new(context, &server, context.working_set_bytes)?.map(|cold| Requests::new(cold, Pass::First));
     let mut baseline = Constant(context.working_set_bytes.div_ceil(REQUEST_BYTES) as f64);
     READ_REQUESTS.measure(context, side(&mut citius), &mut baseline as &mut dyn Side)
 }
@@ -78,7 +79,8 @@ pub(super) const REREAD_REQUESTS: Spec =
 
 pub(super) fn reread_requests(context: &Context) -> Result<Row> {
     let server = start(context)?;
-    let mut citius = Cold::new(context, &server, context.working_set_bytes)?.map(|it| Requests::new(it, Pass::Second));
+    let mut citius =
+        Cold::new(context, &server, context.working_set_bytes)?.map(|cold| Requests::new(cold, Pass::Second));
     REREAD_REQUESTS.measure(context, side(&mut citius), &mut Constant(1.0) as &mut dyn Side)
 }
 

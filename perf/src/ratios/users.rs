@@ -58,7 +58,8 @@ fn compare<S: crate::measure::Side>(
     spec.measure(context, side(&mut Some(prepare(guarded)?)), &mut prepare(open)?)
 }
 
-/// Every request reaches the master. Clients answer most of theirs from leases, at no cost for permissions.
+/// Creates a raw client whose requests all reach the master. Real clients answer most requests from leases, where
+/// permissions cost nothing.
 fn requests(citius: Citius, operation: Operation, workload: Workload) -> Result<EchoClient> {
     let batch = Batch { first: Serial(1), operations: vec![operation] };
     let (address, credentials) = (citius.endpoint()?.master, citius.credentials(Target::Master)?);

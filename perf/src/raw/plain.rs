@@ -137,7 +137,7 @@ impl Side for Ranges {
     }
 
     fn cpu_seconds(&self) -> Option<f64> {
-        self.time_spent.map(|it| it.cpu_seconds)
+        self.time_spent.map(|spent| spent.cpu_seconds)
     }
 }
 
@@ -180,7 +180,7 @@ impl Side for GetMany {
     }
 
     fn cpu_seconds(&self) -> Option<f64> {
-        self.time_spent.map(|it| it.cpu_seconds)
+        self.time_spent.map(|spent| spent.cpu_seconds)
     }
 }
 
@@ -226,6 +226,6 @@ impl Side for Upload {
     }
 
     fn cpu_seconds(&self) -> Option<f64> {
-        self.time_spent.map(|it| it.cpu_seconds)
+        self.time_spent.map(|spent| spent.cpu_seconds)
     }
 }

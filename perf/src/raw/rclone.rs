@@ -124,6 +124,6 @@ impl Side for Rclone {
     }
 
     fn cpu_seconds(&self) -> Option<f64> {
-        self.time_spent.map(|it| it.cpu_seconds)
+        self.time_spent.map(|spent| spent.cpu_seconds)
     }
 }

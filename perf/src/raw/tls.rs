@@ -14,7 +14,8 @@ const SEND_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) type ClientStream = StreamOwned<ClientConnection, TcpStream>;
 
-/// Begins with a new certificate in plain text, after its length, for the client to trust.
+/// Accepts a TLS connection. It first sends a new certificate unencrypted, with a length prefix, for the client to
+/// trust.
 pub(crate) fn accept(mut socket: TcpStream) -> Result<StreamOwned<ServerConnection, TcpStream>> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = CertificateDer::from(CertificateParams::new([NAME.to_owned()])?.self_signed(&key)?);

@@ -1,8 +1,8 @@
 //! Checks the work of programs on mounts against docs/mount.md.
 //!
-//! All of them add entries to a list that only grows: lines to a log, to a counter or to a lock file, rows to a table,
-//! commits to a branch. Each entry is unique, so a read shows which additions have taken effect and in which order,
-//! and no search is needed. The idea is that of Elle (Kingsbury and Alvaro, 2020).
+//! All of these programs add entries to a list that only grows: lines to a log, to a counter or to a lock file, rows to
+//! a table, commits to a branch. Each entry is unique, so a read shows which additions have taken effect and in which
+//! order, and no search is needed. The idea is that of Elle (Kingsbury and Alvaro, 2020).
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,7 +20,7 @@ struct Read<'a> {
     entries: &'a [Entry],
 }
 
-/// Until `calm_until_us`, nothing but the servers of mounts was disturbed.
+/// Checks the history of one list. Until `calm_until_us`, faults have hit only the servers of mounts.
 pub(super) fn check(history: &History, calm_until_us: u64) -> Result<(), Violation> {
     let mut additions = Vec::new();
     let mut reads = Vec::new();
@@ -34,7 +34,7 @@ pub(super) fn check(history: &History, calm_until_us: u64) -> Result<(), Violati
         }
     }
     check_positions(&additions, calm_until_us)?;
-    // An entry that is missing at the end is worse than one that a read has missed.
+    // Check the final reads first, because a lost entry is a worse violation than a stale read.
     reads.sort_by_key(|read| !read.call.operation.is_final());
     let origins = additions.iter().map(|addition| (addition.entry, addition.call)).collect();
     for read in &reads {
@@ -44,8 +44,8 @@ pub(super) fn check(history: &History, calm_until_us: u64) -> Result<(), Violati
     check_failures(history, &additions, calm_until_us)
 }
 
-/// No two programs hold a lock at the same value of a counter, and no two create one file. A fault of the cluster can
-/// take a lock or a new file from a program, but that program must then get an error.
+/// Checks that no two programs hold a lock at the same value of a counter, and no two create one file. A fault of the
+/// cluster can take a lock or a new file from a program, but that program must then get an error.
 fn check_positions(additions: &[Addition<'_>], calm_until_us: u64) -> Result<(), Violation> {
     let is_holder = |addition: &&Addition<'_>| {
         addition.position.is_some()
@@ -60,8 +60,8 @@ fn check_positions(additions: &[Addition<'_>], calm_until_us: u64) -> Result<(),
     Ok(())
 }
 
-/// Each entry of a read is there once, comes from an addition that was not refused, and follows the entries that were
-/// acknowledged before its addition began.
+/// Checks that each entry of a read is there once, comes from an addition that was not refused, and follows the entries
+/// that were acknowledged before its addition began.
 fn check_origins(read: &Read<'_>, origins: &HashMap<Entry, &Call>) -> Result<(), Violation> {
     let mut latest_begin_us = 0;
     let mut seen = HashSet::new();
@@ -83,7 +83,8 @@ fn check_origins(read: &Read<'_>, origins: &HashMap<Entry, &Call>) -> Result<(),
     Ok(())
 }
 
-/// A read has all entries that were acknowledged before it began, and begins with the entries of each earlier read.
+/// Checks that a read has all entries that were acknowledged before it began, and begins with the entries of each
+/// earlier read.
 fn check_completeness(read: &Read<'_>, additions: &[Addition<'_>], reads: &[Read<'_>]) -> Result<(), Violation> {
     let seen: HashSet<_> = read.entries.iter().collect();
     let unseen = additions.iter().filter(|addition| !seen.contains(&addition.entry));
@@ -94,8 +95,8 @@ fn check_completeness(read: &Read<'_>, additions: &[Addition<'_>], reads: &[Read
     missed.map_or(Ok(()), |call| Err(Violation::between(kind, read.call, call)))
 }
 
-/// Programs only wait while the server of a mount is paused or replaced. No system call fails, and no exclusive create
-/// is refused unless another has succeeded.
+/// Checks that pausing or replacing the server of a mount only makes programs wait. No system call may fail, and no
+/// exclusive create may be refused unless another has succeeded.
 fn check_failures(history: &History, additions: &[Addition<'_>], calm_until_us: u64) -> Result<(), Violation> {
     let mut system_calls = history.calls.iter().filter(|call| matches!(call.operation, Operation::SystemCall(_)));
     let has_no_winner = additions.is_empty() && system_calls.clone().all(|call| call.ended_us < calm_until_us);

@@ -57,14 +57,15 @@ pub(crate) fn check(history: &History, calm_until_us: u64) -> Result<(), Violati
         return entries::check(history, calm_until_us);
     }
     check_order(history)?;
-    // The model knows one namespace. With another program, the under-store is a second one until the file is persisted.
+    // The model has only one namespace. If another program writes the under-store directly, there are two until the
+    // file is persisted, so a separate check applies.
     if history.calls.iter().any(|call| matches!(call.operation, Operation::StoreCreate { .. })) {
         return check_conflict(history);
     }
     check_linearizable(history)
 }
 
-/// Every file that was seen is one that was written, and only `must-cache` files are reported as lost.
+/// Checks that every content that was seen was also written, and that only `must-cache` files are reported as lost.
 fn check_contents(history: &History) -> Result<(), Violation> {
     let is_written = |id: ContentId| {
         history.calls.iter().any(|call| match call.operation {
@@ -101,8 +102,9 @@ pub(crate) fn may_be_lost(history: &History, id: ContentId) -> bool {
     })
 }
 
-/// Once the under-store has `_SUCCESS`, it has the other files. The workload reads the under-store during a run only in
-/// directories whose files were all acknowledged before `_SUCCESS` was created, and are not changed again.
+/// Checks that the under-store has all other files by the time it has `_SUCCESS`. The workload reads the under-store
+/// during a run only in directories whose files were all acknowledged before `_SUCCESS` was created, and are not
+/// changed again.
 fn check_order(history: &History) -> Result<(), Violation> {
     let store_reads = history.calls.iter().filter_map(|call| match (call.operation, &call.outcome) {
         (Operation::StoreRead(name), Outcome::Saw(seen)) => Some((call, name, *seen != Seen::Absent)),
@@ -135,8 +137,8 @@ fn check_conflict(history: &History) -> Result<(), Violation> {
     Ok(())
 }
 
-/// The kind of a violation follows from the least evidence that shows it: the changes alone, the changes and the final
-/// state, or also the reads in between.
+/// Checks that the history is linearizable. A violation is classified by the smallest set of calls that shows it: the
+/// changes alone, the changes and the final reads, or all calls.
 fn check_linearizable(history: &History) -> Result<(), Violation> {
     let search = |is_included: &dyn Fn(&Call) -> bool| {
         let steps = model::steps(history, is_included);

@@ -16,7 +16,7 @@ pub(super) type Files = [Option<ContentId>; NAMES.len()];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct State {
     pub(super) files: Files,
-    /// For each name, the call of the rename that has copied and not yet deleted.
+    /// For each name, the index of a rename that has made its copy but not yet deleted its source.
     locks: [Option<usize>; NAMES.len()],
 }
 
@@ -45,7 +45,7 @@ pub(super) enum Effect {
         to: Name,
         overwrite: bool,
     },
-    /// Ends the copy of the same call. A rename that is abandoned keeps its source.
+    /// The second step of a rename by copy, which deletes the source. An abandoned rename keeps its source.
     EndCopy {
         from: Name,
         to: Name,
@@ -69,7 +69,7 @@ pub(super) enum Expected {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
-    /// The index of its call in the history.
+    /// The index in the history of the call to which this step belongs.
     pub(super) call: usize,
     pub(super) effect: Effect,
     pub(super) began_us: u64,
@@ -104,7 +104,7 @@ impl Step {
         Some(state)
     }
 
-    /// Whether this step makes it impossible for an unknown write to take effect afterwards.
+    /// Whether this step keeps `other`, a write with an unknown outcome, from taking effect afterwards.
     pub(super) fn fences(&self, other: &Self) -> bool {
         let Effect::Write { name: written, .. } = other.effect else { return false };
         let changed = match self.effect {

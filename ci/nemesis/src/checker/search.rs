@@ -7,12 +7,13 @@ use std::collections::HashSet;
 
 use super::model::{Effect, Files, State, Step};
 
-/// Bounds time and memory. Histories of the workload need a few hundred.
+/// Limits the states that the search visits, to bound its time and memory. Histories of the workload need a few
+/// hundred.
 const VISITS_MAX: usize = 2_000_000;
 
 pub(super) enum Verdict {
     Found,
-    /// The order that gets furthest leaves these files, and cannot continue with this step.
+    /// No valid order exists. The longest partial order leaves `files`, and cannot continue with `step`.
     Blocked {
         step: usize,
         files: Files,
@@ -39,7 +40,7 @@ pub(super) fn find_order(steps: &[Step]) -> Verdict {
             .filter(|index| !is_fenced(&steps[*index]))
             .filter_map(|index| Some((index, steps[index].apply(state)?)))
             .collect();
-        // A read changes nothing, so an order that has it later is no better.
+        // If a read is possible now, try only that. A read changes nothing, so postponing it cannot help.
         if let Some(read) = moves.iter().find(|(index, _)| matches!(steps[*index].effect, Effect::Expect { .. })) {
             moves = vec![*read];
         }

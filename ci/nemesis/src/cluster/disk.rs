@@ -9,7 +9,8 @@ use anyhow::Result;
 use super::{execute, state};
 
 const BYTES_MAX: u64 = 2 << 30;
-/// Room for what is written between measuring a file system and shrinking it, which fails if it has grown beyond.
+/// Room for data that is written between measuring a file system and shrinking it. Shrinking below the used size would
+/// fail.
 const SLACK_BYTES: u64 = 16 << 20;
 
 pub(crate) struct Disk {

@@ -12,7 +12,8 @@ use super::http::{Reply, Request};
 use super::network::Host;
 
 pub(super) const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7703);
-/// Longer than the time limits of an endpoint, because an answer tells the checker more than an unknown outcome.
+/// The time limit of a request. It exceeds the endpoint's own limits, because an answer tells the checker more than an
+/// unknown outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 const KEY_ID: &str = "CKNEMESIS";
 const SECRET: &str = "secret";
@@ -26,7 +27,7 @@ pub(crate) struct S3Request<'a> {
     pub(crate) path: &'a str,
     /// Pairs `name=value` in the order of their names, as a signature needs them.
     pub(crate) query: &'a str,
-    /// Whole lines, each with its end.
+    /// Extra header lines, each ending in CRLF.
     pub(crate) headers: &'a str,
     pub(crate) body: &'a [u8],
 }
@@ -41,7 +42,7 @@ impl S3Request<'_> {
         Request { method, target: &target, headers: &headers, body }.send(ADDRESS, REQUEST_TIMEOUT)
     }
 
-    /// Follows Signature Version 4 of AWS.
+    /// The headers that sign the request with AWS Signature Version 4.
     fn signature_headers(&self) -> String {
         let Self { method, path, query, .. } = self;
         let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(['-', ':'], "");

@@ -14,14 +14,14 @@ use super::network::Host;
 use super::server::master_addresses;
 use super::{START_TIMEOUT, execute, state, wait_until};
 
-/// The promise of a close on a mount.
+/// The durability that a mount promises when a file is closed.
 #[derive(Clone, Copy)]
 pub(super) enum Promise {
     Of(WriteType),
     WriteBack,
 }
 
-/// Dropping it is a loss of power: its processes end at once, and its spool is gone.
+/// A running mount. Dropping it simulates a power loss: its processes are killed, and its spool is lost.
 pub(crate) struct Fuse {
     pub(crate) host: Host,
     pub(crate) write_type: WriteType,
@@ -34,7 +34,7 @@ pub(crate) struct Fuse {
 }
 
 impl Fuse {
-    /// `name` must be new.
+    /// Starts a mount on `host`. `name` must not have been used before.
     pub(super) fn start(host: Host, name: &str, promise: Promise, citius: &Path, logs: &Path) -> Result<Self> {
         let [folder, spool, home] = ["mount", "spool", "home"].map(|part| state(&format!("{name}-{part}")));
         fs::create_dir(&spool)?;
@@ -59,7 +59,7 @@ impl Fuse {
         Ok(fuse)
     }
 
-    /// The place of a path of the namespace on this host.
+    /// Converts a path of the namespace to its local path under the mount point.
     pub(crate) fn path_of(&self, path: &str) -> PathBuf {
         self.folder.join(&path[1..])
     }
@@ -73,12 +73,13 @@ impl Fuse {
         Ok(kill_process(Pid::from_child(&self.supervisor.lock()), Signal::HUP)?)
     }
 
-    /// Waits until another server than the last one answers.
+    /// Waits until a new server has replaced the previous one and answers.
     pub(crate) fn await_next_server(&self, timeout: Duration) -> Result<()> {
         let last = *self.server.lock();
         wait_until(timeout, || self.newest_server().is_some_and(|server| Some(server) != last))?;
         *self.server.lock() = self.newest_server();
-        // The kernel caches no `statfs`. A process makes the call, because a thread could not give it up.
+        // Probe with `statfs`, which the kernel never caches. A child process makes the call, because a thread could
+        // not abandon it if it hangs.
         let mut probe = Command::new("stat").arg("--file-system").arg(&self.folder).stdout(Stdio::null()).spawn()?;
         wait_until(timeout, || !matches!(probe.try_wait(), Ok(None)))?;
         ensure!(probe.wait()?.success(), "statfs has failed");
@@ -113,7 +114,7 @@ impl Fuse {
 }
 
 impl Drop for Fuse {
-    /// A forced unmount ends the calls that hang, which no signal does.
+    /// Kills the processes and forces the unmount. Only a forced unmount ends the system calls that hang on the mount.
     fn drop(&mut self) {
         if !self.has_ended() {
             let server = self.newest_server();

@@ -1,4 +1,4 @@
-//! One HTTP request on a connection of its own. HTTP/1.0 has no chunks to decode.
+//! Sends one HTTP request on a new connection. It uses HTTP/1.0, so that replies are never chunked.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -32,13 +32,13 @@ impl Reply {
 pub(super) struct Request<'a> {
     pub(super) method: &'a str,
     pub(super) target: &'a str,
-    /// Whole lines, each with its end.
+    /// Extra header lines, each ending in CRLF.
     pub(super) headers: &'a str,
     pub(super) body: &'a [u8],
 }
 
 impl Request<'_> {
-    /// Fails if the server is silent for `timeout`, or cuts its reply short.
+    /// Sends the request. Fails if the server is silent for `timeout`, or cuts its reply short.
     pub(super) fn send(&self, server: SocketAddr, timeout: Duration) -> Result<Reply> {
         let Self { method, target, headers, body } = *self;
         let mut stream = TcpStream::connect_timeout(&server, timeout)?;

@@ -60,7 +60,8 @@ impl Cluster {
     /// Starts everything, and mounts the under-stores. The calling thread ends up on the operator's host.
     pub(crate) fn start(citius: &Path, weed: &Path, logs: &Path, random: &mut Random) -> Result<Self> {
         let started = Instant::now();
-        // libfaketime names files in /dev/shm after process ids, which other runs have too.
+        // Use private temporary folders: libfaketime names files in /dev/shm after process ids, which collide between
+        // runs.
         for folder in ["/run", "/dev/shm"] {
             execute("mount", &["-t", "tmpfs", "none", folder])?;
         }

@@ -58,10 +58,11 @@ impl Host {
     pub(super) fn command(self, setup: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{self}")).args(["unshare", "--uts"]);
-        // The programs of the nemesis must see the mounts of the clients' hosts.
+        // Client hosts get no mount namespace of their own, because the nemesis's programs must see their mounts.
         command.args((!CLIENTS.contains(&self)).then_some("--mount")).args(["sh", "-ec"]);
         command.arg(format!("hostname {self}; {setup}; exec \"$@\"")).arg("sh");
-        // The kernel hangs up on a group with a paused process when the shell that started it exits.
+        // Use a separate process group. When the starting shell exits, the kernel sends SIGHUP to a group that has a
+        // paused process.
         command.process_group(0);
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command

@@ -1,4 +1,4 @@
-//! The front of the S3 server. It makes the store slow, and lets a fault begin exactly when a request arrives.
+//! A proxy in front of the S3 server. It makes the store slow, and lets a fault begin exactly when a request arrives.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -50,7 +50,7 @@ impl Proxy {
     pub(super) fn serve(self: &Arc<Self>, listener: &TcpListener, server: SocketAddr) {
         for client in listener.incoming().flatten() {
             let proxy = Arc::clone(self);
-            // A connection that fails is one more fault.
+            // Errors are ignored, because a failed connection is just one more fault for the cluster.
             thread::spawn(move || drop(proxy.forward(&client, server)));
         }
     }
@@ -63,7 +63,7 @@ impl Proxy {
         self.delays.lock().0
     }
 
-    /// Waits for the next such request of one of these hosts, and holds it back.
+    /// Waits until one of `senders` sends a request of this kind, and holds the request back.
     pub(crate) fn catch(&self, senders: &[Host], request: Request, timeout: Duration) -> Option<Caught> {
         self.traps.catch((senders.to_vec(), request), timeout)
     }

@@ -18,7 +18,7 @@ pub(crate) struct Server {
     pub(crate) disk: Disk,
     pub(crate) log: PathBuf,
     citius: PathBuf,
-    /// `None` from a kill until the next start.
+    /// The running process, or `None` from a kill until the next start.
     process: Mutex<Option<Child>>,
 }
 
@@ -34,7 +34,7 @@ impl Server {
     /// Kills the process if it runs, and starts another.
     pub(crate) fn restart(&self) -> Result<()> {
         self.kill()?;
-        // A killed process leaves this file, which would make the next one look ready.
+        // Remove the endpoint file of the killed process, which would make the new process look ready.
         let _ = fs::remove_file(self.home().join("endpoint"));
         let (address, log) = (self.host.address(), File::options().create(true).append(true).open(&self.log)?);
         let mut command = self.host.command(":");
@@ -86,7 +86,7 @@ impl Server {
         Ok(fs::remove_dir_all(self.home())?)
     }
 
-    /// Makes the wall clock differ from the true time, within a second.
+    /// Sets the server's wall clock to `offset_s` seconds from the true time. The change takes effect within a second.
     pub(crate) fn set_clock(&self, offset_s: i64) -> Result<()> {
         let next = self.clock_file().with_extension("next");
         fs::write(&next, format!("{offset_s:+}\n"))?;

@@ -22,7 +22,7 @@ use super::{START_TIMEOUT, state, wait_until};
 const SERVER_PORT: u16 = 8333;
 const PROXY_PORT: u16 = 9000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Citius signs its requests. Those of the nemesis are anonymous.
+/// The S3 server's accounts. Citius signs its requests, and the nemesis sends anonymous ones.
 const IDENTITIES: &str = r#"{"identities": [
     {"name": "citius", "credentials": [{"accessKey": "citius", "secretKey": "secret"}], "actions": ["Admin", "Read", "Write", "List"]},
     {"name": "anonymous", "actions": ["Admin", "Read", "Write", "List"]}]}"#;
@@ -59,7 +59,7 @@ impl Stores {
         let (folder, log) = (state("seaweedfs"), File::create(logs.join("store.log"))?);
         fs::create_dir(&folder)?;
         fs::write(folder.join("identities.json"), IDENTITIES)?;
-        // SeaweedFS puts sockets with fixed names into /tmp.
+        // Give SeaweedFS a private /tmp, because it creates sockets with fixed names there.
         let mut command = STORE.command("mount -t tmpfs none /tmp");
         command.arg(weed).args([
             "-logtostderr",
@@ -150,7 +150,8 @@ impl Stores {
         }
     }
 
-    /// Mounts have the names of their folders and of the bucket, so a path in the bucket is also that of its URL.
+    /// The local file behind a path of the namespace, or `None` for a path in the bucket. Mounts are named after their
+    /// folder or bucket, so a path in the bucket is also its URL path.
     pub(crate) fn file_of(&self, path: &str) -> Option<PathBuf> {
         (!path.starts_with("/bucket/")).then(|| self.disk.path().join(&path[1..]))
     }

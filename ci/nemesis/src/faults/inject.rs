@@ -13,14 +13,15 @@ use crate::cluster::{CLIENTS, Cluster, HOSTS, Host, Loss, MASTERS, Request, STOR
 use crate::cue::{Cue, Cues};
 use crate::random::Random;
 
-/// How long a fault waits for its moment.
+/// How long a fault waits for the event that should trigger it.
 pub(super) const MOMENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A process that takes longer to stop hangs.
+/// A process that takes longer than this to stop counts as hung.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
-/// Wrong clocks differ by these seconds, in either direction: around each timeout of Citius and of S3, and far beyond.
+/// The offsets of wrong clocks, used in both directions. They lie around the timeouts of Citius and of S3, and far
+/// beyond.
 const CLOCK_OFFSETS_S: [i64; 5] = [3, 45, 200, 3600, 8 * 86_400];
 
-/// The faults of one track.
+/// Injects the faults of one track.
 pub(super) struct Injector<'a> {
     pub(super) operator: &'a Operator<'a>,
     pub(super) random: Random,
@@ -28,7 +29,7 @@ pub(super) struct Injector<'a> {
     pub(super) cues: &'a Cues,
     /// When the current fault began.
     began: Duration,
-    /// When a worker of this track last could not keep its copies of pending files.
+    /// When a fault last put a worker's copies of pending files at risk.
     copies_endangered: Duration,
 }
 
@@ -37,7 +38,7 @@ impl<'a> Injector<'a> {
         Self { operator, random, cluster, cues, began: Duration::ZERO, copies_endangered: Duration::ZERO }
     }
 
-    /// Returns `None` if the moment for this kind did not come.
+    /// Injects one fault. Returns `None` if the event that should trigger it did not occur.
     pub(super) fn inject(&mut self, kind: Kind) -> Result<Option<Fault>> {
         if kind.is_of_mount() {
             return self.disturb_mount(kind).map(Some);
@@ -159,13 +160,15 @@ impl<'a> Injector<'a> {
         sleep(self.random.millis(range_ms));
     }
 
-    /// Most faults are short, so that a run has many. Some last until the master takes a worker for dead.
+    /// Waits for the random duration of a fault. Most faults are short, so that a run has many. Some last until the
+    /// master declares a worker dead.
     fn last_briefly(&mut self) {
         let (least, most) = self.random.weighted(&[(16, (200, 2500)), (3, (2500, 6000)), (1, (10_000, 14_000))]);
         self.last(least..most);
     }
 
-    /// Begins a fault, in half of the cases just when one of the hosts changes the bucket. Returns which it was.
+    /// Begins a fault. Half of the time, it waits until one of `hosts` changes the bucket. Also returns a description
+    /// of the timing.
     fn at_change<T>(&mut self, hosts: &[Host], begin: impl FnOnce() -> Result<T>) -> Result<(T, String)> {
         let catch = || self.cluster.stores.proxy.catch(hosts, Request::Change, MOMENT_TIMEOUT / 5);
         let request = self.random.percent(50).then(catch).flatten();
@@ -213,7 +216,8 @@ impl<'a> Injector<'a> {
         Ok(format!("by {delay:?} for each sync"))
     }
 
-    /// A file that was pending during an earlier fault may have only one copy, so the loss of a disk waits for those.
+    /// Replaces a host with an empty one. Files that were pending during an earlier fault may have only one copy, so
+    /// this first waits until they are persisted.
     fn replace(&mut self, host: Host) -> Result<Option<String>> {
         let is_safe = || {
             let calm = self.cluster.now() - self.copies_endangered;
@@ -251,7 +255,8 @@ impl<'a> Injector<'a> {
         Ok(format!("{percent}% from {one} to {other}"))
     }
 
-    /// Lasts until Citius has given up the uploads, and ends before the kernel sends them once more, after 72 s.
+    /// Drops a worker's packets to the store until Citius has given up its uploads. The fault ends before the kernel
+    /// retransmits them, at 72 s.
     fn hold_up_uploads(&mut self) -> Result<String> {
         let (worker, is_total) = (self.random.pick(&WORKERS), self.random.percent(25));
         let loss =

@@ -37,13 +37,14 @@ pub(crate) enum Kind {
     MountKilled,
 }
 
-/// A sequence of faults. Each begins when the processes of the one before are back; those of different tracks overlap.
+/// A sequence of faults. Each fault begins when the processes hit by the previous one have recovered. Faults of
+/// different tracks overlap.
 ///
 /// All faults of workers share one track, because an `async-through` file survives only the failure of one machine.
 pub(super) struct Track {
     /// The kinds with their weights.
     pub(super) kinds: &'static [(usize, Kind)],
-    /// The time without a fault before each one, in which clients make progress.
+    /// The pause before each fault, in which clients make progress.
     pub(super) rest_ms: std::ops::Range<usize>,
 }
 
@@ -88,7 +89,7 @@ impl Kind {
         matches!(self, Self::MountPaused | Self::MountUpgraded | Self::MountKilled)
     }
 
-    /// The interface without whose work the fault has no point.
+    /// The interface that the workload must use for this fault to test anything.
     pub(super) fn interface(self) -> Option<Interface> {
         match self {
             Self::LeaderCutOffInDelete => Some(Interface::Clients),
@@ -96,7 +97,7 @@ impl Kind {
         }
     }
 
-    /// The row of the scoreboard.
+    /// The label of this fault's row in the scoreboard.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::MasterKilled => "a master is killed",

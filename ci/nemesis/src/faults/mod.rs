@@ -29,7 +29,8 @@ use crate::cue::Cues;
 use crate::interface::Interface;
 use crate::random::Random;
 
-/// Far above every timeout of Citius that a fault can run into, also on a busy machine.
+/// How long the cluster may take to recover from a fault. This is far above every timeout of Citius, even on a busy
+/// machine.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A fault that has ended. Times count from the start of the run.
@@ -47,7 +48,7 @@ pub(crate) struct Fault {
 #[derive(Default)]
 pub(crate) struct Faults {
     interfaces: Vec<Interface>,
-    /// While this is set, only the servers of mounts are disturbed, so that nothing excuses an error of a program.
+    /// While this is set, faults hit only the servers of mounts, so every error that a program sees is a violation.
     is_calm: AtomicBool,
     pub(crate) cues: Cues,
     pub(crate) ended: Mutex<Vec<Fault>>,
@@ -83,7 +84,7 @@ impl Faults {
     }
 
     fn run_track(&self, track: &Track, mut injector: Injector<'_>, is_over: &AtomicBool) -> Result<()> {
-        // Each track begins soon, so that a short run has all of them.
+        // The first pause is the shortest possible, so that even a short run has faults of every track.
         let mut rest = Duration::from_millis(track.rest_ms.start as u64);
         while wait_until(rest, || is_over.load(Ordering::Relaxed)).is_err() {
             let kind = injector.random.weighted(track.kinds);

@@ -28,7 +28,7 @@ impl Injector<'_> {
             None => host.to_string(),
         };
         if moment == Some(Moment::Written) {
-            // The program goes on, so that the fault meets any step of the publication.
+            // Let the program continue for a random time, so that the fault can hit any step of the publication.
             caught = None;
             sleep(self.random.millis(0..60));
         }

@@ -12,7 +12,8 @@ use crate::checker::{Kind, Violation};
 use crate::cluster::{Cluster, Host, MASTERS, wait_until};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A master that lacks fewer entries has caught up: clients keep adding some.
+/// A master that lags by fewer log entries counts as caught up. The lag is rarely zero, because clients keep adding
+/// entries.
 const LAG_ENTRIES_MAX: u64 = 50;
 
 pub(super) struct Operator<'a> {
@@ -52,7 +53,8 @@ impl<'a> Operator<'a> {
         self.has_given_up.load(Ordering::Relaxed)
     }
 
-    /// Restarts the processes of these hosts that have ended by themselves. Only their track may call this.
+    /// Restarts the processes of these hosts that have ended by themselves. Only the track that disturbs these hosts
+    /// may call this.
     pub(super) fn restart_crashed(&self, hosts: &[Host]) -> Result<()> {
         for server in hosts.iter().map(|host| self.cluster.server(*host)) {
             if let Some(status) = server.exit_status() {

@@ -19,7 +19,7 @@ use crate::history::{Call, History, NAMES, Operation, Outcome, Seen};
 use crate::interface::Interface;
 use crate::random::Random;
 
-/// The time limit of a call. Nothing disturbs the cluster any more.
+/// The time limit of a call during the audit, when all faults have ended.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The backlog is stuck if it does not shrink for this long. Retries are at most 30 s apart.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(120);
@@ -58,8 +58,8 @@ pub(crate) fn audit(cluster: &Cluster, directories: &[Directory]) -> Result<()> 
     })
 }
 
-/// Reads the list of programs through a mount, which also lets SQLite roll a failed transaction back, and then in the
-/// under-store. SQLite and git cannot read a bucket.
+/// Reads the list that programs have written: first through a mount, which lets SQLite roll back a failed transaction,
+/// and then in the under-store. SQLite and git cannot read a bucket, so they skip the second read there.
 fn audit_list(session: Session<'_>, format: Format) -> Result<()> {
     let stores = &session.cluster.stores;
     let path = &session.directory.path;
@@ -83,7 +83,7 @@ fn audit_list(session: Session<'_>, format: Format) -> Result<()> {
     Ok(())
 }
 
-/// A list that fails its check, or that a healthy cluster cannot read, is as good as lost.
+/// Reads a list with `script`. If it stays unreadable or fails its integrity check, it counts as lost.
 fn read_list(program: &mut Program<'_>, operation: Operation, directory: &Path, script: &str) {
     let began = program.session.cluster.now();
     let text = (0..ATTEMPTS_MAX).find_map(|_| {
@@ -106,7 +106,7 @@ fn audit_names(session: &Session<'_>) -> Result<()> {
     };
     for name in (0..NAMES.len()).filter(|name| was_used(*name)) {
         let seen = session.record(Operation::FinalRead(name), || final_read(session, &directory.path_of(name)));
-        // Below a `must-cache` file that was not persisted, the under-store may keep the file that it replaced.
+        // If a `must-cache` file was never persisted, the under-store may still have the older file that it replaced.
         let is_in_memory =
             entries.iter().any(|entry| entry.path == NAMES[name] && entry.persistence != Persistence::Persisted);
         let is_exempt = match seen {
@@ -136,8 +136,8 @@ fn audit_names(session: &Session<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Whether a file that a Rust client has written lacks its time, or is open although it was written as private. An open
-/// one may have been closed by a write that has failed.
+/// Whether a file from a Rust client has lost its modification time, or is public although it was written as private.
+/// The reverse is allowed, because a failed write may have made a public file private.
 fn lacks_attributes(session: &Session<'_>, history: &History, entry: &FileInfo) -> bool {
     let Seen::File(id) = session.identify(entry) else { return false };
     let has_written = |call: &Call| matches!(call.operation, Operation::Write { content, .. } if content == id);
@@ -147,7 +147,7 @@ fn lacks_attributes(session: &Session<'_>, history: &History, entry: &FileInfo) 
         && (shown.modified != written.modified || ![written.mode, Some(0o600)].contains(&shown.mode))
 }
 
-/// A file that a healthy cluster cannot read is as good as lost.
+/// Reads a file after all faults have ended. If every attempt fails, the file counts as lost.
 fn final_read(session: &Session<'_>, path: &str) -> Outcome {
     for _ in 0..ATTEMPTS_MAX {
         match session.read_path(path) {

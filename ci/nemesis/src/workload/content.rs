@@ -7,7 +7,7 @@ use citius_client::{Attributes, Time};
 use crate::history::{ContentId, Seen};
 use crate::random::Random;
 
-/// The writes of one directory. A length modulo this number is the id of its content.
+/// The maximum number of writes in one directory. A file's length modulo this number is the id of its content.
 pub(super) const CONTENTS_MAX: usize = 128;
 /// The smallest block size, with which files of a few MiB are spread over several workers.
 pub(super) const BLOCK_BYTES: usize = 2 << 20;

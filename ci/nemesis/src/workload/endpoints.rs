@@ -15,7 +15,7 @@ use crate::interface::Interface::Endpoints;
 
 /// The pause of a client whose get has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// The names that the clients compete for.
+/// The number of names that the clients compete for.
 const KEYS: usize = 2;
 
 pub(super) const CONDITIONAL: Scenario = Scenario { name: "conditional", interface: Endpoints, run: conditional };
@@ -49,7 +49,7 @@ fn round(client: &mut Session<'_>) {
     }
 }
 
-/// Returns what the client saw, with its ETag.
+/// Gets an object, and returns what the client saw, with its ETag.
 fn get(client: &Session<'_>, name: Name) -> Option<(Seen, String)> {
     let mut etag = String::new();
     let outcome = client.record(Operation::Get(name), || match send(client, "GET", name, S3Request::default()) {
@@ -120,7 +120,7 @@ fn upload_parts(client: &Session<'_>, name: Name, upload: &str, bytes: &[u8]) ->
     Some(format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"))
 }
 
-/// Sends a request of a multipart upload that leaves its object as it is.
+/// Sends a step of a multipart upload that does not change the object yet.
 fn prepare(client: &Session<'_>, method: &str, name: Name, request: S3Request<'_>) -> Option<Reply> {
     let began = client.cluster.now();
     let reply = send(client, method, name, request);
@@ -134,7 +134,8 @@ fn send(client: &Session<'_>, method: &str, name: Name, request: S3Request<'_>) 
     S3Request { method, path: &client.directory.path_of(name), ..request }.send(client.host)
 }
 
-/// A change certainly has no effect if no endpoint listens, or if an endpoint with a wrong clock rejects the signature.
+/// Classifies the reply to a change. A change certainly has no effect if no endpoint listens, or if an endpoint with a
+/// wrong clock rejects the signature.
 fn outcome_of(reply: &Result<Reply>) -> Outcome {
     let is_unheard = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     match reply {

@@ -6,7 +6,7 @@ use crate::history::{Entry, Outcome, Seen};
 pub(super) const FILE: &str = "lines";
 /// Makes all earlier changes of a mount with write-back durable.
 pub(super) const SYNC_DIRECTORY: &str = "sync .";
-/// A lock whose holder has failed is free after 20 s.
+/// The SQLite command. It waits 30 s for a lock, because the lock of a failed holder is freed after 20 s.
 const SQLITE: &str = "sqlite3 -bail -cmd '.timeout 30000' database";
 const GIT: &str = "git -c user.name=nemesis -c user.email=nemesis@example.com -c maintenance.auto=false";
 
@@ -60,7 +60,8 @@ impl Tool {
         match self {
             Self::Sqlite => format!("{SQLITE} 'select entry from entries order by rowid'"),
             Self::Git => format!("{GIT} log --all --reverse --format=%s"),
-            // A file without all earlier ones, or with other content, gives a line that is no entry.
+            // If a file has the wrong content, or an earlier file is missing, the script prints a line that fails to
+            // parse.
             Self::Files => "names=$(ls -v); for name in $names; do case $name in other*) continue;; esac
                 next=$((next + 1)); content=$(cat $name); [ $name.$content = $next.$next ] || echo wrong; echo $name; done"
                 .to_owned(),

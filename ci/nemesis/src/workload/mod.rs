@@ -39,7 +39,8 @@ use crate::interface::Interface;
 use crate::random::Random;
 use crate::record::Counts;
 
-/// Most calls outlast a fault and the locks that it leaves, because an answer tells the checker more than an unknown outcome.
+/// The time limit of most calls. It outlasts a fault and the locks that the fault leaves, because an answer tells the
+/// checker more than an unknown outcome.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before each scenario is this, plus [`PAUSE_PER_LATENCY`] times the time that the leader took for a call. So the load
@@ -52,10 +53,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 struct Load {
     /// Scenarios that may be busy at once.
     busy_max: usize,
-    /// A scenario that is older waits for something, and does not count as busy.
+    /// A scenario that has run for longer than this is assumed to be waiting, and does not count as busy.
     busy_time: Duration,
-    /// Scenarios that may run in the bucket and in each folder, so that a stuck under-store leaves threads and
-    /// connections for the others, and a slow machine gets no further work.
+    /// The maximum number of scenarios in the bucket; folders have a limit of their own. So a stuck under-store leaves
+    /// threads and connections for the others, and a slow machine is not overloaded.
     in_bucket_max: usize,
     in_folder_max: usize,
 }
@@ -102,7 +103,7 @@ pub(crate) struct Workload<'a> {
     pub(crate) acknowledged: AtomicU64,
     /// For each mount, the beginning of the last write that it has persisted.
     written_us: [AtomicU64; Mount::ALL.len()],
-    /// The same for each interface.
+    /// For each interface, the start time of the last write that was persisted through it.
     written_through_us: [AtomicU64; Interface::ALL.len()],
 }
 
@@ -177,7 +178,8 @@ impl<'a> Workload<'a> {
         let mount = random.weighted(&[(2, Mount::Bucket), (1, Mount::Folder), (1, Mount::CachedFolder)]);
         let is_store_slow = !self.cluster.stores.proxy.delay_to_masters().is_zero();
         let (mount, scenario) = match interface {
-            // A slow store widens the gap between a master's lookup and its decision.
+            // Prefer the race while the store is slow, which widens the window between a master's lookup and its
+            // decision.
             Interface::Clients if is_store_slow && random.percent(30) => (Mount::Bucket, RACE),
             Interface::Clients => (mount, random.weighted(&SCENARIOS)),
             Interface::Mounts => (mount, random.weighted(&mounts::SCENARIOS)),

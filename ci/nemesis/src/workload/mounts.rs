@@ -19,9 +19,11 @@ use crate::random::Random;
 const BURST_MAX: usize = 100;
 /// The attempts of one program to create a file that another one holds.
 const ATTEMPTS_MAX: usize = 500;
-/// A program that a fault has waited for keeps its new file open for this long, so that the next server inherits it.
+/// How long a program keeps its new file open after it has triggered a fault, so that the mount's next server inherits
+/// the file.
 const HOLD_TIME: Duration = Duration::from_millis(1200);
-/// The pauses of a server with write-back: shorter and longer than its write lease outlasts silence.
+/// How long a server with write-back is paused. Some pauses are shorter than the timeout of its write lease, and some
+/// are longer.
 const PAUSE_MS: std::ops::Range<usize> = 3000..9000;
 
 /// The scenarios with their weights.
@@ -114,7 +116,7 @@ fn increment(program: &mut Program<'_>, kind: LockKind, moment: Option<Moment>) 
 
 /// A host opens a counter under a metadata lease, and takes the lock just after another host has changed the counter.
 fn handover([first, second, _]: Sessions<'_>) {
-    // A directory that a mount has just changed would get no lease.
+    // Create the file with the Rust client, because a mount gets no lease on a directory that it has just changed.
     let path = format!("{}/{FILE}", first.directory.path);
     let created = first.client.create(&path, CreateOptions { parents: true, ..CreateOptions::default() });
     if created.and_then(|writer| writer.close()).is_err() {
@@ -180,8 +182,8 @@ fn git(sessions: Sessions<'_>) {
     }
 }
 
-/// A program makes files through a mount of its own, which has write-back. That is paused or restarted, and in the end
-/// loses power. The other hosts read the files meanwhile, and make their own beside them.
+/// A program makes files through a mount of its own, which has write-back. The mount is paused or restarted, and in the
+/// end loses power. The other hosts read the files meanwhile, and make their own beside them.
 fn unpack([own, second, third]: Sessions<'_>) {
     let name = own.directory.path.rsplit('/').next().unwrap_or_default();
     let Ok(fuse) = own.cluster.start_write_back(own.host, name) else { return };

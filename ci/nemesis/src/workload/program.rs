@@ -87,17 +87,19 @@ impl<'a> Program<'a> {
         Ok(text)
     }
 
-    /// Opens, reads and closes the file. No other program of this host may be writing it, or the read has that draft.
+    /// Opens, reads and closes the file. No other program of this host may be writing it, or the read would see its
+    /// unpublished changes.
     pub(super) fn read_without_lock(&mut self) -> Answer {
         self.open(OpenMode::Read)?;
-        // Another host may have replaced the version that was opened. That gives `EIO` too if the server is new.
+        // The read may fail with `ESTALE` if another host has replaced the opened version, or with `EIO` if the server
+        // was also restarted.
         let text = self.call_unless("mount: `read`", &SystemCall::Read, |failure| {
             (failure.is(Errno::STALE) || failure.is(Errno::IO)).then(|| Outcome::Refused(failure.to_string()))
         });
         self.close().and(text)
     }
 
-    /// Records the entries that `read` returns. A failure is in the history already, as that of a system call.
+    /// Records the entries that `read` returns. If it fails, the history already has the failed system call.
     pub(super) fn observe(&mut self, read: impl FnOnce(&mut Self) -> Answer) {
         let began = self.session.cluster.now();
         if let Ok(text) = read(self) {
@@ -105,7 +107,8 @@ impl<'a> Program<'a> {
         }
     }
 
-    /// Writes a new line into the open file: after `known`, which is all that the file has, or else by appending.
+    /// Adds a line to the open file. If `known` has the file's content, the file is rewritten with the new line at its
+    /// end. Otherwise the line is appended.
     pub(super) fn write_line(&mut self, known: Option<&str>) -> Addition {
         let (entry, operation) = self.next_entry(known.map(|text| text.lines().count()));
         let began = self.session.cluster.now();
@@ -113,7 +116,7 @@ impl<'a> Program<'a> {
         Addition { operation, began, written: self.call("mount: `write`", &SystemCall::Write(text)) }
     }
 
-    /// Has a tool add entries with one run, which promises nothing yet.
+    /// Runs a tool once to add `count` entries. They do not count as acknowledged yet.
     pub(super) fn begin_additions(&mut self, tool: Tool, count: usize) -> Vec<Addition> {
         let (entries, operations): (Vec<_>, Vec<_>) = (0..count).map(|_| self.next_entry(None)).unzip();
         let began = self.session.cluster.now();
@@ -129,7 +132,7 @@ impl<'a> Program<'a> {
         }
     }
 
-    /// Has a tool add an entry, and returns whether that was acknowledged.
+    /// Adds an entry with a tool, and returns whether the addition was acknowledged.
     pub(super) fn add_with(&mut self, tool: Tool) -> bool {
         let (entry, operation) = self.next_entry(None);
         let began = self.session.cluster.now();
@@ -148,7 +151,7 @@ impl<'a> Program<'a> {
         self.process.call(&SystemCall::Run(directory.to_owned(), script.to_owned()))
     }
 
-    /// Lets a fault begin that waits for this moment, and returns whether there was one.
+    /// Triggers a fault that is waiting for this moment, and returns whether there was one.
     pub(super) fn pass(&self, moment: Moment) -> bool {
         self.session.cues.moments.pass(self.session.host, |awaited| *awaited == moment)
     }
@@ -162,7 +165,7 @@ impl<'a> Program<'a> {
         self.call_unless(label, call, |_| None)
     }
 
-    /// `refusal` knows the errors that this call may get without any fault.
+    /// Makes and records a system call. `refusal` recognises the errors that the call may get without any fault.
     fn call_unless(&mut self, label: &'static str, call: &SystemCall, refusal: Refusal) -> Answer {
         let began = self.session.cluster.now();
         let answer = self.process.call(call);
@@ -173,7 +176,8 @@ impl<'a> Program<'a> {
 
 type Refusal = fn(&Failure) -> Option<Outcome>;
 
-/// Locks are not granted in order, so SQLite may wait for one in vain.
+/// Accepts "database is locked" as a normal refusal. Locks are not granted in order, so SQLite may time out without any
+/// fault.
 fn refusal_of_tool(failure: &Failure) -> Option<Outcome> {
     let message = failure.to_string();
     message.contains("database is locked").then_some(Outcome::Refused(message))

@@ -16,20 +16,21 @@ use crate::history::{Name, Operation, Outcome, SUCCESS, Seen};
 use crate::interface::Interface::{self, Clients};
 use crate::random::Random;
 
-/// Stats of one watcher, which would otherwise take the CPU from the cluster while a write waits.
+/// The maximum number of stats by one watcher, which would otherwise take the CPU from the cluster while a write waits.
 const WATCHES_MAX: usize = 300;
 /// How long a program looks for `_SUCCESS` in the under-store.
 const SUCCESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// A program or an S3 client begins no further round of its work after this time, or after this many.
+/// A program or an S3 client starts no new round of work after this time. The next constant limits the number of
+/// rounds.
 const ROUNDS_TIMEOUT: Duration = Duration::from_secs(4);
 const ROUNDS_MAX: usize = 20;
 
-/// The first session belongs to the calling thread.
+/// The three clients of a scenario. The first runs on the calling thread.
 pub(super) type Sessions<'a> = [Session<'a>; 3];
 
 #[derive(Clone, Copy)]
 pub(super) struct Scenario {
-    /// The beginning of the names of its directories.
+    /// The name of the scenario, with which the names of its directories begin.
     pub(super) name: &'static str,
     pub(super) interface: Interface,
     pub(super) run: fn(Sessions<'_>),
@@ -57,7 +58,7 @@ pub(super) fn cued(cue: Cue) -> (Mount, Scenario) {
         Cue::Supersede => (Mount::Bucket, SUPERSEDE),
         Cue::Success => (Mount::Bucket, AWAIT_SUCCESS),
         Cue::Rewrite => (Mount::Bucket, REWRITE),
-        // This folder has metadata leases as the bucket has, and answers sooner.
+        // The cached folder has metadata leases like the bucket, but answers faster.
         Cue::Handover => (Mount::CachedFolder, HANDOVER),
         Cue::LockFile => (Mount::CachedFolder, LOCK_FILE),
     }
@@ -132,7 +133,7 @@ fn supersede([mut client, ..]: Sessions<'_>) {
 fn race([mut first, creator, mut renamer]: Sessions<'_>) {
     let temporary = any_write(&mut renamer.random, false);
     renamer.write(1, temporary);
-    // The rivals look for the name in the store, which takes a few of its replies.
+    // Estimate how long the other clients take to look the name up, which is a few round trips to the store.
     let lookup = first.cluster.stores.proxy.delay_to_masters() * 3 + Duration::from_millis(20);
     let (write, hold) = (any_write(&mut first.random, false), first.random.millis(0..lookup.as_millis() as usize));
     let has_creator = first.random.percent(50);

@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, Fuse};
 use crate::random::Random;
 
 const DIRECTORY: &str = "/scratch/pages";
-/// About half of the pages fit.
+/// The size of the scratch directory. About half of the pages fit.
 const SIZE_BYTES: u64 = 8 << 20;
 const PAGES: usize = 60;
 const CALL_INTERVAL: Duration = Duration::from_millis(200);
@@ -40,7 +40,8 @@ impl Scratch {
         Ok(Self { pages: (0..PAGES).map(page).collect(), loads: AtomicU64::new(0), violations: Mutex::default() })
     }
 
-    /// Any call may fail during a fault.
+    /// Stores and loads random pages until the run is over. Errors are ignored, because any call may fail during a
+    /// fault.
     pub(super) fn use_pages(&self, fuse: &Fuse, mut random: Random, is_over: &AtomicBool) {
         while !is_over.load(Relaxed) {
             let page = random.within(0..PAGES);
@@ -73,7 +74,7 @@ impl Scratch {
         let temporary = fuse.path_of(&format!("{DIRECTORY}/{page}.{}.tmp", fuse.host));
         let mut file = fs::File::create(&temporary)?;
         io::Write::write_all(&mut file, self.pages[page])?;
-        // Dropping the file would hide the error of its close.
+        // Sync first, because dropping the file would hide an error of its close.
         file.sync_all()?;
         drop(file);
         fs::rename(temporary, fuse.path_of(&format!("{DIRECTORY}/{page}")))

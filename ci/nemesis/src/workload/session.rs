@@ -15,7 +15,8 @@ use crate::history::{Call, History, NAMES, Name, Operation, Outcome, Seen};
 use crate::interface::Interface;
 use crate::random::Random;
 
-/// A directory that a few clients work in for a short time, and then leave alone, so that late requests show at the end.
+/// A directory in which a few clients work briefly. It is then left alone, so that the final audit reveals the effects
+/// of late requests.
 pub(crate) struct Directory {
     pub(super) path: String,
     pub(super) mount: Mount,
@@ -59,7 +60,7 @@ pub(super) struct Session<'a> {
     pub(super) random: Random,
 }
 
-/// A write, apart from its name.
+/// The parameters of a write, except for the file name.
 #[derive(Clone, Copy)]
 pub(super) struct Write {
     pub(super) write_type: WriteType,
@@ -114,7 +115,7 @@ impl Session<'_> {
         self.record(Operation::Stat(name), || self.stat_path(&self.directory.path_of(name)));
     }
 
-    /// Asks for a file again and again, and keeps the first and the last of equal answers in a row.
+    /// Stats a file repeatedly. Of consecutive equal answers, only the first and the last are recorded.
     pub(super) fn watch(&self, name: Name, mut should_continue: impl FnMut() -> bool) {
         let path = self.directory.path_of(name);
         let mut kept: Vec<Call> = Vec::new();

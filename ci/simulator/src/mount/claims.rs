@@ -21,9 +21,9 @@ pub(super) const SOURCE: &str = "source";
 
 pub(super) struct Claims {
     is_calm: bool,
-    /// The number of the name that programs want.
+    /// The number of the name for which programs compete now.
     round: AtomicU64,
-    /// By path: the content that its winner has given it, or `None` for a directory.
+    /// For each claimed path, the content that the winner wrote, or `None` for a directory.
     winners: Mutex<BTreeMap<String, Option<String>>>,
 }
 
@@ -40,7 +40,7 @@ impl Claims {
             1 => any_host().mkdir(&path).await.map(|()| self.win(&path, None)),
             _ => Box::pin(self.create(&path)).await,
         };
-        // A call that has failed may have taken the name, so losers move on too.
+        // A failed call may still have taken the name, so a loser sometimes advances to the next name too.
         if result != Err(Errno::EXIST) || chance(10) {
             self.round.fetch_max(round + 1, Ordering::Relaxed);
         }

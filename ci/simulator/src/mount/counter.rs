@@ -15,9 +15,10 @@ pub(super) const PATH: &str = "counter";
 const LOCK_ATTEMPTS_MAX: usize = 8;
 
 pub(super) struct Counter {
-    /// The two kinds of locks ignore each other, so a history uses one.
+    /// Whether this history uses `flock` instead of `fcntl`. It cannot mix them, because the two kinds ignore each
+    /// other.
     uses_flock: bool,
-    /// In the order in which the lock was granted.
+    /// One entry for each time that the lock was granted, in order.
     turns: Mutex<Vec<Turn>>,
 }
 
@@ -42,7 +43,8 @@ impl Counter {
         Ok(())
     }
 
-    /// Returns the turn if its value waits for the close.
+    /// Increments the counter under the lock. Returns the index of the turn if only the close will acknowledge the new
+    /// value.
     async fn count(&self, file: &Descriptor) -> Result<Option<usize>> {
         let Some(turn) = self.take_turn(file).await? else { return Ok(None) };
         let read = file.read().await?;
@@ -92,7 +94,8 @@ impl Workload for Counter {
         Box::pin(self.open_and_count())
     }
 
-    /// The value in the under-store counts as one more turn.
+    /// Checks the value that each holder of the lock has read. The final value in the under-store counts as one more
+    /// read.
     fn check(&self, stored: &Files) -> std::result::Result<(), Violation> {
         let last = Turn { read: Some(stored.get(PATH).cloned().unwrap_or_default()), is_acknowledged: false };
         let mut possible = 0..=0_u64;

@@ -1,7 +1,7 @@
 //! The kernel's side of a mount: it numbers the calls, and sends those without an answer to the next server again.
 //!
-//! [`serve`] takes the place of `ffi/mount/src/protocol`. A server leaves what a real one leaves: its table of nodes in
-//! a file in memory, and its drafts in a folder.
+//! [`serve`] takes the place of `ffi/mount/src/protocol`. A simulated server leaves the same state behind as a real
+//! one: its table of nodes in a file in memory, and its drafts in a folder.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -30,7 +30,7 @@ use crate::scenario::LONG_TIMEOUT;
 
 const SPOOL_BYTES: u64 = 1 << 20;
 
-/// See the module.
+/// The simulated kernel of one host, whose queue of calls outlives the mount's servers.
 pub(super) struct Kernel {
     host: usize,
     write_type: WriteType,
@@ -44,7 +44,7 @@ pub(super) struct Kernel {
 struct Queue {
     last_id: u64,
     unanswered: BTreeMap<u64, Request>,
-    /// The share of the calls that change something, during which or just after which the server dies.
+    /// The percentage of mutating calls during or just after which the server dies.
     crash_percent: u64,
 }
 
@@ -59,7 +59,7 @@ struct Request {
 enum Progress {
     New,
     Running,
-    /// An earlier server has read it.
+    /// An earlier server has received the call, but has not answered it.
     Resent,
 }
 
@@ -150,7 +150,7 @@ impl Kernel {
         }
     }
 
-    /// Hands the oldest call that waits to the server, which may have to die for it.
+    /// Hands the oldest waiting call to the server, and may crash the server during that call.
     fn receive(&self, vfs: &Vfs) -> Option<BoxFuture<'static, ()>> {
         let Queue { last_id, unanswered, crash_percent } = &mut *self.queue.lock();
         let (&id, request) = unanswered.iter_mut().find(|(_, request)| request.progress != Progress::Running)?;
@@ -197,7 +197,7 @@ pub(crate) async fn serve(host: usize) {
     let saved_nodes = kernel.saved_nodes.try_clone().expect("a descriptor is free");
     let vfs = Vfs::new(client, config, saved_nodes).expect("the saved nodes can be read");
     if vfs.is_taken_over() {
-        // After a failure the paths stay busy until their leases end.
+        // The error is ignored: if the abort fails, the paths just stay busy until their leases end.
         drop(Box::pin(vfs.abort_previous_writers()).await);
     }
     kernel.resend();

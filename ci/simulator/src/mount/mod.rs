@@ -7,8 +7,9 @@
 //! | `log`, `counter`, `claims`, `tree`, `unpacking` | a workload each, with its part of docs/mount.md as a check |
 //!
 //! In a *calm* history only the servers of the mounts have faults, so no call may fail. In the others a call may fail
-//! with one of the errors that docs/mount.md lists, and its change may take effect or not. With write-back such a
-//! history has only `unpacking`, because a mount that falls silent does not keep the promises of the others.
+//! with one of the errors that docs/mount.md lists, and its change may take effect or not. With write-back a history
+//! that is not calm runs only `unpacking`, because a mount that falls silent does not keep the promises that the other
+//! workloads check.
 
 mod claims;
 mod counter;
@@ -35,7 +36,7 @@ use crate::scenario::{Size, form, wait_for, wait_until_quiet};
 use crate::{Scenario, Violation, faults};
 
 pub(crate) const HOSTS: usize = 2;
-/// The directory that the mounts show, as the beginning of its keys.
+/// The key prefix of the directory that the mounts show.
 pub(crate) const PREFIX: &str = "mounted/";
 const PASSING_ERRORS: [Errno; 4] = [Errno::IO, Errno::TIMEDOUT, Errno::STALE, Errno::BUSY];
 
@@ -43,11 +44,11 @@ type Result<T> = std::result::Result<T, Errno>;
 /// Contents by their paths in the mount.
 type Files = BTreeMap<String, String>;
 
-/// Some programs, and what they were promised.
+/// A kind of program, with a check of the guarantees that it relies on.
 trait Workload: Sync {
-    /// How many of them run at the same time.
+    /// How many programs run at the same time.
     fn programs(&self) -> usize;
-    /// Runs one of them, from its start to its end.
+    /// Runs one program from start to end.
     fn run(&self) -> BoxFuture<'_, Result<()>>;
     /// Checks the files that the under-store has in the end.
     fn check(&self, stored: &Files) -> std::result::Result<(), Violation>;
@@ -77,7 +78,7 @@ pub(crate) async fn run() {
     run_under_faults(&workloads, is_calm).await;
     wait_for(|| (0..HOSTS).all(|host| kernel(host).is_idle()).then_some(())).await;
     for host in 0..HOSTS {
-        // It reports a change that was undone once.
+        // Repeat the sync until it succeeds. It fails once to report that a change was undone.
         while kernel(host).sync_directory().await.is_err() {}
     }
     wait_until_quiet().await;
@@ -119,7 +120,7 @@ async fn repeat(workload: &(dyn Workload + Send), has_faults: &AtomicBool, is_ca
     }
 }
 
-/// A server that is upgraded ends between two calls. If the mount is too busy for that, it stays.
+/// Restarts a mount's server between two calls, as an upgrade does. Gives up if the mount is never idle.
 async fn upgrade(host: usize) {
     sleep_ms(0..faults::PERIOD_MS).await;
     for _ in 0..100 {
@@ -155,7 +156,7 @@ fn any_host() -> &'static Kernel {
     kernel(random_index(HOSTS))
 }
 
-/// The time in which a program does something else.
+/// Sleeps for a random time, as if the program were doing something else.
 async fn pause() {
     sleep_ms(0..choose(&[1, 30, 300])).await;
 }

@@ -1,4 +1,4 @@
-//! The system calls of programs, as the calls that Linux sends for them.
+//! Translates the system calls of programs into the FUSE requests that Linux would send.
 //!
 //! As in Linux, a change of names locks its directories and files, a write locks its file, an open is tried again after
 //! `ESTALE`, and nobody waits for a release. This kernel caches no names, attributes or pages.
@@ -20,9 +20,10 @@ use super::kernel::{Kernel, Kind};
 use crate::Bug;
 use crate::cluster::cluster;
 
-/// The inodes of so many lookups stay even if nobody uses them. They are few, so that nodes are also forgotten.
+/// The number of recently looked-up inodes that stay cached while unused. It is small, so that forgetting nodes is
+/// exercised too.
 const RECENT_INODES_MAX: usize = 12;
-/// No file is longer.
+/// The size of a read. No file of the workloads is longer.
 const READ_BYTES: usize = 64 << 10;
 
 /// The nodes that the kernel knows.
@@ -32,7 +33,7 @@ pub(super) struct Inodes {
     recent: VecDeque<Arc<Inode>>,
 }
 
-/// Dropping it takes its lookups back.
+/// An inode that the kernel knows. Dropping it tells the server to forget its lookups.
 struct Inode {
     kernel: &'static Kernel,
     node: NodeId,
@@ -248,7 +249,7 @@ impl Kernel {
         self.look_up(place).await?.ok_or(Errno::NOENT)
     }
 
-    /// The caller has locked the directory.
+    /// Looks up a name. The caller has locked the directory.
     async fn look_up(&'static self, place: &Place) -> Result<Option<Arc<Inode>>> {
         let parent = place.directory.node;
         let name = place.name.clone();
@@ -282,7 +283,7 @@ fn new_node(parent: NodeId, name: &str, mode: u32) -> NewNode<'_> {
     NewNode { parent, name, mode, umask: 0, uid: 0, gid: 0 }
 }
 
-/// Takes the locks in the order of the nodes, each once.
+/// Locks each of the inodes once, in the order of their node numbers.
 async fn lock_all<const N: usize>(mut inodes: [&Arc<Inode>; N]) -> Vec<OwnedRwLockWriteGuard<()>> {
     inodes.sort_by_key(|inode| inode.node.0);
     let mut inodes = inodes.to_vec();
@@ -310,7 +311,7 @@ impl Descriptor {
         read.await
     }
 
-    /// Appends if `offset` is `None`.
+    /// Writes `text` at `offset`, or appends it if `offset` is `None`.
     pub(super) async fn write(&self, offset: Option<u64>, text: String) -> Result<()> {
         if cluster().has_bug(Bug::EarlyUnlock) && self.lock.lock().is_some() {
             *self.held_back.lock() = Some((offset, text));
@@ -385,7 +386,8 @@ impl Descriptor {
         let owner = self.owner;
         let flushed = if needs_flush {
             let flush = kernel.call(Kind::Flush, &node, move |vfs, _| async move {
-                // The server looks into `/proc` for this. A program here has only one descriptor.
+                // The real server looks into `/proc` to see whether this is the opener's last descriptor. A simulated
+                // program has only one.
                 let is_opener =
                     vfs.question_of_close(node, handle, owner) == Some(CloseQuestion::IsLastOfOpener(owner as u32));
                 vfs.flush(node, handle, owner, if is_opener { Close::Last } else { Close::InPassing }).await

@@ -19,11 +19,11 @@ const SUBDIRECTORIES: [&str; 2] = ["d", "e"];
 
 pub(super) struct Trees {
     is_calm: bool,
-    /// `None` during a change, and after one has failed.
+    /// The expected state of the tree. It is `None` during a change, and after a change has failed.
     current: Mutex<Option<Tree>>,
 }
 
-/// The model.
+/// The model of a tree, with which the answers of the mounts are compared.
 struct Tree {
     root: String,
     /// An index into [`SUBDIRECTORIES`].
@@ -35,13 +35,13 @@ struct Tree {
 struct File {
     content: String,
     mode: u32,
-    /// `None` unless a program has set it since the content last changed.
+    /// The modification time, if a program has set it since the content last changed.
     modified_ns: Option<u64>,
 }
 
 #[derive(Debug)]
 enum Change {
-    /// It sets the attributes before its close, as tar does.
+    /// Rewrites a file, and sets its attributes before the close, as tar does.
     Replace {
         path: String,
         text: String,
@@ -80,7 +80,7 @@ enum Change {
     Unlink {
         path: String,
     },
-    /// Removes these files and then the subdirectory, and makes that again.
+    /// Removes `files` and then the subdirectory, and creates the subdirectory again.
     RemakeDirectory {
         path: String,
         files: Vec<String>,
@@ -112,13 +112,14 @@ impl Tree {
         format!("{directory}/{}", choose(&["a", "b", "c.tmp"]))
     }
 
-    /// Mostly the path of a file that exists.
+    /// A random path, which usually names an existing file.
     fn likely_file(&self) -> String {
         let existing = self.files.keys().nth(random_index(self.files.len() + 1));
         existing.cloned().unwrap_or_else(|| self.any_path())
     }
 
-    /// An empty file may be published after its close, so only a calm history knows that it exists.
+    /// Chooses a random change. An empty file may be published after its close, so only a calm history knows that it
+    /// exists.
     fn draw_change(&self, is_calm: bool) -> Change {
         let path = self.likely_file();
         let other = std::iter::repeat_with(|| self.any_path()).find(|other| *other != path).unwrap_or_default();
@@ -144,7 +145,7 @@ impl Tree {
             }
             11 => Change::SetAttributes { path, attributes },
             12..14 => {
-                // It succeeds only if both exist.
+                // Prefer an existing file, because an exchange succeeds only if both paths exist.
                 let other = self.files.keys().find(|file| **file != path).cloned().unwrap_or(other);
                 Change::Exchange { one: path, other }
             }
@@ -336,7 +337,7 @@ impl Workload for Trees {
     }
 }
 
-/// An answer about names must be that of the model. Returns any other error.
+/// Checks that a success, or an error about names, matches the model. Any other error is returned.
 fn compare(call: &dyn std::fmt::Debug, answer: Result<()>, expected: Result<()>) -> Result<()> {
     match answer {
         _ if answer == expected => {}

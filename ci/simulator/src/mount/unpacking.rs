@@ -1,8 +1,9 @@
-//! Each host makes, renames and deletes files in a row, mostly in a tree of its own. Now and then it looks into
-//! the tree of the other one, or takes the name that this has just used.
+//! Each host makes, renames and deletes files in a row, mostly in a tree of its own. Now and then it looks into the
+//! tree of the other host, or takes the name that the other host has just used.
 //!
-//! With write-back, no closed file may be lost, none may replace another, and the other host must never see one without
-//! those before it. While both hosts answer, it sees all, and only one of them gets a name.
+//! With write-back, no closed file may be lost or replace another, and the other host must never see a file without the
+//! files that were closed before it. While both hosts are responsive, each sees all of the other's files, and only one
+//! of them gets a contested name.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -20,7 +21,7 @@ pub(super) const DIRECTORIES: [&str; HOSTS] = ["unpacked-0", "unpacked-1"];
 
 pub(super) struct Unpacking {
     is_calm: bool,
-    /// Counts the names.
+    /// The number in the most recently generated name.
     last_number: AtomicUsize,
     /// The hosts without a running program.
     idle_hosts: Mutex<Vec<usize>>,
@@ -38,9 +39,9 @@ struct File {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Kept,
-    /// The other host has wanted its name too.
+    /// The other host has tried to create the same name.
     Contested,
-    /// A delete of it has begun, or has failed.
+    /// A delete of the file has begun or has failed, so the file may or may not exist.
     InDoubt,
     Deleted,
 }

@@ -71,7 +71,8 @@ impl Bucket {
         Ok(object)
     }
 
-    /// The request may be a repeated one, so a failed condition leaves open whose object is at the target.
+    /// Copies an object. A failed condition is reported as a conflict, because an earlier attempt of this request may
+    /// have written the target.
     pub(super) fn copy(&mut self, from: &str, version: &str, to: &str, condition: &Condition) -> Result<Object> {
         let source = self.get(from, Some(version))?;
         self.put(to, source.content, source.file_id, condition).map_err(|_| conflict(to))
@@ -141,7 +142,7 @@ impl Bucket {
     pub(super) fn uploads(&self, prefix: &str) -> Vec<Upload> {
         let uploads = self.uploads.iter().filter(|(_, upload)| upload.key.starts_with(prefix));
         uploads
-            .map(|(id, it)| Upload { key: Some(it.key.clone()), id: id.clone(), file_id: None, begun_ms: 0 })
+            .map(|(id, upload)| Upload { key: Some(upload.key.clone()), id: id.clone(), file_id: None, begun_ms: 0 })
             .collect()
     }
 

@@ -25,9 +25,10 @@ pub(crate) const REGISTRY: Registry =
 /// The timeout of a request, and so its lifetime.
 const REQUEST_TIMEOUT_MS: u64 = 1500;
 const LATENCY_MS: Range<u64> = 0..8;
-/// Within the lifetime, also by the fastest clock.
+/// The delay of a late request. It stays within the request's lifetime, even by the fastest clock.
 const LATE_MS: Range<u64> = 100..REQUEST_TIMEOUT_MS * 9 / 10;
-/// The completion of an upload must be harmless at any time.
+/// The delay of a late completion of an upload. It may exceed the request's lifetime, because a completion must be
+/// harmless at any time.
 const LATE_COMPLETION_MS: Range<u64> = 100..3 * REQUEST_TIMEOUT_MS;
 
 /// The store and its present faults.
@@ -38,7 +39,7 @@ pub(crate) struct Store {
     pub(crate) fault_percent: u64,
     /// The time that each part of an upload takes in addition.
     pub(crate) part_delay_ms: u64,
-    /// The caller of [`next_change`].
+    /// The waiting caller of [`next_change`], and the fault that it has asked for.
     watcher: Option<(oneshot::Sender<Machine>, Option<Fault>)>,
     pub(crate) requests_in_transit: usize,
 }
@@ -61,27 +62,28 @@ enum Request {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     Lost,
-    /// It is executed late, and perhaps never answered.
+    /// The request is executed late, and perhaps never answered.
     Late,
-    /// A proxy sends it twice, and passes the second answer on.
+    /// A proxy sends the request twice, and passes the second answer on.
     Repeated,
-    /// The connection breaks after it was executed.
+    /// The connection breaks after the request was executed.
     AnswerLost,
 }
 
-/// The work of the server for a request about a key.
+/// The function with which the simulated server executes a request for a key.
 trait Handler<T>: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static {}
 
 impl<T, F: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static> Handler<T> for F {}
 
-/// Gives the next request that changes a file this fault, or a random one. Returns its sender, unless a later call takes over.
+/// Injects `fault`, or a random fault, into the next request that changes a file. Returns the machine that sent the
+/// request, or `None` if a later call has replaced this one.
 pub(crate) async fn next_change(fault: Option<Fault>) -> Option<Machine> {
     let (watcher, sender) = oneshot::channel();
     cluster().store.lock().watcher = Some((watcher, fault));
     sender.await.ok()
 }
 
-/// Makes one attempt, which may never end. Returns `None` if the connection breaks.
+/// Sends a request once, and may never return if the request is lost. Returns `None` if the connection breaks.
 async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Handler<T>) -> Option<Result<T>> {
     let process = Process::current();
     let sender = process.machine();
@@ -135,7 +137,7 @@ fn draw_fault(sender: Machine, request: Request, key: &str) -> Option<Fault> {
     })
 }
 
-/// A master changes objects only with the lease of the leader.
+/// Checks that a master changes objects only while it holds the leader's lease.
 fn check_lease(sender: Machine, request: Request, key: &str) {
     if let (Machine::Master(host), Request::Put | Request::PutMarker | Request::Delete | Request::Copy) =
         (sender, request)

@@ -155,7 +155,7 @@ impl Protocol for StoreClient {
             this.request(Request::Delete, &key, move |bucket, key| bucket.delete(key, version.as_deref())).await
         };
         if cluster().has_bug(Bug::DeposedLeaderDeletes) {
-            // A task of its own is outside the fence of its caller.
+            // Spawning a task lets the delete escape the caller's fence.
             return tokio::spawn(delete).await.expect("the task ends only with its process");
         }
         delete.await

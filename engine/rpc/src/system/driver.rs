@@ -28,21 +28,22 @@ const SLEEPING: u8 = 2;
 thread_local! {
     /// The driver of the innermost `block_on` of this thread.
     static CURRENT: RefCell<Option<Arc<Driver>>> = const { RefCell::new(None) };
-    /// The driver of the previous one, with its eventfd.
+    /// The driver of the previous `block_on`, kept so that its eventfd can be reused.
     static SPARE: Cell<Option<Arc<Driver>>> = const { Cell::new(None) };
 }
 
 /// A non-blocking socket that drivers can watch.
 pub(super) struct Source {
     pub(super) socket: OwnedFd,
-    /// Set by a driver that finds bytes. While it is not, a `recv` would be in vain.
+    /// Set by a driver when the socket becomes readable. While it is false, the `recv` call is skipped.
     pub(super) is_readable: AtomicBool,
 }
 
 #[derive(Default)]
 pub(super) struct Driver {
     signal: AtomicU8,
-    /// Ends the thread's `poll`. It comes with the process that has made it, since a forked one needs its own.
+    /// The eventfd that interrupts the thread's `poll`, with the id of the process that created it. A forked process
+    /// needs its own.
     eventfd: Mutex<Option<(u32, Arc<OwnedFd>)>>,
     waits: Mutex<Waits>,
     spin: Mutex<Spin>,
@@ -70,8 +71,8 @@ impl Interest {
 }
 
 impl Driver {
-    /// Calls `register` with the driver that waits for the calling future, and makes sure that it does. `register` returns
-    /// whether a sleeping driver must look at its waits again.
+    /// Calls `register` with this thread's driver, or else with the driver of the I/O thread, which is started if
+    /// needed. `register` returns whether a sleeping driver must look at its waits again.
     fn with_current(register: impl FnOnce(&Arc<Self>) -> bool) -> io::Result<()> {
         if let Some(own) = CURRENT.try_with(|current| current.borrow().clone()).ok().flatten() {
             register(&own);
@@ -84,7 +85,8 @@ impl Driver {
         thread.start()
     }
 
-    /// Has `waker` woken once, when the socket has these events. Adds the driver that watches it to `watchers`.
+    /// Wakes `waker` once when one of `events` occurs on the socket. Adds the driver that watches the socket to
+    /// `watchers`.
     pub(super) fn watch(
         source: &Arc<Source>,
         events: PollFlags,
@@ -107,7 +109,7 @@ impl Driver {
         })
     }
 
-    /// Stops watching a socket. A sleeping driver would keep it open.
+    /// Stops watching a socket, and wakes the driver, whose `poll` would otherwise keep the socket open.
     pub(super) fn unwatch(self: &Arc<Self>, source: &Arc<Source>) {
         let removed: Vec<_> = self.waits.lock().sockets.extract_if(.., |known| known.is_for(source)).collect();
         if !removed.is_empty() {
@@ -120,7 +122,7 @@ impl Driver {
         !waits.sockets.is_empty() || !waits.timers.is_empty()
     }
 
-    /// Waits up to `wait_max` for any event, and wakes the futures that wait for those that have occurred.
+    /// Waits up to `wait_max` for a socket, a timer or a wake-up, and wakes the futures whose events have occurred.
     fn poll_events(&self, eventfd: Option<&OwnedFd>, wait_max: Option<Duration>) {
         let (sources, first_timer) = {
             let waits = self.waits.lock();
@@ -134,7 +136,7 @@ impl Driver {
         let mut polled: Vec<_> = sockets.chain(eventfd.map(|fd| PollFd::new(fd, PollFlags::IN))).collect();
         let is_ready = || poll(&mut polled, Some(&Timespec::default())) != Ok(0);
         if timeout == Some(Duration::ZERO) || !self.spin.lock().until(is_ready) {
-            // After a signal, the caller's loop comes back here.
+            // The error can be ignored: if a signal interrupts the poll, the caller's loop polls again.
             let _ = poll(&mut polled, timeout.and_then(|time| Timespec::try_from(time).ok()).as_ref());
         }
         self.signal.store(WOKEN, Ordering::SeqCst);
@@ -176,7 +178,8 @@ impl Wake for Driver {
         if self.signal.swap(WOKEN, Ordering::SeqCst) != SLEEPING {
             return;
         }
-        // Unlocked before the write: the woken thread often takes this core, and needs the lock at once.
+        // Release the lock before the write, because the woken thread often preempts this one and needs the lock at
+        // once.
         let known = self.eventfd.lock().clone();
         if let Some((_, eventfd)) = known {
             // Fails only if the counter is full, which wakes the thread too.
@@ -185,7 +188,7 @@ impl Wake for Driver {
     }
 }
 
-/// A driver while it is the current one of its thread.
+/// A guard that makes a driver the current driver of its thread.
 pub(super) struct Entered {
     driver: Arc<Driver>,
     outer: Option<Arc<Driver>>,
@@ -195,7 +198,7 @@ pub(super) struct Entered {
 }
 
 impl Entered {
-    /// Enters a driver that has no waits.
+    /// Makes an unused driver the current driver of this thread: the thread's spare driver, or a new one.
     pub(super) fn any() -> Self {
         let mut entered = Self::new(SPARE.try_with(Cell::take).ok().flatten().unwrap_or_default());
         entered.is_spare = true;
@@ -234,7 +237,8 @@ impl Drop for Entered {
         if !self.is_spare {
             return;
         }
-        // These belong to futures that outlive this call, or share a socket with it. They must look for another driver.
+        // The remaining waits belong to futures that outlive this call or share a socket with it. Wake them, so that
+        // they register with another driver.
         let (sockets, timers) = {
             let waits = &mut *self.driver.waits.lock();
             let timers = (!waits.timers.is_empty()).then(|| core::mem::take(&mut waits.timers));
@@ -280,7 +284,7 @@ impl Future for Sleep {
             waits.timers.first_key_value().is_some_and(|(first, _)| *first == key)
         });
         if registered.is_err() {
-            // The next poll tries again to start the I/O thread.
+            // The I/O thread could not be started. Wake this future, so that its next poll tries again.
             context.waker().wake_by_ref();
         }
         Poll::Pending

@@ -21,7 +21,8 @@ pub(super) struct IoThread {
     process: u32,
     pub(super) driver: Arc<Driver>,
     state: Mutex<State>,
-    /// That of a forked process. The locks above may have been held at the fork, so it is found without any.
+    /// The I/O thread of a forked child process. It is reached without locking, because the locks above may have been
+    /// held during the fork.
     of_child: OnceBox<IoThread>,
 }
 
@@ -32,7 +33,7 @@ struct State {
 }
 
 impl IoThread {
-    /// That of this process, whether it runs or not.
+    /// Returns the I/O thread of this process, without starting it.
     pub(super) fn get() -> &'static Self {
         static FIRST: OnceBox<IoThread> = OnceBox::new();
         let process = std::process::id();
@@ -73,7 +74,7 @@ impl IoThread {
         loop {
             {
                 let mut state = self.state.lock();
-                // The panic hook has reported a panic, and the other tasks go on.
+                // A panicking task must not stop the other tasks. The panic hook has already reported the panic.
                 tasks.extend(state.new_tasks.drain(..).map(|task| AssertUnwindSafe(task).catch_unwind().map(drop)));
                 if !tasks.is_empty() || self.driver.has_waits() {
                     busy_at = Instant::now();

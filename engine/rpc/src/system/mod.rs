@@ -64,8 +64,8 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     run(future, None, || false).expect("nothing stops it")
 }
 
-/// As [`block_on`], but cancels the future once `should_stop` returns true. That is asked whenever the future has to wait, and
-/// every [`STOP_CHECK_INTERVAL`].
+/// As [`block_on`], but cancels the future once `should_stop` returns true. `should_stop` is called whenever the future
+/// has to wait, and every [`STOP_CHECK_INTERVAL`].
 pub fn block_on_until<T>(future: impl Future<Output = T>, should_stop: impl FnMut() -> bool) -> Option<T> {
     run(future, Some(STOP_CHECK_INTERVAL), should_stop)
 }
@@ -74,7 +74,7 @@ pub fn block_on_until<T>(future: impl Future<Output = T>, should_stop: impl FnMu
 pub struct Watched(Arc<Source>);
 
 impl Watched {
-    /// Takes a duplicate of that descriptor.
+    /// Watches `descriptor`, which should be a duplicate of the descriptor from which the thread takes its work.
     pub fn new(descriptor: OwnedFd) -> Self {
         Self(Arc::new(Source { socket: descriptor, is_readable: false.into() }))
     }

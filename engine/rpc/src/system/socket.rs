@@ -30,13 +30,14 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const DESCRIPTORS_MAX: usize = 64;
 /// File descriptors received by one system call.
 const DESCRIPTORS_PER_CALL: usize = 4;
-/// Pause between attempts to connect to a Unix socket whose backlog is full. The kernel has no event for the end of that.
+/// Pause between attempts to connect to a Unix socket whose backlog is full. The kernel has no event that signals room
+/// in the backlog.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
 
 /// A socket, with the file descriptors received on it.
 pub(super) struct SystemSocket {
     source: Arc<Source>,
-    /// The drivers that have watched it.
+    /// The drivers that have watched this socket.
     watchers: Vec<Weak<Driver>>,
     is_unix: bool,
     descriptors: VecDeque<OwnedFd>,
@@ -64,7 +65,7 @@ pub(super) async fn connect(address: &Address) -> io::Result<SystemSocket> {
 
 async fn connect_tcp(address: SocketAddr) -> io::Result<SystemSocket> {
     let mut this = SystemSocket::new(if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 })?;
-    // A further call returns the result of the first.
+    // Calling `connect` again on a non-blocking socket returns the result of the first call.
     poll_fn(|context| match net::connect(&this.source.socket, &address) {
         Ok(()) | Err(Errno::ISCONN) => Poll::Ready(Ok(())),
         Err(Errno::INPROGRESS | Errno::ALREADY) => this.wait_for(PollFlags::OUT, context),
@@ -86,7 +87,7 @@ async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
         }
         Sleep::until(Instant::now() + BACKLOG_PAUSE).await;
     }
-    // The socket may lie in a folder that all users can write.
+    // Check which user is listening, because the socket may be in a folder that all users can write to.
     let peer = sockopt::socket_peercred(&this.source.socket)?.uid;
     if peer != rustix::process::geteuid() && !peer.is_root() && !is_reserved_for(peer, Path::new(path)) {
         return Err(Errno::PERM.into());
@@ -94,9 +95,9 @@ async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
     Ok(this)
 }
 
-/// Whether only this user and root can have put a socket at the path that the worker has named: nobody else can change a folder above it.
+/// Whether only `user` or root can have created the socket, because nobody else can write to any folder above it.
 fn is_reserved_for(user: rustix::process::Uid, socket: &Path) -> bool {
-    let is_closed = |it: rustix::fs::Stat| [0, user.as_raw()].contains(&it.st_uid) && it.st_mode & 0o022 == 0;
+    let is_closed = |stat: rustix::fs::Stat| [0, user.as_raw()].contains(&stat.st_uid) && stat.st_mode & 0o022 == 0;
     socket.ancestors().skip(1).all(|folder| rustix::fs::lstat(folder).is_ok_and(is_closed))
 }
 
@@ -159,7 +160,7 @@ impl Socket for SystemSocket {
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<Result<usize, Fault>> {
-        // The program that uses this library may not ignore SIGPIPE.
+        // Use `NOSIGNAL`, because the program that uses this library might not ignore SIGPIPE.
         match net::sendmsg(&self.source.socket, parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL) {
             Err(Errno::AGAIN) => self.wait_for(PollFlags::OUT, context).map_err(Fault::Broken),
             sent => Poll::Ready(sent.map_err(|error| Fault::Broken(error.into()))),

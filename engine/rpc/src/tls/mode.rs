@@ -6,20 +6,20 @@ use once_cell::race::OnceBox;
 
 static OF_PROCESS: OnceBox<TlsMode> = OnceBox::new();
 
-/// The connections on which a process insists on TLS. In every mode a server accepts TLS, and a client uses it if the server
-/// insists. Nothing that a peer sends makes a process use less.
+/// The connections on which a process insists on TLS. In every mode a server accepts TLS, and a client uses it if the
+/// server insists. Nothing that a peer sends can turn TLS off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// Those between machines.
+    /// Connections between machines must use TLS.
     #[default]
     Auto,
-    /// All TCP connections.
+    /// All TCP connections must use TLS.
     Always,
-    /// None.
+    /// No connection has to use TLS.
     Off,
 }
 
-/// The way that the bytes of a connection take.
+/// How far a connection reaches: over no network, within this machine, or to another machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// No network: a Unix socket, or a simulated one.
@@ -50,8 +50,8 @@ impl TlsMode {
         matches!((self, route), (Self::Auto, Route::Remote) | (Self::Always, Route::Local | Route::Remote))
     }
 
-    /// The scheme for a URL of an HTTP server at `HOST:PORT` or `HOST`. Only a loopback address is known to be local to the
-    /// URL's user.
+    /// Chooses `http` or `https` for the URL of a server at `HOST:PORT` or `HOST`. The URL may be used on any machine,
+    /// so only a loopback address counts as local.
     pub fn http_scheme(self, address: &str) -> &'static str {
         let host = address.rsplit_once(':').filter(|_| !address.ends_with(']')).map_or(address, |(host, _)| host);
         let is_loopback =
@@ -59,7 +59,7 @@ impl TlsMode {
         if self.requires_tls(if is_loopback { Route::Local } else { Route::Remote }) { "https" } else { "http" }
     }
 
-    /// Its name in settings.
+    /// The name of the mode in settings.
     pub fn name(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -79,8 +79,8 @@ impl FromStr for TlsMode {
 }
 
 impl Route {
-    /// The route of a TCP connection. Linux connects to an address of its own from that same address, and drops packets from
-    /// outside that claim it or a loopback address as their source.
+    /// Classifies a TCP connection by its two addresses. A local connection has a loopback peer or equal addresses.
+    /// This cannot be spoofed, because Linux drops packets from outside that claim such a source.
     pub fn between(own: IpAddr, peer: IpAddr) -> Self {
         if peer.to_canonical().is_loopback() || peer == own { Self::Local } else { Self::Remote }
     }

@@ -1,8 +1,8 @@
 //! The TLS state of one connection.
 //!
-//! No task belongs to a connection, so nobody would send records that stay behind in a buffer. Therefore bytes count as sent only
-//! when the socket has taken their records, as on a plain connection. After `WouldBlock`, the caller must offer the same bytes
-//! again, or give the connection up.
+//! A connection has no background task that could flush buffered records later. Therefore bytes count as sent only when
+//! the socket has taken their records, as on a plain connection. After `WouldBlock`, the caller must offer the same
+//! bytes again, or give the connection up.
 
 use citius_wire::{ChannelBinding, Failure, Status};
 use core::ops::Range;
@@ -12,14 +12,15 @@ use std::io::{self, IoSlice, Read as _, Write};
 const SEND_BYTES_MAX: usize = 256 << 10;
 /// The receive buffer starts small, because most connections of a master are idle, and grows whenever a receive fills it.
 const RECEIVE_BYTES: Range<usize> = (2 << 10)..(256 << 10);
-/// From RFC 9266.
+/// The label for exporting the channel binding, as defined in RFC 9266.
 const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
-/// Encrypts and decrypts the bytes of a connection. Dropping it sends nothing, so a forked child cannot disturb its parent's.
+/// Encrypts and decrypts the bytes of a connection. Dropping it sends nothing, so a forked child cannot disturb its
+/// parent's session.
 #[derive(Debug)]
 pub struct TlsSession {
     tls: rustls::Connection,
-    /// rustls takes 4 KiB at a time, which would be a system call each.
+    /// Encrypted bytes from the socket. Without this buffer, rustls would make one system call for every 4 KiB.
     received: Vec<u8>,
     unread: Range<usize>,
     /// Bytes that are encrypted, and that the caller still counts as unsent.
@@ -34,7 +35,7 @@ impl TlsSession {
         Box::new(Self { tls, received: vec![0; RECEIVE_BYTES.start], unread: 0..0, unreported: 0 })
     }
 
-    /// The value that only the two ends of this session know.
+    /// The channel binding: a value that only the two ends of this session know.
     ///
     /// # Errors
     /// During the handshake.
@@ -47,7 +48,7 @@ impl TlsSession {
         self.tls.peer_certificates()?.last().map(|certificate| &**certificate)
     }
 
-    /// Checks that one of these certificates, in PEM, has signed that of the server.
+    /// Checks that one of `authorities`, which are certificates in PEM, has signed the server's certificate.
     pub(crate) fn check_peer(&self, authorities: &[u8]) -> Result<(), Failure> {
         super::verifier::check_chain(self.tls.peer_certificates().unwrap_or_default(), authorities).map_err(|error| {
             let advice = "check the address, and that CITIUS_CA_FILE has the output of `citius tls ca`";
@@ -88,7 +89,7 @@ impl TlsSession {
         }
     }
 
-    /// Sends the beginning of `parts`, and returns its length.
+    /// Encrypts and sends a prefix of `parts`, and returns the number of bytes sent.
     ///
     /// # Errors
     /// Those of the socket. After `WouldBlock`, the next call must begin with the same bytes; it may have more or fewer.

@@ -38,7 +38,8 @@ impl<S: Socket> Stream<S> {
         };
         let tls = verifier::client().map_err(|error| failed(&error, ""))?;
         Self::with_handshake(socket, TlsSession::new(tls)).await.map_err(|fault| match &fault {
-            // A server without TLS refuses in plain text. One that only closes the connection may have died.
+            // Give this advice only if the server answered in plain text. A server that merely closed the connection
+            // may have died.
             Fault::Broken(error) if is_not_tls(error) => {
                 failed(error, "; a release without TLS needs CITIUS_TLS=off here")
             }

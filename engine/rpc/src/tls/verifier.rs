@@ -1,4 +1,4 @@
-//! The client's side of TLS, which leaves it to the token to say who the server is.
+//! The client's TLS configuration. The token handshake, not the certificate, authenticates the server.
 
 use core::net::Ipv4Addr;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -9,23 +9,24 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, version};
 use std::sync::Arc;
 
-/// The beginning of the name of a cluster's authority.
+/// The prefix of the subject name of a cluster's certificate authority.
 const AUTHORITY_NAME: &[u8] = b"Citius CA ";
 
-/// Begins a session. Sessions share no state, so a fork finds no lock held and no ticket to reuse.
+/// Creates a client session. Sessions share no state, so a forked process inherits no held lock and no session ticket.
 pub(super) fn client() -> Result<ClientConnection, Error> {
     let provider = ring::default_provider();
     let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
-    // The exporter of older versions is not unique to a session.
+    // Allow only TLS 1.3, because in older versions the exported channel binding is not unique to a session.
     let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&version::TLS13])?;
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.resumption = Resumption::disabled();
-    // An address is not sent as a server name.
+    // Passing an IP address keeps rustls from sending a server name (SNI).
     ClientConnection::new(Arc::new(config), ServerName::from(Ipv4Addr::UNSPECIFIED))
 }
 
-/// Names are not compared: the authority of a cluster signs only for its servers. That holds for no other authority, so a bundle of
-/// public ones, which sign for everybody, is of no use here.
+/// Checks that a Citius authority among `authorities` has signed the server's certificate. Host names are not compared,
+/// because a cluster's authority signs only for its own servers. Other authorities are ignored, since public ones sign
+/// for everybody.
 pub(super) fn check_chain(chain: &[CertificateDer<'_>], authorities: &[u8]) -> Result<(), Error> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities).map_while(Result::ok));

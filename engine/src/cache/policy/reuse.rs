@@ -17,13 +17,15 @@ use super::ghosts::Ghosts;
 use super::queue::Queue;
 use super::{Item, Policy, weight};
 
-/// Blocks that were read once keep one of this many parts.
+/// The queue of blocks that were read once keeps at least `1 / ONCE_PARTS` of the tier.
 const ONCE_PARTS: u64 = 10;
-/// The same for returned blocks. Their readers must be able to finish them.
+/// Blocks that return after an eviction keep `1 / RETURNED_PARTS` of the tier, so that their readers can finish them.
 const RETURNED_PARTS: u64 = 50;
-/// That takes the block being read and those ahead of it, unless they are more than a quarter of all.
+/// The minimum length of the queue of returned blocks: enough for the block being read and its read-ahead. It is capped
+/// at a quarter of all blocks.
 const RETURNED_BLOCKS_MIN: usize = 6;
-/// Ghosts cover this many times the tier, and so must the data set.
+/// Ghost entries remember evicted blocks of up to this many times the tier's size. The policy helps only data sets
+/// within that size.
 const GHOSTS_PER_TIER: u64 = 16;
 
 const ONCE: usize = 0;
@@ -66,7 +68,8 @@ impl Reuse {
     }
 
     fn choose(&mut self, can_evict: &dyn Fn(u64) -> bool) -> Option<u64> {
-        let [once, main, returned] = self.queues.each_ref().map(|it| it.peek(can_evict).map(|(id, it)| (id, it.reads)));
+        let [once, main, returned] =
+            self.queues.each_ref().map(|queue| queue.peek(can_evict).map(|(id, entry)| (id, entry.reads)));
         let total: u64 = self.bytes.iter().sum();
         let parts = if self.queues[RETURNED].len() > RETURNED_BLOCKS_MIN { RETURNED_PARTS } else { 4 };
         let oldest = once.into_iter().chain(main).min_by_key(|(_, [.., last])| *last);

@@ -176,15 +176,17 @@ impl Arena {
 
     /// The first idle pages that have room, together with the holes beside them.
     fn find_idle(&self, units: u32) -> Option<ObjectSlot> {
-        self.numbered_segments().filter(|(_, it)| it.idle_pages > 0).find_map(|(segment, Segment { used, .. })| {
-            let mut end = 0;
-            used.chunk_by(|a, b| (*a == 0) == (*b == 0)).find_map(|pages| {
-                let run = ObjectSlot { units: pages.len() as u32 * PAGE_UNITS, segment, start: end };
-                end = run.end();
-                let room = (pages[0] == 0).then(|| self.holes.widen(run))?;
-                (room.units >= units).then_some(ObjectSlot { units, ..room })
-            })
-        })
+        self.numbered_segments().filter(|(_, segment)| segment.idle_pages > 0).find_map(
+            |(segment, Segment { used, .. })| {
+                let mut end = 0;
+                used.chunk_by(|a, b| (*a == 0) == (*b == 0)).find_map(|pages| {
+                    let run = ObjectSlot { units: pages.len() as u32 * PAGE_UNITS, segment, start: end };
+                    end = run.end();
+                    let room = (pages[0] == 0).then(|| self.holes.widen(run))?;
+                    (room.units >= units).then_some(ObjectSlot { units, ..room })
+                })
+            },
+        )
     }
 
     /// Allocates a given slot. Returns false if it overlaps another.
@@ -369,7 +371,9 @@ mod tests {
             for &slot in &live {
                 let from_number = |length| ObjectSlot::from_number(slot.segment, slot.number(), length);
                 prop_assert_eq!(from_number(slot.bytes().len() - 1), Some(slot));
-                prop_assert!(adopted.claim(slot) && !from_number(PACKED_BYTES_MAX - 1).is_some_and(|it| adopted.claim(it)));
+                prop_assert!(
+                    adopted.claim(slot) && !from_number(PACKED_BYTES_MAX - 1).is_some_and(|other| adopted.claim(other))
+                );
             }
             validate(&adopted, &live);
         }

@@ -30,17 +30,20 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::watch;
 
-/// Threads that fill one memfd, and the pages for which a further one is started.
+/// The maximum number of threads that fill one memfd. The next constant is the number of pages for which another thread
+/// is started.
 const THREADS_MAX: usize = 8;
 const PAGES_PER_THREAD: usize = 4;
-/// The kernel refuses a seal while it uses one of the pages itself.
+/// Attempts to seal a memfd. The kernel refuses a seal while it is using one of the pages itself.
 const SEAL_ATTEMPTS_MAX: usize = 20;
 /// From `asm-generic/fcntl.h`; the crate libc lacks it.
 const F_SETSIG: i32 = 10;
 
-/// The memfd of a joined file. Once it has a part, the last reference must be that of a part, or its pages would stay granted.
+/// The memfd of a joined file. Once a `FilePart` exists, a `FilePart` must hold the last reference, or the pages are
+/// never returned to the cache.
 pub(crate) struct JoinedFile {
-    /// The only open file of the worker and its keeper. It is locked so that no shard opens another during a test for users.
+    /// The only open file description that the worker and its keeper have. The lock keeps a shard from reopening the
+    /// file while another shard tests whether it is in use.
     fd: Mutex<OwnedFd>,
     map: Mapping,
     length: usize,
@@ -48,16 +51,16 @@ pub(crate) struct JoinedFile {
     held: OnceLock<HeldMemfd>,
     is_leaving: AtomicBool,
     granted_pages: AtomicU32,
-    /// Its [`Filler`] has the sender.
+    /// Set to true by the [`Filler`] when the file is sealed.
     is_sealed: watch::Receiver<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JoinState {
     Filling,
-    /// It is complete, and clients may have it.
+    /// The file is complete, and may be given to clients.
     Sealed,
-    /// It will stay incomplete. Only the worker reads its parts.
+    /// The file will stay incomplete. Only the worker reads its parts.
     Abandoned,
 }
 
@@ -120,12 +123,12 @@ impl JoinedFile {
         }
     }
 
-    /// Waits until it is sealed or abandoned.
+    /// Waits until the file is sealed or abandoned.
     pub(crate) async fn until_ended(&self) {
         drop(self.is_sealed.clone().wait_for(|is_sealed| *is_sealed).await);
     }
 
-    /// Takes pages that the cache has granted for its next block.
+    /// Records the pages that the cache has granted for the file's next block.
     pub(crate) fn add_granted(&self, pages: u32) {
         self.granted_pages.fetch_add(pages, Ordering::Relaxed);
     }
@@ -154,17 +157,17 @@ impl JoinedFile {
         reopened.map(Into::into).map_err(MemError::system("open /proc/self/fd"))
     }
 
-    /// Records that a part is evicted. Returns true for the first.
+    /// Records that a part is being evicted. Returns true if it is the first such part of the file.
     pub(crate) fn begin_eviction(&self) -> bool {
         !self.is_leaving.swap(true, Ordering::Relaxed)
     }
 
-    /// Whether a client, or a program on a mount, has any of it open or mapped.
+    /// Whether a client, or a program on a mount, has any part of the file open or mapped.
     pub(super) fn is_in_use(&self) -> bool {
         self.state() == JoinState::Sealed && is_open_elsewhere(&self.fd()).unwrap_or(false)
     }
 
-    /// Only a sealed file is kept for the next worker.
+    /// Passes the memfd to the keeper, so that it survives a restart. Returns `None` unless the file is sealed.
     pub(super) fn hold_in(&self, keeper: &Arc<Keeper>) -> Option<MemfdId> {
         if self.state() != JoinState::Sealed {
             return None;
@@ -188,7 +191,8 @@ pub struct FilePart {
 }
 
 impl FilePart {
-    /// The bytes at `range` of a file. They must have been written, and the cache must have granted their pages.
+    /// Creates the part for `range` of a joined file. These bytes must have been written, and the cache must have
+    /// granted their pages.
     pub(crate) fn new(pool: &PagePool, file: Arc<JoinedFile>, range: Range<usize>) -> Rc<Self> {
         assert!(range.start.is_multiple_of(PAGE_BYTES) && range.end <= file.length, "{range:?} of {}", file.length);
         let part = Self { record: RefCell::default(), file: Some(file), range, pool: pool.clone() };
@@ -200,7 +204,7 @@ impl FilePart {
         self.file.as_ref().expect("only drop takes the file")
     }
 
-    /// Its start in the file, in bytes.
+    /// The offset of this part in the file, in bytes.
     pub(crate) fn offset(&self) -> usize {
         self.range.start
     }
@@ -263,7 +267,7 @@ impl Filler {
         while let Err(error) = fs::fcntl_add_seals(&self.fd, SEALS_IMMUTABLE) {
             attempts.next().filter(|_| error == rustix::io::Errno::BUSY).ok_or(error)?;
         }
-        // While it is open, the file would count as in use.
+        // Close the filler's descriptor, which would make the file count as in use.
         drop(self.fd);
         self.is_sealed.send_replace(true);
         Ok(())
@@ -273,7 +277,7 @@ impl Filler {
 /// The number of a page in its file, its memory, and the bytes and checksums that it gets.
 type PageCopy<'a> = (usize, (&'a mut [u8], (&'a [u8], &'a [u32])));
 
-/// Goes page by page, so that each is still in the CPU's cache when it is written and verified.
+/// Copies and verifies the pages one by one, so that each page is still in the CPU cache when it is verified.
 fn fill<'a>(
     fd: &OwnedFd,
     backing: Backing,
@@ -285,7 +289,8 @@ fn fill<'a>(
     let work = || -> io::Result<()> {
         while let Some((number, (page, (source, crcs)))) = next() {
             if backing == Backing::Collapsed {
-                // The kernel does not collapse an empty range. If it has no hugepage, small pages do.
+                // Allocate one byte first, because the kernel does not collapse an empty range. If no hugepage is
+                // available, small pages work too.
                 let _ = fs::fallocate(fd, FallocateFlags::empty(), (number * PAGE_BYTES) as u64, 1);
                 let _ = advise(page, MADV_COLLAPSE);
             }
@@ -311,15 +316,17 @@ fn advise(bytes: &mut [u8], advice: i32) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// The kernel grants a write lease only to the sole open file of an inode. A lock, as for other blocks, would miss the files that
-/// FUSE passthrough opens, whose mappings outlive all descriptors.
+/// Tests whether anybody else has the file open, by trying to take a write lease, which the kernel grants only to the
+/// sole opener. The lock that other blocks use would miss the files of FUSE passthrough, whose mappings outlive all
+/// descriptors.
 fn is_open_elsewhere(fd: &OwnedFd) -> io::Result<bool> {
     // SAFETY: the descriptor is open, and these commands take an integer.
     let control = |command, argument: i32| match unsafe { libc::fcntl(fd.as_raw_fd(), command, argument) } {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(()),
     };
-    // An open during the lease would send SIGIO, which ends a process. SIGURG is ignored.
+    // An open during the lease would send SIGIO, which kills the process. Ask for SIGURG instead, which is ignored by
+    // default.
     control(F_SETSIG, libc::SIGURG)?;
     match control(libc::F_SETLEASE, libc::F_WRLCK) {
         Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).map(|()| false),

@@ -1,4 +1,4 @@
-//! The requests to the Hub, and the meaning of its refusals. Both are as huggingface_hub 2.8 has them.
+//! Sends the requests to the Hub and interprets its errors, both in the same way as huggingface_hub 2.8.
 
 use std::ops::Range;
 
@@ -11,10 +11,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use url::Url;
 
-/// Pages of one listing. A page has up to 1,000 entries, and the Hub allows a directory 10,000.
+/// The maximum number of pages in one listing. A page has up to 1,000 entries, and the Hub allows 10,000 entries in a
+/// directory.
 const PAGES_MAX: usize = 64;
 const MESSAGE_CHARS_MAX: usize = 300;
-/// Only this message tells a wrong token from a repository that is hidden.
+/// The Hub's message for a wrong token. Nothing else distinguishes that case from a hidden repository.
 const WRONG_TOKEN: &str = "Invalid credentials in Authorization header";
 
 static ADVICE: Advice = Advice {
@@ -45,7 +46,8 @@ impl Api {
         Self { client: ServiceClient::new(http, traffic, endpoint, &ADVICE, None), has_token }
     }
 
-    /// Checks the connection, the token and the name. Mirrors lack some of these calls, which is no fault.
+    /// Checks the connection, the token and the name. Mirrors lack some of these calls, which is not treated as an
+    /// error.
     pub(crate) async fn check(&self, place: &Place) -> Result<()> {
         if self.has_token || !matches!(place, Place::Within(..)) {
             let url = format!("{}/api/whoami-v2", self.client.endpoint);
@@ -75,7 +77,8 @@ impl Api {
         if is_object_id(&commit.sha) { Ok(commit) } else { Err(Error::store(&shown, "the Hub names no commit")) }
     }
 
-    /// The same, if the files can be read too. The Hub shows the commits of a gated repository to everybody.
+    /// Like `commit_of`, but also checks that the files can be read. The Hub shows the commits of a gated repository to
+    /// everybody.
     pub(crate) async fn readable_commit_of(&self, repository: &Repository) -> Result<Commit> {
         let commit = self.commit_of(repository).await?;
         match self.get(self.url_of(repository, "auth-check"), &repository.id(), Operation::Stat).await {
@@ -92,14 +95,15 @@ impl Api {
         if !is_complete {
             return Err(Error::store(&shown, format!("the listing of /{directory} has more than {PAGES_MAX} pages")));
         }
-        // A file cannot be verified without its hash, and the catalog would keep the lack for good.
+        // Refuse a listing without hashes. Its files could not be verified, and the catalog would keep the listing for
+        // good.
         if entries.iter().any(|entry| entry.kind == EntryType::File && !entry.has_valid_hash()) {
             return Err(self.gated(format!("the Hub hides the hashes of {}, which seems to be gated", repository.id())));
         }
         Ok(entries)
     }
 
-    /// The names of an owner's repositories, as far as they are on the first pages.
+    /// The names of an owner's repositories on the first `pages_max` pages of the listing.
     pub(crate) async fn names_of(&self, kind: Kind, owner: &str, pages_max: usize) -> Result<Vec<String>> {
         #[derive(Deserialize)]
         struct Listed {
@@ -154,10 +158,10 @@ impl Api {
                 "check the name after the @; if the history was rewritten, run `citius hub update`",
             ),
             (401, _) if message == WRONG_TOKEN => self.wrong_token(),
-            // The Hub does not tell strangers whether a private repository exists.
+            // Treat 401 like 404, because the Hub does not reveal whether a private repository exists.
             (401 | 404, _) => self.missing(ADVICE.bucket, shown, ADVICE.missing_bucket),
             (403, _) => Error::PermissionDenied { path: shown.to_owned(), reason },
-            // Not `Throttled`, which clients would retry for a minute without showing the reason.
+            // Do not return `Throttled`, because clients would retry it for a minute without showing the reason.
             (429, _) => {
                 let when = answer.header("retry-after").map_or("later".to_owned(), |seconds| format!("in {seconds} s"));
                 let remedy = if self.has_token { "" } else { ", or raise it with a token from `hf auth login`" };
@@ -167,7 +171,7 @@ impl Api {
         }
     }
 
-    /// Also returns whether the last page is among them.
+    /// Fetches up to `pages_max` pages. Returns their items, and whether the listing is complete.
     async fn pages<T: DeserializeOwned>(&self, first: String, shown: &str, pages_max: usize) -> Result<(Vec<T>, bool)> {
         let mut items = Vec::new();
         let mut url = first;

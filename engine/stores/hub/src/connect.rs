@@ -16,7 +16,7 @@ use crate::transport::Transport;
 
 /// The option with the URL of the Hub, or of a mirror.
 pub const ENDPOINT_OPTION: &str = "hf_endpoint";
-/// The option with the access token. An empty one means none.
+/// The option with the access token. An empty value means that no token is sent.
 pub const TOKEN_OPTION: &str = "hf_token";
 const OPTIONS: &[&str] = &[ENDPOINT_OPTION, TOKEN_OPTION, CA_FILE];
 const ENDPOINT_DEFAULT: &str = "https://huggingface.co";

@@ -23,12 +23,12 @@ use crate::revisions::Listed;
 
 /// A file of up to this many bytes is fetched as a whole, and verified before any of it is returned.
 pub const SMALL_BYTES_MAX: u64 = 8 << 20;
-/// Small files that are kept while the worker asks for their other parts.
+/// The maximum number of small files that stay in memory while the worker reads the rest of their ranges.
 const KEPT_FILES_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("it is not zero");
 
 pub(crate) struct Content {
     api: Arc<Api>,
-    /// By URL.
+    /// The small files that are being read, by URL.
     kept: Mutex<LruCache<String, KeptFile>>,
 }
 
@@ -86,7 +86,7 @@ impl Content {
         Ok(())
     }
 
-    /// The content that all reads of a small file share, until they have asked for as many bytes as it has.
+    /// Returns the buffer that all reads of a small file share. It is kept until the reads add up to the file's length.
     fn keep(&self, file: &File<'_>, requested_bytes: u64) -> Arc<OnceCell<Bytes>> {
         let mut all = self.kept.lock();
         let mut kept = all.pop(&file.url).unwrap_or_default();
@@ -107,7 +107,7 @@ impl Content {
         if verifier.matches() && content.len() as u64 == file.length { Ok(content) } else { Err(mismatch(file)) }
     }
 
-    /// Continues where a broken connection has ended.
+    /// Reads a range of a file into `sink`. If the connection breaks, the read resumes where it stopped.
     async fn read_range(&self, file: &File<'_>, mut rest: Range<u64>, sink: &mut dyn ReadSink) -> Result<()> {
         let traffic = &self.api.client.traffic;
         let call = traffic.call(Operation::Read, Idempotency::Idempotent);

@@ -33,7 +33,8 @@ const TURNS: usize = 32;
 pub(crate) struct Revisions {
     api: Arc<Api>,
     catalog: RwLock<Arc<dyn Catalog>>,
-    /// By the hash of a key. Held while the Hub is asked, so that hosts that start together cause one request.
+    /// Locks, chosen by the hash of a catalog key. One is held while the Hub is asked, so that concurrent lookups cause
+    /// only one request.
     turns: [tokio::sync::Mutex<()>; TURNS],
     hasher: RandomState,
 }
@@ -51,7 +52,8 @@ pub(crate) struct Revision {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Listed {
     pub(crate) entry: TreeEntry,
-    /// The commit from which it is read. A file that an update leaves unchanged keeps this, and so stays cached.
+    /// The commit from which the file is read. If an update leaves the file unchanged, it keeps its old commit and so
+    /// stays cached.
     pub(crate) commit: String,
 }
 
@@ -71,7 +73,7 @@ impl Revisions {
         *self.catalog.write() = catalog;
     }
 
-    /// The revisions that have been used, as far as their directories begin with `prefix`.
+    /// The revisions that have been used and whose directories begin with `prefix`.
     pub(crate) fn known(&self, prefix: &str) -> impl Iterator<Item = Repository> + use<> {
         self.catalog().keys(&format!("{REVISIONS}{prefix}")).into_iter().filter_map(|key| {
             match Place::parse(key.split('\0').nth(1)?)? {
@@ -81,7 +83,7 @@ impl Revisions {
         })
     }
 
-    /// A branch or a tag that is kept at the commit which `repository` names; `main` if that is one of them.
+    /// A branch or a tag that is fixed at the commit that `repository` names. `main` is preferred.
     pub(crate) fn branch_at(&self, repository: &Repository) -> Option<String> {
         let branches = self.known(&repository.at(BRANCH_DEFAULT).to_string());
         let mut branches = branches.filter(|branch| branch.name == repository.name && !is_object_id(&branch.revision));
@@ -108,14 +110,15 @@ impl Revisions {
             .ok_or_else(|| Error::store(&repository.to_string(), "its record in the catalog is unreadable"))
     }
 
-    /// Moves a branch to its newest commit. Returns whether that is another one.
+    /// Moves a branch to its newest commit. Returns whether the commit has changed.
     pub(crate) async fn update(&self, repository: &Repository) -> Result<bool> {
         let current = self.resolve(repository).await?.commit;
         let newest = Revision { previous: Some(current.clone()), ..self.newest(repository).await? };
         if newest.commit == current {
             return Ok(false);
         }
-        // First, so that a Hub that fails now leaves the old commit in use, and cached files need no Hub later.
+        // List the new commit before switching to it. If the Hub fails now, the old commit stays in use, and cached
+        // files remain readable without the Hub.
         let was_listed =
             |directory: &String| self.catalog().get(&tree_key(repository, &current, directory, "")).is_some();
         let mut unlisted = vec![String::new()];
@@ -176,7 +179,8 @@ impl Revisions {
         Ok(entries)
     }
 
-    /// Returns `None` unless the catalog has all entries. It may have dropped some while the others were added.
+    /// The entries of a directory from the catalog, or `None` if any is missing. A full catalog may have dropped some
+    /// while the others were added.
     fn kept_entries(&self, directory_key: &str) -> Option<Vec<Listed>> {
         let count: usize = self.record(directory_key)?;
         let keys = self.catalog().keys(directory_key);
@@ -219,7 +223,7 @@ impl Revisions {
         })
     }
 
-    /// Changes the catalog, and drops trees until it has room for that.
+    /// Changes the catalog. While it is full, the listings of the largest commit are dropped to make room.
     async fn change(&self, removed: &[String], added: &[(String, Vec<u8>)]) -> Result<()> {
         let catalog = self.catalog();
         loop {
@@ -253,7 +257,7 @@ fn tree_key(repository: &Repository, commit: &str, directory: &str, name: &str) 
     format!("{TREES}{}\0{directory}\0{name}", repository.at(commit))
 }
 
-/// The common beginning of the keys of the commit that has the most of these keys, which are sorted.
+/// The key prefix of the commit that has the most entries in `keys`, which must be sorted.
 fn largest_tree(keys: &[String]) -> Option<String> {
     let trees = Vec::from_iter(keys.iter().filter_map(|key| key.split('\0').nth(1)));
     let largest = trees.chunk_by(|one, other| one == other).max_by_key(|keys| keys.len())?;

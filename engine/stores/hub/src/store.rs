@@ -1,4 +1,4 @@
-//! The contract of under-stores, for a part of the Hub.
+//! Implements the under-store contract for a part of the Hub.
 //!
 //! The Hub is too large to list. Each possible name of an owner is a directory, but a listing shows only the owners and
 //! the revisions that have been used.
@@ -21,7 +21,8 @@ use crate::api::Api;
 use crate::content::{Content, token_of};
 use crate::revisions::{Listed, Revision, Revisions};
 
-/// After this time, or a refusal, the listing of an owner shows only the repositories that have been used.
+/// Time limit for listing an owner's repositories at the Hub. After a timeout or a refusal, only the repositories that
+/// have been used are shown.
 const OWNER_LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 const OWNER_PAGES_MAX: usize = 5;
 
@@ -46,7 +47,7 @@ impl HubStore {
         Place::parse(&format!("{}/{path}", self.top)).ok_or_else(|| Error::NotFound { path: path.to_string() })
     }
 
-    /// The root of a repository has no entry.
+    /// Resolves a repository's revision and looks up a path in it. The entry is `None` for the repository's root.
     async fn find(&self, repository: &Repository, path: &str) -> Result<(Revision, Option<Listed>)> {
         let revision = self.revisions.resolve(repository).await?;
         let listed =

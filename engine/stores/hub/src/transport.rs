@@ -23,7 +23,8 @@ pub(crate) struct Transport {
     connections: HttpClient,
     hub: Origin,
     token: Option<HeaderValue>,
-    /// By the URL at the Hub, which names a commit and therefore always means the same bytes.
+    /// Maps a file's URL at the Hub to its signed download URL. The key names a commit, so it always means the same
+    /// bytes.
     signed_urls: Mutex<LruCache<Url, Url>>,
 }
 
@@ -76,7 +77,8 @@ impl std::fmt::Debug for Transport {
     }
 }
 
-/// The Hub tells the end of its rate limit as `RateLimit: "api";r=0;t=SECONDS`. Retries go by the standard header.
+/// Translates the Hub's `RateLimit: "api";r=0;t=SECONDS` into the standard `Retry-After` header, which the retry logic
+/// reads.
 fn with_retry_after(mut response: HttpResponse) -> HttpResponse {
     let fields = header_of(response.headers(), "ratelimit").unwrap_or_default();
     let seconds = fields.split(';').find_map(|field| field.trim().strip_prefix("t=")?.parse::<u32>().ok());

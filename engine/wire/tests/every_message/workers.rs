@@ -29,7 +29,7 @@ fn batch() -> Batch {
         Locate { file: FILE, index: 2 },
         Report(CopyReport { worker, incarnation, journal: journal(), ended, is_idle: true }),
     ];
-    Batch { first: Serial(1), operations: operations.map(|it| Operation::Workers(Box::new(it))).into() }
+    Batch { first: Serial(1), operations: operations.map(|operation| Operation::Workers(Box::new(operation))).into() }
 }
 
 fn reply() -> BatchReply {
@@ -51,5 +51,5 @@ fn reply() -> BatchReply {
         WorkersOutcome::Holders(Holders { origin, running: vec![member(2)], down: vec![WorkerId(1)] }),
         WorkersOutcome::Orders(CopyOrders { epoch: Epoch(9), jobs, is_released: true }),
     ];
-    BatchReply { results: outcomes.map(|it| Ok(Outcome::Workers(Box::new(it)))).into() }
+    BatchReply { results: outcomes.map(|outcome| Ok(Outcome::Workers(Box::new(outcome)))).into() }
 }
