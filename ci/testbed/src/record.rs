@@ -64,7 +64,11 @@ impl SuiteResult {
             server: server.to_owned(),
             passed: report.passed(),
             skipped: skipped.collect(),
-            abilities: report.abilities.iter().map(|it| (it.name.to_owned(), it.answer.to_string())).collect(),
+            abilities: report
+                .abilities
+                .iter()
+                .map(|ability| (ability.name.to_owned(), ability.answer.to_string()))
+                .collect(),
             credentials: Vec::new(),
         }
     }

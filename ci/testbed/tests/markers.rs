@@ -1,5 +1,5 @@
-//! Directories in a bucket that other programs have filled: without markers, with those of other tools, or with keys
-//! that are no paths.
+//! Directories in a bucket that other programs have filled: without markers, with other tools' markers, or with keys
+//! that are not valid paths.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,7 +25,7 @@ async fn names(store: &dyn UnderStore, dir: &str) -> Vec<String> {
     entries.map(|entry| if entry.stat.is_file() { entry.name } else { entry.name + "/" }).collect()
 }
 
-/// Each of them sees the others' files, so none can tell that it removes the last one.
+/// Each deletion still sees the files of the others, so none can tell that it removes the last file.
 #[tokio::test]
 async fn concurrent_deletions_keep_their_directory_with_one_marker() {
     let markers = Arc::new(AtomicU64::new(0));
@@ -98,7 +98,7 @@ async fn markers_of_other_tools_are_no_files_and_go_with_their_directories() {
     }
 }
 
-/// Pages end at many places: within directories, and between a marker, `a-b` and `a/`.
+/// The keys make pages of the listing end at many places: within directories, and between a marker, `a-b` and `a/`.
 #[tokio::test]
 async fn trees_are_listed_like_their_directories() {
     for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
@@ -169,7 +169,8 @@ async fn rmdir_deletes_no_object_with_content() {
     assert_eq!(bucket.all_keys(), [""; 0]);
 }
 
-/// A second path to an object would have other permissions, and a new odd key might be that of another object.
+/// An unlisted escaped name could be a second path to an object, with other permissions. Writing to it could overwrite
+/// another object.
 #[tokio::test]
 async fn escaped_names_exist_only_where_they_are_listed() {
     let bucket = Bucket::default();
@@ -209,7 +210,7 @@ async fn no_hidden_object_is_renamed_onto_itself() {
     assert_eq!(bucket.all_keys(), ["a", "a/d/x"]);
 }
 
-/// The directory with the empty name comes first, although its keys come behind all of these.
+/// The directory with the empty name is listed first, although its keys sort after all other keys of this test.
 #[tokio::test]
 async fn escaped_names_keep_their_places_in_long_listings() {
     let bucket = Bucket::default();

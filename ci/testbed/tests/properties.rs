@@ -58,14 +58,18 @@ async fn a_real_server_keeps_them_through_a_copy_and_renames() {
         let key = format!("/moved-{len}/third");
         let head = bucket.send(Method::HEAD, &key, &[], "".into()).await.unwrap();
         for (name, value) in KEPT {
-            assert_eq!(head.headers().get(*name).map(|it| it.to_str().unwrap()), Some(*value), "{name}, {len} bytes");
+            assert_eq!(
+                head.headers().get(*name).map(|header| header.to_str().unwrap()),
+                Some(*value),
+                "{name}, {len} bytes"
+            );
         }
         let tags = bucket.send(Method::GET, &format!("{key}?tagging="), &[], "".into()).await.unwrap();
         assert!(String::from_utf8_lossy(tags.body()).contains("<Value>payroll</Value>"), "{tags:?}, {len} bytes");
     }
 }
 
-/// Mounts a server with the object `from`, which has these headers. It takes any change.
+/// Mounts a scripted server whose object `from` has these headers. The server accepts every change.
 fn serve(spec: impl Fn(&str) -> MountSpec, headers: Headers) -> (Arc<dyn UnderStore>, Requests) {
     let (sender, requests) = channel();
     let version = [("etag", "\"1-1\""), ("x-goog-generation", "1")];

@@ -243,7 +243,10 @@ async fn webdav_errors_are_classified() {
     let (user, password) = server.keys();
     let header = BASE64_STANDARD.encode(format!("{user}:{password}"));
     let text = log.text();
-    assert!(!text.is_empty() && !["hidden", password, &header].into_iter().any(|it| text.contains(it)), "{text}");
+    assert!(
+        !text.is_empty() && !["hidden", password, &header].into_iter().any(|secret| text.contains(secret)),
+        "{text}"
+    );
     server.stop().unwrap();
     let unavailable = store.check().await.unwrap_err();
     assert!(matches!(unavailable, Error::Unreachable { .. }) && unavailable.is_transient(), "{unavailable}");

@@ -154,11 +154,11 @@ async fn flat_listings_agree(fixture: &Fixture) -> PointResult {
     let store = &fixture.store;
     store.mkdir(&fixture.path("n/e-2")).await?;
     fixture.put(&fixture.path("n/e.tmp"), &body(0, 0)).await?;
-    for path in
-        ["d", "n", "n/e", "n/e.tmp", "n/em", "n/empty", "n/f", "n/e/large", "moved/1", "mo"].map(|it| fixture.path(it))
+    for path in ["d", "n", "n/e", "n/e.tmp", "n/em", "n/empty", "n/f", "n/e/large", "moved/1", "mo"]
+        .map(|name| fixture.path(name))
     {
         let [listed, asked] = [store.stat_by_listing(&path).await, store.stat(&path).await]
-            .map(|it| it.ok().map(|it| (it.kind, it.token)));
+            .map(|result| result.ok().map(|stat| (stat.kind, stat.token)));
         ensure!(listed == asked, "{path}: a listing shows {listed:?}, and a stat {asked:?}");
     }
     let Some(pages) = store.list_trees_from(&fixture.path("n")) else { return Ok(()) };

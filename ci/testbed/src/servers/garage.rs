@@ -1,4 +1,4 @@
-//! Garage: S3. It checks no conditions of writes.
+//! The S3 server Garage. It ignores the conditions of writes.
 
 use std::{fs, io, process::Command};
 

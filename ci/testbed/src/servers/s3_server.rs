@@ -27,7 +27,7 @@ pub(super) struct Site {
     product: &'static str,
     pub(super) installed: Installed,
     pub(super) folder: TempDir,
-    /// The first one is that of S3.
+    /// The server's ports. The first one serves S3.
     pub(super) ports: Ports<2>,
     pub(super) bucket: S3Bucket,
 }
@@ -69,7 +69,7 @@ impl S3Server {
         &self.site.bucket
     }
 
-    /// Its name in the records of tests, such as `garage`.
+    /// The server's name in the records of tests, such as `garage`.
     pub fn system(&self) -> &'static str {
         self.site.system
     }

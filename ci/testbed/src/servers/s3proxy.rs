@@ -7,7 +7,7 @@ use super::{
     s3_server::{S3Server, Site},
 };
 
-/// A small machine that starts quickly.
+/// Options for a JVM that is small and starts quickly.
 const JAVA_OPTIONS: [&str; 4] = ["-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"];
 
 impl S3Server {

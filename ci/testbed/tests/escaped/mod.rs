@@ -1,4 +1,4 @@
-//! Checks a store whose keys are no paths.
+//! Checks a store whose keys are not valid paths.
 
 use citius_understore::{Condition, Depth, Entry, Error, StorePath, UnderStore};
 use futures::TryStreamExt;
@@ -38,7 +38,8 @@ async fn entries(store: &dyn UnderStore, dir: &StorePath, after: &str) -> Vec<En
     pages.into_iter().flat_map(|page| page.entries).collect()
 }
 
-/// All files with their content, and all directories, parents first. `reader` has not listed the names that it reads.
+/// Returns all files with their content, and all directories, parents first. The files are read through `reader`, a
+/// second mount that has not listed them.
 async fn walk(store: &dyn UnderStore, reader: &dyn UnderStore) -> (Vec<(StorePath, String)>, Vec<StorePath>) {
     let mut files = Vec::new();
     let mut dirs = vec![StorePath::root()];

@@ -94,7 +94,7 @@ async fn on_swift() {
     check_nested_manifest(&other, &store).await;
     check_foreign_manifest_of_named_files(&other, &store).await;
     check_foreign_copy_keeps_shared_segments(&other, &store).await;
-    // The killed server had its tokens in memory only.
+    // The restart invalidates the mount's token, because the server keeps its tokens only in memory.
     put(&store, "before", vec![1; 10], 1).await;
     server.restart().await.unwrap();
     assert_eq!(get(&store, "before").await, vec![1; 10]);
@@ -178,7 +178,7 @@ async fn check_more_parts_than_one_manifest_holds(other: &OtherClient<'_>, store
             store.rename(&path("many"), &path(name), &Condition::MustNotExist).await.unwrap();
         }
         assert_eq!(store.stat(&path(name)).await.unwrap().len, whole.len() as u64);
-        // Swift sends such small segments at one per second, after the first ten.
+        // Read only short ranges: after the first ten, Swift sends such small segments at one per second.
         for range in [0..32, 3990..4012, 2001..2010] {
             let expected = &whole[range.start as usize..range.end as usize];
             assert_eq!(part_of(store, name, range).await, expected);
@@ -195,7 +195,7 @@ async fn check_published_file_is_never_swept(other: &OtherClient<'_>, store: &Ar
     let token = staged.publish(&Condition::MustNotExist).await.unwrap();
     staged.abandon().await.unwrap();
     assert_eq!(store.settle(&record).await.unwrap(), Settled::Published(token));
-    // Also without the header that has the file id.
+    // The second round replaces the object's metadata, which removes the header with the file id.
     for headers in [None, Some([("x-object-meta-colour", "blue")])] {
         if let Some(headers) = headers {
             other.request("POST", "/p/kept", &headers, "").await;

@@ -10,7 +10,7 @@ use nix::unistd::{self, Gid, Group, Uid, User};
 
 use crate::{Error, Result};
 
-/// The group of a user who is only a number.
+/// The group of a numeric user id that has no account on this machine.
 const NO_GROUP: Gid = Gid::from_raw(65_534);
 
 tokio::task_local! {
@@ -28,28 +28,29 @@ pub fn current_user() -> Option<Arc<str>> {
     USER.try_with(Option::clone).ok().flatten()
 }
 
-/// The id of a user's name or number.
+/// Resolves a user name, or parses a numeric user id.
 pub(crate) fn user_id(name: &str) -> Option<u32> {
     User::from_name(name).ok().flatten().map(|user| user.uid.as_raw()).or_else(|| number(name))
 }
 
-/// The id of a group's name or number.
+/// Resolves a group name, or parses a numeric group id.
 pub(crate) fn group_id(name: &str) -> Option<u32> {
     Group::from_name(name).ok().flatten().map(|group| group.gid.as_raw()).or_else(|| number(name))
 }
 
-/// To the kernel, the largest id means "no change".
+/// Parses a numeric id. `u32::MAX` is rejected, because the kernel reads it as "no change".
 fn number(name: &str) -> Option<u32> {
     name.parse().ok().filter(|id| *id != u32::MAX)
 }
 
-/// While this exists, its thread uses files as another user.
+/// A guard that makes its thread access files with the ids of another user.
 pub(crate) struct AsUser {
     own_groups: Vec<Gid>,
 }
 
 impl AsUser {
-    /// `None` if this process is that user. `path` is for errors.
+    /// Switches this thread to the user `name`. Returns `None` if the process already runs as that user. `path` appears
+    /// in errors.
     ///
     /// # Errors
     /// `PermissionDenied` if the machine has no such user, or this process cannot take its ids.
@@ -62,7 +63,7 @@ impl AsUser {
         if uid == unistd::geteuid() {
             return Ok(None);
         }
-        // Only root loses its capabilities with its id.
+        // Require root, because only root drops its capabilities when it switches to another user's id.
         if !unistd::geteuid().is_root() {
             return Err(refuse("a server does not run as root"));
         }
@@ -76,12 +77,12 @@ impl AsUser {
 
 impl Drop for AsUser {
     fn drop(&mut self) {
-        // It fails only where taking the user's ids has failed too.
+        // Switching back can fail only if switching to the user has failed too.
         take_ids(unistd::geteuid(), unistd::getegid(), &self.own_groups);
     }
 }
 
-/// The id of the user as whom this thread [uses files](AsUser), if that is not the one of this process.
+/// The uid with which this thread [uses files](AsUser), or `None` if it is the uid of the process.
 pub(crate) fn user_of_thread() -> Option<u32> {
     let id = unistd::setfsuid(Uid::from_raw(u32::MAX));
     (id != unistd::geteuid()).then(|| id.as_raw())
@@ -108,6 +109,7 @@ fn take_ids(uid: Uid, gid: Gid, groups: &[Gid]) -> bool {
     let has_groups = rustix::thread::set_thread_groups(&groups).is_ok();
     unistd::setfsgid(gid);
     unistd::setfsuid(uid);
-    // These calls report no errors. They return the id that the thread had before.
+    // `setfsgid` and `setfsuid` report no errors, but return the previous id. So a second call shows whether the first
+    // one worked.
     has_groups && unistd::setfsgid(gid) == gid && unistd::setfsuid(uid) == uid
 }

@@ -1,4 +1,5 @@
-//! The further calls of object stores: the metadata of objects, and a hidden tree with the attributes of directories.
+//! The calls that only object stores have: the metadata of objects, and a hidden tree with the attributes of
+//! directories.
 //!
 //! ```text
 //!  PREFIX/d/file                                         a user's object
@@ -35,31 +36,32 @@ pub type ObjectMetadata = Vec<(String, String)>;
 pub struct AttributeListing {
     /// Each directory, with the metadata of its attribute object.
     pub directories: Vec<(StorePath, Stat)>,
-    /// Whether all other directories have none.
+    /// Whether the listing is complete, so that no other directory has an attribute object.
     pub is_complete: bool,
 }
 
 /// The content of an attribute object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttributeObject {
-    /// Its bytes.
+    /// The bytes of the object.
     pub content: Bytes,
-    /// Its version.
+    /// The version of the object.
     pub token: VersionToken,
 }
 
-/// The further calls of an object store; see [`UnderStore::bucket`](crate::UnderStore::bucket).
+/// The calls that only an object store has; see [`UnderStore::bucket`](crate::UnderStore::bucket).
 #[async_trait]
 pub trait Bucket: Send + Sync {
     /// Whether the store itself copies the ranges of [`Staged::append_copy`](crate::Staged::append_copy), as far as its
     /// answers so far show.
     fn copies_ranges(&self) -> bool;
 
-    /// Whether [`UnderStore::mkdir_missing`](crate::UnderStore::mkdir_missing) is known to replace nothing, even if the
-    /// path is not missing after all.
+    /// Whether [`UnderStore::mkdir_missing`](crate::UnderStore::mkdir_missing) is known never to overwrite an object,
+    /// even if the path turns out to exist.
     fn checks_new_directories(&self) -> bool;
 
-    /// The metadata of a version. It has tags only if the store counts them in the answer to a HEAD request.
+    /// The metadata of one version of an object. Tags are included only if the store reports a tag count in its HEAD
+    /// response.
     ///
     /// Budget: no request right after a stat of the object, otherwise one; and one more for tags.
     ///
@@ -67,7 +69,7 @@ pub trait Bucket: Send + Sync {
     /// `VersionChanged` if the object has another version.
     async fn metadata(&self, path: &StorePath, token: &VersionToken) -> Result<ObjectMetadata>;
 
-    /// The tags of an object as a query string; `None` if the store has no tags, or does not show them to these keys.
+    /// The tags of an object as a query string; `None` if the store has no tags, or the credentials may not read them.
     async fn tags(&self, path: &StorePath) -> Result<Option<String>>;
 
     /// Replaces the tags of an object. Its version stays.
@@ -77,17 +79,19 @@ pub trait Bucket: Send + Sync {
     async fn set_tags(&self, path: &StorePath, tags: &str) -> Result<()>;
 
     /// Lists the directories at and below `top` that have attribute objects, with at most `pages_max` requests in a
-    /// row. Keys that may list the mount, but not the tree, find none.
+    /// row. The result is empty if the credentials may list the mount but not the attribute tree.
     async fn list_attributes(&self, top: &StorePath, pages_max: usize) -> Result<AttributeListing>;
 
-    /// Reads the attribute object of a directory. `listed` saves a request if it is still current.
+    /// Reads the attribute object of a directory. If `listed`, its metadata from a listing, is still current, one
+    /// request is saved.
     async fn read_attributes(&self, directory: &StorePath, listed: Option<&Stat>) -> Result<Option<AttributeObject>>;
 
-    /// If the mount uses the tree of a prefix above it: the attribute objects of the directories above the mount, from
-    /// the top down, each with the name of the entry that leads to the mount.
+    /// Reads the attribute objects of the directories above the mount, if the mount uses the attribute tree of a parent
+    /// prefix. They are returned from the top down, each with the name of the entry that leads to the mount.
     async fn read_outer_attributes(&self) -> Result<Vec<(String, Bytes)>>;
 
-    /// Writes the attribute object of a directory, in the place of the version `replaces` or of nothing.
+    /// Writes the attribute object of a directory, if its current version is `replaces`. With `None`, the object must
+    /// not exist yet.
     ///
     /// # Errors
     /// `AlreadyExists` or `Conflict` if something else is there, `TooLarge` beyond [`ATTRIBUTES_BYTES_MAX`].

@@ -1,4 +1,4 @@
-//! A few facts of a store that must outlive the master's process.
+//! Records that a store needs to keep across restarts of the master.
 //!
 //! Most stores can be asked again at any time. A store with revisions cannot: its branch may have moved since, and
 //! readers would get files of two revisions. So the masters keep its answers in their log.
@@ -9,7 +9,7 @@ use async_trait::async_trait;
 
 use crate::Result;
 
-/// Durable records of one mount, by key. Only the store knows their meaning. They end with the mount.
+/// Durable records of one mount, by key. Only the store knows their meaning. They are deleted with the mount.
 #[async_trait]
 pub trait Catalog: Send + Sync {
     /// The record with this key.

@@ -9,10 +9,10 @@ use std::{collections::BTreeMap, io, os::fd::AsFd};
 
 use parking_lot::Mutex;
 
-/// The log grows to 48 MiB between two snapshots of a small state.
+/// The smallest reserve. Even with a small state, the master's log grows to 48 MiB between two snapshots.
 const RESERVE_BYTES_MIN: u64 = 64 << 20;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
-/// Empty files take no bytes, but the log needs inodes too.
+/// The cap on reserved inodes. Empty files take no bytes, but could use up the inodes that the log needs.
 const RESERVE_INODES_MAX: u64 = 1024;
 
 /// The bytes that this process is writing, by device.
@@ -55,7 +55,7 @@ impl DiskClaim {
         Ok(claim)
     }
 
-    /// The bytes that were left for further claims.
+    /// The free bytes above the reserve that remained when this claim was taken.
     pub fn spare_bytes(&self) -> u64 {
         self.spare_bytes
     }

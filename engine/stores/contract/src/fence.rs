@@ -35,11 +35,11 @@ tokio::task_local! {
 /// The right to change an under-store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
-    /// Nobody else has the right now.
+    /// The lease is valid, so nobody else may make the change now.
     Held,
-    /// It was not renewed in time, but it may still be. The change pauses.
+    /// The lease was not renewed in time, but may still be renewed. The change pauses.
     Lapsed,
-    /// It will never be held again.
+    /// The lease is lost for good.
     Ended,
 }
 
@@ -53,7 +53,7 @@ struct Shared {
     calls: AtomicUsize,
     /// The end of the lifetime of the last unanswered request; `None` if all were answered.
     unanswered_until: Mutex<Option<Instant>>,
-    /// When the change last got a step further.
+    /// When the change last made progress.
     progressed_at: Mutex<Option<Instant>>,
 }
 
@@ -116,7 +116,7 @@ impl Fence {
         Ok(())
     }
 
-    /// Whether the change has got a step further within this time: the store has carried out one of its requests.
+    /// Whether the store has carried out a request of the change within the last `time`.
     pub fn has_progressed_within(&self, time: Duration) -> bool {
         self.0.progressed_at.lock().is_some_and(|at| at.elapsed() <= time)
     }
@@ -130,24 +130,26 @@ impl Fence {
     }
 }
 
-/// Tells the fence of this task, if it has one, that its change has got a step further. Requests that change something do so by
-/// themselves; this is for other long work, such as the pages of a listing.
+/// Reports progress to this task's fence, if it has one. Mutating requests do this automatically; call it for other
+/// long work, such as reading the pages of a listing.
 pub fn report_progress() {
     // An error means that the task has no fence.
     let _ = CURRENT.try_with(Fence::record_progress);
 }
 
-/// The time that a store which answers again gets for the requests that it received while it was stalled.
+/// The time that a store is given, after a stall, to work off the requests that it received meanwhile.
 pub fn catch_up_time(request_lifetime: Duration) -> Duration {
     request_lifetime / 10
 }
 
-/// When a store that has just answered has also ended a request that lives until `until`.
+/// The time after which a request that expires at `until` can no longer take effect, given that the store has just
+/// answered.
 pub(crate) fn quiet_at(until: Instant, request_lifetime: Duration) -> Instant {
     until.max(Instant::now() + catch_up_time(request_lifetime))
 }
 
-/// A request that changes something and has no answer yet. If it is dropped so, the fence of its task expects it for a lifetime.
+/// A mutating request that has no answer yet. If it is dropped unanswered, the task's fence assumes that it may still
+/// take effect for `lifetime`.
 pub(crate) struct UnansweredRequest {
     fence: Option<Fence>,
     lifetime: Duration,
@@ -158,12 +160,12 @@ impl UnansweredRequest {
         Self { fence: Fence::current(), lifetime }
     }
 
-    /// The server has ended the request, or has never seen it.
+    /// Records that the server has finished the request, or has never seen it.
     pub(crate) fn end(mut self) {
         self.fence = None;
     }
 
-    /// The connection or a gateway has failed. Nothing is in transit, but the server may still be at work.
+    /// Records that the connection or a gateway has failed. Nothing is in transit, but the server may still be at work.
     pub(crate) fn break_off(mut self) {
         self.lifetime = Duration::ZERO;
     }

@@ -16,7 +16,8 @@ use rustix::{
     process::{Resource, getrlimit},
 };
 
-/// Descriptors that are searched if the process has no lower limit. This is the kernel's default for `fs.nr_open`.
+/// The maximum number of descriptors to search, unless the process has a lower limit. This is the kernel's default for
+/// `fs.nr_open`.
 const DESCRIPTORS_MAX: u64 = 1 << 20;
 
 /// Sets `SO_LINGER` to zero on the socket of a new connection. Costs one system call for each lower descriptor.
@@ -25,7 +26,8 @@ pub(crate) fn reset_on_close<C: Connection>(connection: C) -> C {
     connection.connected().get_extras(&mut extras);
     // A connection that has no addresses is closed already.
     let Some(info) = extras.get::<HttpInfo>() else { return connection };
-    let is_address = |found: Option<_>, wanted| found.and_then(|it| SocketAddr::try_from(it).ok()) == Some(wanted);
+    let is_address =
+        |found: Option<_>, wanted| found.and_then(|address| SocketAddr::try_from(address).ok()) == Some(wanted);
     let count = getrlimit(Resource::Nofile).current.map_or(DESCRIPTORS_MAX, |limit| limit.min(DESCRIPTORS_MAX));
     for number in 0..count as RawFd {
         // SAFETY: A descriptor that is closed or belongs to others is only asked for its addresses, which changes nothing.

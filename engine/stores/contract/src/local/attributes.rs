@@ -3,8 +3,8 @@
 //! A file is opened once, without following a link, and all calls go through that descriptor. So they cannot reach
 //! another file, whatever happens to its name. Nothing gets setuid or setgid.
 //!
-//! Budget: one system call for each attribute, and one fsync. A staged file needs none: that of its directory commits
-//! the same journal.
+//! Budget: one system call for each attribute, and one fsync. A staged file needs no fsync, because the fsync of its
+//! directory commits the same file system journal.
 
 use std::{
     os::fd::{AsRawFd, OwnedFd},
@@ -33,7 +33,7 @@ pub(super) const DEFAULT_ACL: &str = "system.posix_acl_default";
 const VALUE_BYTES_MAX: usize = 64 << 10;
 const NEW_FILE_MODE: u32 = 0o666;
 
-/// The umask of this process, which no call returns without changing it.
+/// The umask of this process. It is read from `/proc`, because umask(2) cannot read it without changing it.
 static UMASK: LazyLock<u32> = LazyLock::new(|| {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let digits = status.lines().find_map(|line| line.strip_prefix("Umask:"));
@@ -58,7 +58,8 @@ pub(super) fn set_at(inner: &Inner, path: &StorePath, wanted: &AttributeChange, 
     };
     change.check(path.as_str())?;
     if path.is_root() {
-        // Its removal would change the time again.
+        // Remove the empty staging folder now, because removing it later would change the root's modification time
+        // again.
         super::staging::remove_empty_folder(inner);
     }
     let mut watched = fd.try_clone().ok().and_then(|fd| inner.same_content.watch(fd));
@@ -67,7 +68,7 @@ pub(super) fn set_at(inner: &Inner, path: &StorePath, wanted: &AttributeChange, 
     }
     let added_bytes: usize = wanted.extended.iter().filter_map(|(_, value)| value.as_ref()).map(Vec::len).sum();
     let claim = if added_bytes == 0 { Ok(None) } else { inner.root().claim(&fd, path, added_bytes as u64) };
-    // A private mode is set even if the disk has no room for extended attributes.
+    // If the disk is full, skip only the extended attributes, so that a restrictive mode is still set.
     let reduced = claim.is_err().then(|| AttributeChange { extended: Default::default(), ..wanted.clone() });
     let all_set = set(&fd, reduced.as_ref().unwrap_or(wanted)).and(set_owner(&fd, &wanted.attributes));
     drop(watched);
@@ -81,7 +82,8 @@ pub(super) fn open_readable(fd: &OwnedFd) -> Result<OwnedFd, Errno> {
     fs::open(path_of(fd), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Sets all but owner and group. It goes on after a failure, so that a private mode is set in any case.
+/// Sets all attributes except owner and group. It continues after a failure, so that a restrictive mode is set in any
+/// case.
 pub(super) fn set(fd: &OwnedFd, wanted: &AttributeChange) -> Result<(), Errno> {
     let (path, stat) = (path_of(fd), fs::fstat(fd)?);
     let Attributes { mode, modified, accessed, .. } = wanted.attributes;
@@ -92,7 +94,7 @@ pub(super) fn set(fd: &OwnedFd, wanted: &AttributeChange) -> Result<(), Errno> {
             result = Err(Errno::PERM);
         }
     } else {
-        // Before the mode, which may take away the right to set them.
+        // Set the extended attributes before the mode, which may take away the permission to set them.
         for (name, value) in wanted.extended.iter().filter(|(name, _)| name.starts_with(USER_ATTRIBUTE_PREFIX)) {
             result = result.and(set_extended(&path, name, value.as_deref()));
         }
@@ -115,7 +117,7 @@ pub(super) fn set(fd: &OwnedFd, wanted: &AttributeChange) -> Result<(), Errno> {
     result
 }
 
-/// Fails with `INVAL` for a name that this machine does not know.
+/// Sets owner and group. Fails with `INVAL` for a name that this machine does not know.
 pub(super) fn set_owner(fd: &OwnedFd, wanted: &Attributes) -> Result<(), Errno> {
     let stat = fs::fstat(fd)?;
     let new_id = |name: &Option<String>, find: fn(&str) -> Option<u32>, own| match name {
@@ -128,7 +130,8 @@ pub(super) fn set_owner(fd: &OwnedFd, wanted: &Attributes) -> Result<(), Errno> 
     }
 }
 
-/// A directory keeps a setgid bit that it has. Without root, Citius must not lock itself out.
+/// The mode to set in place of `mode`. Setuid and setgid are dropped, but a directory may keep an existing setgid bit.
+/// Unless Citius runs as root, the owner keeps the bits that Citius needs to access the file.
 fn safe_mode(mode: u32, now: &fs::Stat) -> Mode {
     let (kept, needed) = match FileType::from_raw_mode(now.st_mode) {
         FileType::Directory => (now.st_mode & Mode::SGID.bits(), 0o700),
@@ -147,7 +150,8 @@ fn timespec(time: Option<Time>) -> Timespec {
     }
 }
 
-/// Users and groups that this machine does not know are left out: no process here has their rights.
+/// Encodes an ACL for Linux. Users and groups that this machine does not know are left out: no process here has their
+/// rights.
 fn encode(acl: &Acl) -> Vec<u8> {
     let id_of = |tag: &AclTag| match tag {
         AclTag::User(name) => user_id(name),
@@ -161,7 +165,7 @@ fn encode(acl: &Acl) -> Vec<u8> {
 fn set_extended(path: &str, name: &str, value: Option<&[u8]>) -> Result<(), Errno> {
     match value {
         Some(value) => fs::setxattr(path, name, value, XattrFlags::empty()),
-        // Without the right to remove one, the kernel does not say that there is none.
+        // Check first whether the attribute exists. Without permission, the removal fails even for a missing attribute.
         None if get_extended(path, name) == Ok(None) => Ok(()),
         None => fs::removexattr(path, name),
     }
@@ -175,7 +179,7 @@ fn get_extended(path: &str, name: &str) -> Result<Option<Vec<u8>>, Errno> {
     }
 }
 
-/// The `user.*` attributes of a file. Without the right to read it, it has none.
+/// The `user.*` attributes of a file. The list is empty if this thread may not read the file.
 pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
     let path = path_of(fd);
     let mut names = Vec::with_capacity(VALUE_BYTES_MAX);
@@ -195,13 +199,13 @@ pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
 }
 
 /// Gives a new file the owner, group, mode, ACL and extended attributes of the file that it replaces. Setuid and setgid
-/// end, as with any write by a user: the new content would run with the rights of that owner.
+/// are cleared, as with any write by a user: the new content would run with the rights of that owner.
 ///
 /// # Errors
 /// `ACCESS` if this thread may neither keep the owner nor write to the file: then no program like it could replace the
 /// content.
 pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
-    // All is read before the first change, because the replaced file can vanish.
+    // Read everything before the first change, because the replaced file can vanish.
     let old = Rights::of(replaced)?;
     let old_extended = extended(replaced)?;
     let (own, path) = (fs::fstat(new)?, path_of(new));
@@ -212,7 +216,7 @@ pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
         if own.st_uid != old.uid {
             check_writable(replaced)?;
         }
-        // The group at least can be kept by its members.
+        // The owner cannot be kept. Try to keep at least the group, which any of its members may set.
         let _ = fs::chown(&path, None, Some(Gid::from_raw(old.gid)));
     }
     old.set_mode(new)
@@ -233,11 +237,11 @@ impl Rights {
         Ok(Self { uid: stat.st_uid, gid: stat.st_gid, mode, acl: get_extended(&path_of(fd), ACCESS_ACL)? })
     }
 
-    /// The rights of a file that a user is about to replace, if only root can give them to the new one. On a disk that
-    /// user would have written in place, which changes no owner.
+    /// The rights of a file that `user` is about to replace, if only root can give them to the new file. They are
+    /// restored because on a local disk the user would have written in place, which keeps the owner.
     ///
-    /// The user can tamper with the new file, so it must be a regular one of that user. If it has rights of its own,
-    /// it stays that user's: its content may be private.
+    /// The user can tamper with the new file, so it must be a regular file owned by that user. If its mode or ACL
+    /// differs from the old file's, it keeps its owner, because its content may be private.
     pub(super) fn to_restore(user: u32, new: &OwnedFd, replaced: &OwnedFd) -> Option<Self> {
         let is_file = |fd| fs::fstat(fd).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
         if !is_file(new) || !is_file(replaced) {
@@ -249,7 +253,7 @@ impl Rights {
         (is_inherited && has_other_owner && check_writable(replaced).is_ok()).then_some(old)
     }
 
-    /// Sets them as root. The mode too, because the user could change it until now.
+    /// Applies these rights to a file as root. The mode is set again too, because the user may have changed it.
     pub(super) fn restore(&self, fd: &OwnedFd) -> Result<(), Errno> {
         as_process(|| self.set_owner(fd).and_then(|()| self.set_mode(fd)))
     }
@@ -274,7 +278,7 @@ pub(super) fn set_default_mode(new: &OwnedFd, dir: &OwnedFd) -> Result<(), Errno
     let acl = acl.and_then(|value| Acl::from_linux(&value, |id| id.to_string(), |id| id.to_string()));
     let mode = NEW_FILE_MODE & acl.filter(|acl| !acl.0.is_empty()).map_or(!*UMASK, |acl| acl.mode());
     match fs::chmod(path_of(new), Mode::from_raw_mode(mode)) {
-        // The file system has no modes.
+        // A file system that does not support modes is not an error.
         Err(Errno::PERM | Errno::NOTSUP | Errno::NOSYS) => Ok(()),
         other => other,
     }

@@ -22,13 +22,13 @@ use super::{
 };
 use crate::{FileId, Result, STAGING, is_reserved};
 
-/// The kernel's id of this boot. Without it, an id that no other process has.
+/// The kernel's boot id. If it cannot be read, a random id is used, which matches no other process.
 static BOOT: LazyLock<[u8; 16]> = LazyLock::new(|| {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     FileId::from_hex(&text.trim().replace('-', "")).unwrap_or_else(random_id).0
 });
 
-/// The folder of a mount. Its calls fail as those of its store do, if it is missing or does not answer.
+/// The folder of a mount. If the folder is missing or hangs, its methods fail with the same errors as the store's.
 #[derive(Debug)]
 pub struct Folder(pub(super) Arc<Inner>);
 
@@ -39,14 +39,16 @@ impl Folder {
             let stat = fs::fstat(root.dir()).map_err(|errno| io_error(&inner.uri, "stat", errno))?;
             Ok(FolderId { boot: *BOOT, device: stat.st_dev, inode: stat.st_ino })
         };
-        // Every write asks, and a change of thread would cost more than the answer.
+        // On a local disk, stat on this thread. Every write calls this, and a switch to a blocking thread would cost
+        // more than the stat.
         if self.0.root.read().as_ref().is_some_and(|root| root.is_local()) {
             return id(&self.0, &*self.0.current_root(0)?);
         }
         self.0.blocking(Call::Short, "", move |inner| id(inner, &inner.root())).await
     }
 
-    /// Takes a sample, which [`Folder::remove_sample`] must get afterwards. It is an existing entry if no file can be created.
+    /// Takes a sample by creating a file, or by picking an existing entry if no file can be created. Pass it to
+    /// [`Folder::remove_sample`] afterwards.
     pub async fn take_sample(&self, may_write: bool) -> Result<FolderSample> {
         let take = move |inner: &Arc<Inner>| {
             let (root, name) = (inner.root(), format!("{STAGING}-{}", random_id()));
@@ -60,7 +62,7 @@ impl Folder {
         self.0.blocking(Call::Short, "", take).await
     }
 
-    /// Deletes the file of a sample, if it was created for that.
+    /// Deletes the file of a sample, if `take_sample` has created it.
     pub async fn remove_sample(&self, sample: FolderSample) -> Result<()> {
         let remove = move |inner: &Arc<Inner>| match &sample {
             FolderSample::Entry { name, .. } if is_reserved(name) => {
@@ -133,7 +135,8 @@ mod tests {
             let sample = one.take_sample(may_write).await.unwrap();
             assert!(same.has(sample.clone()).await.unwrap() && !other.has(sample.clone()).await.unwrap());
             one.remove_sample(sample).await.unwrap();
-            let names: Vec<_> = std::fs::read_dir(dirs[0].path()).unwrap().map(|it| it.unwrap().file_name()).collect();
+            let names: Vec<_> =
+                std::fs::read_dir(dirs[0].path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             assert_eq!(names, ["file"]);
         }
     }

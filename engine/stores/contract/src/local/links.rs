@@ -60,7 +60,8 @@ pub(super) fn hard_link(
     rustix::fs::fsync(&parent).map_err(|errno| io_error(to.as_str(), "fsync", errno))
 }
 
-/// Refuses the rename of a link that would then lead elsewhere. Its caller takes it for the file that it leads to.
+/// Refuses to rename a symbolic link if it would then point to something else. The client sees the link as its target,
+/// and expects to move that file.
 pub(super) fn check_keeps_target(root: &Root, from: &StorePath, to: &StorePath) -> Result<()> {
     if from.parent() == to.parent() || keeps_target(root.open_parent(from)?, from.name(), root.open_parent(to)?) {
         return Ok(());
@@ -75,7 +76,8 @@ pub(super) fn is_behind_link(folder: &Path, top: &StorePath, path: &StorePath) -
     dirs.any(|dir| folder.join(dir.as_str()).is_symlink())
 }
 
-/// A link below `root` that leads to or through it, relative to `root`. Skips unreadable directories.
+/// Finds a symbolic link below `root` that points into `root`, and returns its relative path. Skips unreadable
+/// directories.
 pub(super) fn find_inner_link(root: &Path) -> Option<PathBuf> {
     let root = root.canonicalize().ok()?;
     let is_inside = |path: &Path| path.canonicalize().is_ok_and(|real| real.starts_with(&root));
@@ -87,7 +89,7 @@ pub(super) fn find_inner_link(root: &Path) -> Option<PathBuf> {
                 dirs.push(entry.path());
             } else if kind.is_symlink()
                 && let Ok(target) = fs::read_link(entry.path()).map(|target| dir.join(target))
-                // Its target may be another link, which leads out.
+                // Check the parent too, because the target may be another link that points out of the tree.
                 && (is_inside(&target) || target.parent().is_some_and(is_inside))
             {
                 return entry.path().strip_prefix(&root).ok().map(Path::to_owned);

@@ -28,7 +28,7 @@ pub(super) fn set_attributes(inner: &Inner, record: &mut StagedRecord, change: &
     temp.inherit_attributes(&inner.root().open_parent(&record.path)?, record)?;
     let linked = if change.attributes.mode == Some(SYMLINK_MODE) { temp.make_link(record.len) } else { Ok(()) };
     let result = linked.and(attributes::set(&temp.fd, change));
-    // As on a disk, a user's new file is that user's, whatever else was asked for.
+    // A failure is ignored: as on a local disk, the new file then belongs to the user who created it.
     let _ = attributes::set_owner(&temp.fd, &change.attributes);
     let failed = |errno| io_error(record.path.as_str(), "chmod", errno);
     let stat = fs::fstat(&temp.fd).map_err(failed)?;
@@ -49,7 +49,7 @@ pub(super) struct Temp {
 }
 
 impl Temp {
-    /// `None` if it is missing.
+    /// Opens the temporary file that a record names. Returns `None` if the file is missing.
     pub(super) fn open(inner: &Inner, record: &StagedRecord) -> Result<Option<Self>> {
         let StagedBody::Temp { name, .. } = &record.body else {
             return Err(Error::BadRecord { reason: "it does not belong to a write to a local file system" });
@@ -66,8 +66,8 @@ impl Temp {
         }
     }
 
-    /// Gives it the attributes of the file that it will replace in `parent`, or of a new file there, unless it has
-    /// some.
+    /// Gives the temporary file the attributes of the file that it will replace in `parent`, or the defaults for a new
+    /// file. Does nothing if its attributes are already set.
     pub(super) fn inherit_attributes(&self, parent: &OwnedFd, record: &StagedRecord) -> Result<()> {
         let StagedBody::Temp { name, has_attributes: false, .. } = &record.body else { return Ok(()) };
         let is_file = |stat: fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
@@ -77,14 +77,15 @@ impl Temp {
             _ if *name == staging_path(record.file_id) => Ok(()),
             _ => attributes::set_default_mode(&self.fd, parent),
         };
-        // The server of a network file system forgets an open file when another writer replaces it.
+        // Retry, because on a network file system an open file becomes stale when another writer replaces it.
         let inherited =
             (0..LOOKUPS_MAX).map(|_| inherit()).find(|result| !matches!(result, Err(Errno::STALE | Errno::NOENT)));
         inherited.unwrap_or(Err(Errno::STALE)).map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
     }
 
-    /// Runs the rename that publishes it. If that replaces a file for a user, it then gets the owner of that file. Not
-    /// before: the user could neither repeat a failed attempt then, nor remove it.
+    /// Runs the rename that publishes the temporary file, and then restores the owner of the file that the user has
+    /// replaced. If the owner were changed first, the user could neither retry a failed rename nor remove the temporary
+    /// file.
     pub(super) fn keeping_owner(
         &self,
         parent: &OwnedFd,
@@ -100,7 +101,8 @@ impl Temp {
         Ok(())
     }
 
-    /// Replaces it by a symbolic link to its content, unless it is one. After a failure it is as before.
+    /// Replaces the temporary file with a symbolic link whose target is the file's content, unless it is a link
+    /// already. A failure leaves the file unchanged.
     fn make_link(&mut self, len: u64) -> Result<(), Errno> {
         if FileType::from_raw_mode(fs::fstat(&self.fd)?.st_mode) == FileType::Symlink {
             return Ok(());

@@ -19,21 +19,22 @@ use citius_understore::{
 
 /// The last segment of the key of an attribute object. No directory has this name.
 const OBJECT_NAME: &str = ".citius-attributes.json";
-/// How long the answer to a HEAD request stands for the metadata, which can change without a new version.
+/// How long the metadata from a HEAD response is reused. It must expire, because metadata can change without a new
+/// version.
 const METADATA_AGE_MAX: Duration = Duration::from_secs(2);
-/// Versions of an attribute object that a read tries, if it keeps being replaced.
+/// Attempts to read an attribute object that keeps being replaced.
 const READ_ATTEMPTS_MAX: usize = 8;
 
 /// The keys of the attribute objects of one mount.
 struct Tree {
-    /// The beginning of the keys of the mount that has made the tree. It is empty or ends with a slash.
+    /// The key prefix of the mount that has created the attribute tree. It is empty or ends with a slash.
     top: String,
     /// The rest of this mount's prefix. It is empty or ends with a slash.
     mount: String,
 }
 
 impl Tree {
-    /// The beginning of the keys for a directory and all below it.
+    /// The key prefix of the attribute objects of a directory and its subdirectories.
     fn prefix_of(&self, directory: &StorePath) -> String {
         let slash = if directory.is_root() { "" } else { "/" };
         format!("{}{ATTRIBUTES_TREE}/{}{directory}{slash}", self.top, self.mount)
@@ -67,8 +68,9 @@ impl Inner {
         Ok(nearest.map(|(bytes, _)| self.tree_top_bytes.get_or_init(|| bytes)).is_some())
     }
 
-    /// Keys may be limited to other prefixes, and then find nothing. But a store that refuses all requests for a while
-    /// must not open private files. So a refusal counts only right after an answer for the mount's own prefix.
+    /// Lists keys, and returns an empty list if the credentials may not list this prefix. A temporary refusal of all
+    /// requests must not hide the attributes that keep files private. So a refusal counts only right after the mount's
+    /// own prefix was listed successfully.
     async fn keys_if_allowed(
         &self,
         prefix: &str,
@@ -179,7 +181,7 @@ impl Bucket for Inner {
             };
             listing.directories.extend(keys.into_iter().filter_map(directory_of));
             let Some(token) = next else {
-                // The listings of such a store may lack the newest objects.
+                // An eventually consistent store may leave the newest objects out of a listing.
                 listing.is_complete = self.protocol.rules().is_consistent || listing.directories.is_empty();
                 return Ok(listing);
             };

@@ -1,7 +1,8 @@
 //! Copies with a condition on their target, as renames make them.
 //!
-//! Many stores check the condition of a write, but accept and ignore that of a copy. A look at the target before the
-//! copy would leave a gap in which another program's file is lost. On such a store the copy is therefore a write.
+//! Many stores check the condition of a write, but silently ignore the condition of a copy. Checking the target before
+//! the copy would leave a window in which another program's file can be overwritten. On such a store the copy is
+//! therefore made as a write.
 //!
 //! | the store checks | the copy is | requests |
 //! |---|---|---|
@@ -23,7 +24,7 @@ use citius_understore::{Condition, ConditionCheck, ConditionalRequest, Condition
 
 /// Content that all copies of a mount hold in memory at once.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// The share of one copy, which sends a few parts at a time.
+/// The memory for one copy, which sends a few parts at a time.
 const COPY_BYTES_MAX: u64 = 64 << 20;
 
 /// Limits the memory of copies whose content passes through this process.

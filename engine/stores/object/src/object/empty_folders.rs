@@ -24,7 +24,7 @@ impl Inner {
         Ok(self.sorted_keys(key).await?.iter().any(|found| name_of(found) == dir_key))
     }
 
-    /// Markers that stand for the empty folders at and below a directory.
+    /// Returns a made-up directory marker for each empty folder at or below a directory.
     pub(super) async fn empty_folders(&self, dir_key: &str) -> Result<Vec<Key>> {
         let mut markers = Vec::new();
         let mut unvisited = Vec::from_iter(self.protocol.has_empty_folders().then(|| dir_key.to_owned()));

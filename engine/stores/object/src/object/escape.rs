@@ -1,4 +1,4 @@
-//! Escaped names: the names of those segments of keys that are no valid names.
+//! Escapes the segments of object keys that are not valid file names.
 //!
 //! Citius writes no key with a control character. Escaped names have one, so they never collide with other names.
 //!
@@ -19,11 +19,12 @@ use ring::digest::{SHA256, digest};
 
 use citius_understore::COMPONENT_BYTES_MAX;
 
-/// Valid in XML, harmless on a terminal, and in front of all printable characters.
+/// The escape character. A tab is valid in XML, is harmless on a terminal, and sorts before all printable characters.
 const ESCAPE: char = '\t';
 const DIGEST_MARK: &str = "\t~";
 const DIGEST_BYTES: usize = 12;
-/// The head of a segment is its shortest beginning whose escaped form has this length.
+/// A segment that is too long is shortened to its *head*: the shortest prefix whose escaped form has at least this many
+/// bytes.
 const HEAD_BYTES_MIN: usize = 224;
 
 const _: () = assert!(HEAD_BYTES_MIN + 3 + DIGEST_MARK.len() + 2 * DIGEST_BYTES < COMPONENT_BYTES_MAX);
@@ -46,7 +47,7 @@ pub(super) fn is_empty_or_dots(segment: &str) -> bool {
     matches!(segment, "" | "." | "..")
 }
 
-/// The name of a segment.
+/// Converts a segment of a key to a valid file name.
 pub(super) fn escape(segment: &str) -> Cow<'_, str> {
     if is_empty_or_dots(segment) {
         return format!("{segment}{ESCAPE}").into();
@@ -60,7 +61,7 @@ pub(super) fn escape(segment: &str) -> Cow<'_, str> {
     name.into()
 }
 
-/// The name of a directory that the object of the same segment hides.
+/// The escaped name of a directory that is hidden by an object with the same name.
 pub(super) fn escape_hidden(segment: &str) -> String {
     format!("{}{ESCAPE}", escape(segment))
 }
@@ -70,7 +71,7 @@ pub(super) fn hiding_name(name: &str) -> Option<&str> {
     name.strip_suffix(ESCAPE).filter(|rest| !is_empty_or_dots(rest))
 }
 
-/// The segment of a name that [`escape`] returns; `None` for any other name.
+/// Reverses [`escape`]. Returns `None` for a name that it cannot have produced.
 pub(super) fn unescape(name: &str) -> Option<Segment> {
     if let Some((head, digits)) = name.rsplit_once(DIGEST_MARK) {
         let segment = unescape_controls(head)?;
@@ -84,7 +85,7 @@ pub(super) fn unescape(name: &str) -> Option<Segment> {
     (escape(&segment) == name).then_some(Segment::Whole(segment))
 }
 
-/// The head of a segment; `None` if the segment is shorter. No head is the beginning of another one.
+/// The head of a segment, or `None` if the segment is too short to have one. No head is a prefix of another head.
 pub(super) fn head_of(segment: &str) -> Option<&str> {
     let mut escaped_bytes = 0;
     segment.char_indices().find_map(|(at, character)| {
@@ -93,8 +94,8 @@ pub(super) fn head_of(segment: &str) -> Option<&str> {
     })
 }
 
-/// Where the keys begin whose names come after `name`: behind the returned segment, or at its directory. Empty if
-/// they may begin with the first key.
+/// The segment after which a listing must start to find all names that follow `name`. It is empty if the listing must
+/// start at the first key.
 pub(super) fn segment_before(name: &str) -> &str {
     let plain = name.split(|character| character < ' ').next().unwrap_or_default();
     if is_empty_or_dots(plain) { "" } else { head_of(plain).unwrap_or(plain) }
@@ -170,7 +171,7 @@ mod tests {
         }
     }
 
-    /// Users write these names into scripts.
+    /// The escaped names must not change, because users write them into scripts.
     #[test]
     fn names_are_as_documented() {
         for (segment, name) in [("", "\t"), (".", ".\t"), ("..", "..\t"), ("a\nb\t", "a\t0Ab\t09"), ("\x7f", "\x7f")] {

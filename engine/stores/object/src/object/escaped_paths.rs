@@ -23,7 +23,8 @@ use citius_understore::{Error, Result, Stat, StorePath};
 
 const LONG_SEGMENTS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
 
-/// Long segments by their names. A name has the digest of its segment, so an entry is never out of date.
+/// A cache from shortened names to their full segments. A name contains the digest of its segment, so an entry never
+/// becomes stale.
 pub(super) struct LongSegments(Mutex<LruCache<String, String>>);
 
 impl Default for LongSegments {
@@ -33,7 +34,7 @@ impl Default for LongSegments {
 }
 
 impl Inner {
-    /// The part of a path's key behind the mounted prefix. Its long segments must have been found.
+    /// Converts a path to its key, without the mount's prefix. `find_long_segments` must have been called for the path.
     pub(super) fn unescape_path(&self, path: &StorePath) -> Result<String> {
         let segments = path.as_str().split('/').map(|name| {
             let name = hiding_name(name).unwrap_or(name);
@@ -45,7 +46,7 @@ impl Inner {
         segments.collect::<Option<Vec<_>>>().map(|segments| segments.join("/")).ok_or_else(|| unlisted_name(path))
     }
 
-    /// Finds the long segments of a path whose version shows that it has existed.
+    /// Looks up the full key segments for the shortened names in a path that is known to have existed.
     pub(super) async fn find_long_segments(&self, path: &StorePath) -> Result<()> {
         for escaped in escaped_paths(path) {
             if !Box::pin(self.find_long_segment(&escaped)).await? {
@@ -90,7 +91,8 @@ impl Inner {
         file.map(|object| to_stat(path.as_str(), object)).transpose()
     }
 
-    /// Returns `false` if the last name of a path is that of a long segment which its directory does not have.
+    /// Looks up the full key segment if the last name of `path` is shortened. Returns `false` if the directory has no
+    /// such segment.
     async fn find_long_segment(&self, path: &StorePath) -> Result<bool> {
         let name = hiding_name(path.name()).unwrap_or(path.name());
         let (Some(Segment::Head(head)), Some(dir)) = (unescape(name), path.parent()) else { return Ok(true) };

@@ -1,7 +1,7 @@
 //! Listings without a delimiter. One request shows many small directories, or both the object and the directory of a name.
 //!
-//! Stores differ in where the keys of `a/` come: right behind `a`, or also behind `a-b`. All have them before `a0`, and that is all
-//! that this file relies on.
+//! Stores differ in where they sort the keys under `a/`: right after `a`, or after `a-b`. All stores sort them before
+//! `a0`, and this file relies only on that.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,12 +16,14 @@ use super::{
 };
 use citius_understore::{Entry, Error, Result, Stat, StorePath, TreePages};
 
-/// Keys that stand in for a stat: enough to get past `name.tmp` and its like.
+/// The number of keys to list when a listing replaces a stat. It is enough to get past neighbours such as `name.tmp`.
 pub(super) const STAT_KEYS_MAX: usize = 8;
-/// Keys of incomplete directories at which a listing of trees ends. Large directories are listed as well on their own.
+/// A tree listing stops when it holds this many keys of incomplete directories. A large directory is just as cheap to
+/// list on its own.
 const HELD_KEYS_MAX: usize = 20 * KEYS_MAX;
 
-/// Whether keys of the directory `dir`, which has no slash at its end, can follow a key that is not in front of `dir`.
+/// Whether keys under `dir` can still come after `key` in a listing. `dir` has no trailing slash, and `key` does not
+/// sort before it.
 fn can_follow(dir: &str, key: &str) -> bool {
     key.strip_prefix(dir).is_some_and(|rest| rest.bytes().next().is_none_or(|byte| byte <= b'/'))
 }
@@ -35,16 +37,17 @@ impl Inner {
         let (key, dir_key) = (self.key(path)?, self.dir_key(path)?);
         let (keys, more) = match self.keys(&key, false, STAT_KEYS_MAX, &ListStart::First).await {
             Err(error @ (Error::Unreachable { .. } | Error::TimedOut { .. })) => return Err(error),
-            // A policy may allow only listings of whole directories, or none.
+            // Fall back to a plain stat. The bucket policy may forbid listings, or allow them only for whole
+            // directories.
             Err(_) => return self.stat(path).await,
             Ok(listed) => listed,
         };
-        // A listing does not show whether the properties are still the same.
+        // Forget the cached object, because a listing does not show whether its properties have changed.
         self.seen_objects.lock().pop(path.as_str());
         let is_past = keys.iter().any(|found| !can_follow(&key, name_of(found)));
-        match keys.iter().find(|it| it.name.as_ref() == Ok(&key)).and_then(|it| it.object.as_ref()) {
+        match keys.iter().find(|found| found.name.as_ref() == Ok(&key)).and_then(|found| found.object.as_ref()) {
             Some(object) if object.len > 0 => to_stat(path.as_str(), object),
-            _ if keys.iter().any(|it| name_of(it).starts_with(&dir_key)) => Ok(Stat::dir(0)),
+            _ if keys.iter().any(|found| name_of(found).starts_with(&dir_key)) => Ok(Stat::dir(0)),
             None if self.protocol.has_empty_folders() => self.stat(path).await,
             None if more.is_none() || is_past && self.protocol.lists_in_order() => {
                 Err(Error::NotFound { path: path.to_string() })
@@ -57,9 +60,10 @@ impl Inner {
 /// A listing of trees in progress.
 struct TreeListing {
     inner: Arc<Inner>,
-    /// The key of their parent, with its slash.
+    /// The key of the parent directory of the listed trees, with its trailing slash.
     prefix: String,
-    /// The keys and common prefixes so far of each directory that may get more, by its key without the slash.
+    /// The keys and common prefixes seen so far for each directory that is not fully listed. The map's keys have no
+    /// trailing slash.
     incomplete: BTreeMap<String, Vec<Key>>,
 }
 

@@ -33,15 +33,15 @@ pub(super) const KEYS_MAX: usize = 1000;
 const REFUSALS_BUFFERED_MAX: usize = PAGE_ENTRIES_MAX;
 /// Empty pages in a row that a listing follows: enough for a hundred million delete markers.
 const EMPTY_PAGES_MAX: usize = 100_000;
-/// Names with the same head that a listing holds to sort them.
+/// The maximum number of long names with the same head that a listing buffers for sorting.
 const SAME_HEAD_NAMES_MAX: usize = 100_000;
-/// Entries of a directory that are read and sorted, in about 300 MB, if the store lists them in another order.
+/// The maximum number of entries that are sorted in memory if the store does not list in order. They take about 300 MB.
 const UNSORTED_KEYS_MAX: usize = 1_000_000;
 const REPEATED_TOKEN: &str = "the store returned the same continuation token twice, so the listing would never end";
 
 impl Inner {
-    /// The next keys that begin with `prefix`, in order, and the token of the page behind them. There are none only at
-    /// the end of the listing: a store may send empty pages first, as Amazon does while it skips delete markers.
+    /// The next keys that begin with `prefix`, in order, and the token of the page after them. The list is empty only
+    /// at the end of the listing: a store may send empty pages first, as Amazon does while it skips delete markers.
     pub(super) async fn keys(
         &self,
         prefix: &str,
@@ -62,7 +62,8 @@ impl Inner {
             if empty_pages > EMPTY_PAGES_MAX {
                 return Err(Error::store(prefix, format!("the store sent {EMPTY_PAGES_MAX} empty pages in a row")));
             }
-            // A store may skip only as many deleted keys as the page could hold.
+            // Ask for a full page, because some stores skip only as many deleted keys per request as the page could
+            // hold.
             let from = &ListStart::Token(token);
             page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max: KEYS_MAX, from }).await?;
         }
@@ -79,7 +80,8 @@ impl Inner {
             }
             report_progress();
         }
-        // Many servers read `a//` as `a/`. They have no keys with such a prefix, and list those of the other one.
+        // Many servers read `a//` as `a/`, and return the keys of `a/`. They have no keys under `a//`, so the listing
+        // is empty.
         let is_odd = query.prefix.split('/').rev().skip(1).any(is_empty_or_dots);
         if is_odd && page.keys.iter().any(|key| !name_of(key).starts_with(query.prefix)) {
             return Ok(Keys { keys: Vec::new(), next: None });
@@ -125,10 +127,11 @@ struct Listing {
     prefix: String,
     /// Entries up to and including this name are left out.
     after: String,
-    /// The segment behind whose key the listing begins; empty if it begins with the first key.
+    /// The segment after whose key the listing begins; empty if it begins with the first key.
     start: String,
     order: NameOrder<Object>,
-    /// The head of the last segment if it has one, and all entries so far with that head.
+    /// The head of the last segment, if that segment is long. Entries with the same head are collected and sorted
+    /// together.
     head: Option<String>,
     same_head: BTreeMap<String, Stat>,
     entries: VecDeque<Entry>,
@@ -138,7 +141,7 @@ struct Listing {
     has_entries: bool,
 }
 
-/// The pages of a directory behind `after`, in name order.
+/// The pages of a directory's entries that follow the name `after`, in name order.
 pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
     let pages = async move {
         if inner.check_escaped(&dir).await?.is_some_and(|stat| stat.is_file()) {
@@ -209,7 +212,7 @@ impl Listing {
         Ok(Some(page))
     }
 
-    /// Names the segments whose places in the order are certain.
+    /// Escapes the segments whose position in the sort order is final, and turns them into entries.
     async fn name_ordered(&mut self) -> Result<()> {
         while let Some((segment, entry)) = self.order.pop() {
             let (name, stat) = match entry {
@@ -242,7 +245,7 @@ impl Listing {
         self.entries.extend(std::mem::take(&mut self.same_head).into_iter().map(|(name, stat)| Entry { name, stat }));
     }
 
-    /// Whether a directory is hidden by the object behind which the listing has begun.
+    /// Whether a directory is hidden by the object after which the listing has begun.
     async fn is_hidden_at_start(&self, segment: &str) -> Result<bool> {
         if self.start.is_empty() || segment != self.start {
             return Ok(false);
@@ -259,7 +262,7 @@ impl Listing {
             (page, _) if self.inner.protocol.lists_in_order() => page,
             ((keys, None), ListStart::First) => (keys, None),
             (_, ListStart::First | ListStart::After(_)) => (self.inner.sorted_keys(&self.prefix).await?, None),
-            // Earlier pages were taken for sorted.
+            // The earlier pages were treated as sorted, so this listing cannot be continued.
             (_, ListStart::Token(_)) => {
                 return Err(Error::store(&self.prefix, "the store turned out not to sort its keys; try again"));
             }
@@ -267,7 +270,8 @@ impl Listing {
         self.has_entries |= !keys.is_empty();
         let has_slash = self.inner.protocol.rules().directory_marker == DirectoryMarker::WithSlash;
         if has_slash && keys.first().is_some_and(|key| key.object.is_some() && name_of(key) == self.prefix) {
-            // A program that lists a directory may be about to empty it.
+            // Remember the marker. A program that lists a directory may be about to empty it, and the deletions then
+            // need not look for the marker.
             self.inner.markers.remember(&self.dir);
         }
         if !self.has_entries && next.is_none() && !self.dir.is_root() {
@@ -292,7 +296,7 @@ impl Listing {
 
     async fn is_directory(&self, segment: &str) -> Result<bool> {
         match self.inner.has_keys(&format!("{}{segment}/", self.prefix)).await {
-            // A store that cannot have such a key may refuse the prefix.
+            // Some stores reject a prefix with an empty or dot segment. They cannot have such a directory.
             Err(Error::InvalidName { .. } | Error::Store { .. }) if is_empty_or_dots(segment) => Ok(false),
             listed => listed,
         }

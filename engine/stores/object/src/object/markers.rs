@@ -11,7 +11,7 @@
 //! | `dir_$folder$`, empty | EMR, S3N | is not listed, as in S3A |
 //! | `dir/_$folder$`, empty | Citius, where `dir/` would become or replace a file | makes `dir` a directory, and is not listed |
 //!
-//! All of them go when their directory is deleted or renamed.
+//! All of these markers are removed when their directory is deleted or renamed.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -33,16 +33,18 @@ use super::{
 };
 use citius_understore::{Condition, Error, Result, StorePath};
 
-/// The end of the key of an empty object that listings leave out.
+/// The key suffix of an empty marker object that listings leave out.
 pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
-/// Keys that begin with the name of a directory, among which one listing looks for its own.
+/// The number of keys to list when looking for a directory's markers. Siblings whose names begin with the directory's
+/// name count too.
 const NEIGHBOURS_MAX: usize = 100;
 /// Directories that can get a marker at the same time.
 const MARKER_LOCKS: usize = 32;
 /// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above its files.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Lets only one of many removals from a directory look for its marker, and put it. Google allows one write of a key per second.
+/// Remembers directory markers, so that only one of many removals from a directory looks for the marker and creates it.
+/// Google allows one write of a key per second.
 #[derive(Default)]
 pub(super) struct KnownMarkers {
     locks: [Mutex<()>; MARKER_LOCKS],
@@ -69,7 +71,7 @@ impl KnownMarkers {
         marked[self.slot(dir)].as_ref().is_some_and(|(known, at)| known == dir && at.elapsed() <= MARKER_AGE_MAX)
     }
 
-    /// Call this before a directory is removed.
+    /// Forgets the markers at and below `top`. Call this before the directory is removed.
     pub(super) fn forget(&self, top: &StorePath) {
         self.marked.lock().iter_mut().for_each(|marked| drop(marked.take_if(|(dir, _)| top.contains(dir))));
     }
@@ -113,7 +115,7 @@ impl Inner {
     }
 
     /// Whether one listing proves that a directory consists of nothing but Citius' kind of marker. Its removal then
-    /// needs no further questions.
+    /// needs no further checks.
     pub(super) async fn is_only_marker(&self, dir: &StorePath) -> Result<bool> {
         let rules = self.protocol.rules();
         let is_listed = rules.is_consistent && rules.directory_marker == DirectoryMarker::WithSlash;
@@ -124,7 +126,8 @@ impl Inner {
         let keys = match self.keys(&key, false, NEIGHBOURS_MAX, &ListStart::First).await {
             Ok((keys, None)) => keys,
             Err(error @ (Error::Unreachable { .. } | Error::TimedOut { .. })) => return Err(error),
-            // A policy may allow only listings of whole directories.
+            // The listing is incomplete or was refused, so it proves nothing. A bucket policy may allow only listings
+            // of whole directories.
             Ok(_) | Err(_) => return Ok(false),
         };
         let is_own = |rest: &str| rest.is_empty() || rest.starts_with('/') || rest == FOLDER_SUFFIX;
@@ -133,7 +136,7 @@ impl Inner {
         Ok(matches!(own[..], [Key { name: Ok(name), object: Some(Object { len: 0, .. }) }] if *name == dir_key))
     }
 
-    /// Keeps the directory of an entry that is about to be deleted, or to be renamed `to` another path.
+    /// Gives the parent of `entry` a marker, so that it still exists after the entry is deleted or is renamed to `to`.
     pub(super) async fn keep_parent(&self, entry: &StorePath, to: Option<&StorePath>) -> Result<()> {
         let may_vanish = |dir: &StorePath| !dir.is_root() && !to.is_some_and(|to| dir.contains(to));
         let Some(dir) = entry.parent().filter(may_vanish) else { return Ok(()) };
@@ -145,7 +148,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Budget: if the directory has Citius' kind of marker, only the request that the next removal from it then saves.
+    /// Whether a directory has no marker of any kind. If it has Citius' own marker, this costs one request, whose
+    /// result the next removal from the directory reuses.
     pub(super) async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
         let _turn = self.markers.lock(dir).await;
         if dir.is_root() || self.has_marker(dir).await? {
@@ -161,7 +165,7 @@ impl Inner {
         Ok(markers.iter().all(Option::is_none))
     }
 
-    /// Keeps the directory of a deleted file whose key was that of the directory's marker.
+    /// Creates a directory marker if the deleted file had the marker's key, so that the directory does not vanish.
     pub(super) async fn restore_marker(&self, deleted_key: &str) -> Result<()> {
         if deleted_key.ends_with('/') { self.protocol.put_marker(deleted_key).await } else { Ok(()) }
     }
@@ -176,7 +180,8 @@ impl Inner {
         Ok(self.find_object(&key).await?.is_some_and(|object| object.len > 0))
     }
 
-    /// Keys that may delete but not write do without.
+    /// Adds a marker to an existing directory. If the credentials may delete but not write, the directory stays without
+    /// a marker.
     async fn add_marker(&self, dir: &StorePath) -> Result<()> {
         if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
             self.delete_if_empty(&self.key(dir)?).await?;
@@ -187,7 +192,8 @@ impl Inner {
             false => self.put_marker(&dir_key, dir).await,
         };
         match put {
-            // A file of the same name hides the directory anyway, or the store has no room for the name of a marker.
+            // Go on without a marker if it may not be written, if a file of the same name hides the directory anyway,
+            // or if its key is too long.
             Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. } | Error::InvalidName { .. }) => Ok(()),
             put => put,
         }
@@ -198,13 +204,13 @@ impl Inner {
         self.protocol.put(&format!("{dir_key}{FOLDER_SUFFIX}"), Vec::new(), &new, &Condition::Any).await.map(drop)
     }
 
-    /// The caller holds the directory's lock.
+    /// Whether a directory has Citius' own kind of marker. The caller holds the directory's lock.
     async fn has_marker(&self, dir: &StorePath) -> Result<bool> {
         if self.markers.contains(dir) {
             return Ok(true);
         }
         let found = match self.protocol.rules().directory_marker {
-            // SeaweedFS 4.48 answers a HEAD request for `dir/` also if that is only a prefix.
+            // Use a listing, because SeaweedFS 4.48 answers a HEAD request for `dir/` even if it is only a prefix.
             DirectoryMarker::WithSlash => {
                 let dir_key = self.dir_key(dir)?;
                 let listed = self.keys(&dir_key, false, 1, &ListStart::First).await;
@@ -216,7 +222,7 @@ impl Inner {
             },
         };
         match found {
-            // Without permission to list, nothing shows that a marker is missing.
+            // Without permission to list, a missing marker cannot be detected, so assume that it exists.
             Ok(true) | Err(Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => {
                 self.markers.remember(dir);
                 Ok(true)
@@ -226,8 +232,8 @@ impl Inner {
         }
     }
 
-    /// Deletes the markers that other tools put beside a directory. This comes before its entries are deleted, because an empty
-    /// object without them would be a file.
+    /// Deletes the markers that other tools put beside a directory. This must happen before the entries are deleted,
+    /// because an empty object with no keys below it would appear as a file.
     pub(super) async fn delete_markers_beside(&self, dir_key: &str) -> Result<()> {
         let key = dir_key.strip_suffix('/').unwrap_or(dir_key);
         if has_empty_name(key) {

@@ -19,7 +19,7 @@ pub struct Properties(Vec<(String, String)>);
 pub struct NewObject {
     /// The id of the write, which is stored in the object's metadata.
     pub file_id: FileId,
-    /// Its metadata, and for a copy how its source is stored.
+    /// The object's metadata. For a copy, this includes the source's storage settings.
     pub properties: Properties,
 }
 

@@ -4,9 +4,9 @@
 //! checked, and only the copied version is deleted. A directory rename copies all objects before it deletes any, so a
 //! failure leaves the source complete, and the call can be repeated. Finished copies are remembered and not made again.
 //!
-//! Budget, behind the caller's stats: a file is renamed by one copy and one delete, and deleted by one request; an
-//! empty directory takes a listing too. In a directory, each object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs`, `conditional_copy.rs`
-//! and the protocols add their own.
+//! Budget, not counting the caller's stats: a file is renamed by one copy and one delete, and deleted by one request;
+//! an empty directory takes a listing too. In a directory, each object takes one copy, and up to 1,000 share a listing
+//! and a delete. `markers.rs`, `conditional_copy.rs` and the protocols add their own.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -23,7 +23,7 @@ use citius_understore::{
     Condition, Depth, Error, MovedFile, Result, SUCCESS_MARKER, Seen, Stat, StorePath, VersionToken,
 };
 
-/// Files of a renamed directory that are reported to the caller.
+/// The maximum number of files of a renamed directory that are reported to the caller.
 const MOVED_FILES_MAX: usize = 100_000;
 /// Bulk deletions in flight. Amazon counts each of their keys against its limit of requests.
 const BULK_DELETES_IN_FLIGHT_MAX: usize = 8;
@@ -31,7 +31,8 @@ const BULK_DELETES_IN_FLIGHT_MAX: usize = 8;
 const CLOCK_DIFFERENCE_MS_MAX: i64 = 60_000;
 /// Keys that a recursive deletion lists before it deletes them, in about 200 MB. Then the same listing goes on.
 const LISTED_KEYS_MAX: usize = 1_000_000;
-/// Listings after a recursive deletion that may still show deleted keys, and the pause between them.
+/// How many times a listing is repeated while it still shows deleted keys. The next constant is the pause between the
+/// attempts.
 const DELETE_IDLE_ROUNDS_MAX: usize = 10;
 const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -45,20 +46,20 @@ pub(super) struct MoveBegun {
 }
 
 impl MoveBegun {
-    /// Records an object that the rename has written, and so had begun before.
+    /// Moves the start time of the rename back to the time of an object that the rename has written.
     pub(super) fn record_write(&mut self, object: &Object) {
         if let Ok(mtime_ms @ 1..) = u64::try_from(object.mtime_ms) {
             self.at_ms = self.at_ms.map(|at_ms| at_ms.min(mtime_ms));
         }
     }
 
-    /// Whether an object came after the rename had begun, so that it is not part of it.
+    /// Whether an object was written after the rename began, and so must not be moved.
     pub(super) fn is_later(&self, object: &Object) -> bool {
         self.at_ms.is_some_and(|at_ms| is_newer(object, i64::try_from(at_ms).unwrap_or(i64::MAX)))
     }
 }
 
-/// Whether an object was certainly written after a time of the store.
+/// Whether an object was certainly written after `than_ms`, by the store's clock.
 pub(super) fn is_newer(object: &Object, than_ms: i64) -> bool {
     object.mtime_ms > than_ms.saturating_add(CLOCK_DIFFERENCE_MS_MAX)
 }
@@ -86,7 +87,8 @@ impl Inner {
         Ok(copy)
     }
 
-    /// Describes a copy, unless the store may have shown another object for it.
+    /// Describes a finished copy for the caller. Returns `None` if an eventually consistent store may have reported an
+    /// older object instead of the copy.
     fn moved_file(&self, suffix: &str, source: &Object, copy: &Object) -> Option<MovedFile> {
         let source_mtime_ms = source.mtime_ms;
         let source = token_of(suffix, &source.version).ok()?;
@@ -109,7 +111,7 @@ impl Inner {
         let key = self.object_key(path)?;
         match self.protocol.check_key(&key) {
             Ok(()) => self.protocol.delete_seen(&key, version).await?,
-            // A bulk deletion names its keys in a document.
+            // The key cannot be used in a URL, so use a bulk deletion, which has its keys in the request body.
             Err(_) => self.protocol.delete_all_seen(&[(key.clone(), version.to_owned())]).await?,
         }
         self.restore_marker(&key).await
@@ -184,7 +186,8 @@ impl Inner {
         Ok(self.moved_file("", &source, &copy).into_iter().collect())
     }
 
-    /// Whatever the caller allows, a copy that arrives late must replace nothing newer than `replaced`.
+    /// Copies a file to a target that must be missing or have the version `replaced`. The copy is always conditional,
+    /// so that a delayed request cannot overwrite a newer file.
     async fn copy_file(
         &self,
         from: &StorePath,
@@ -263,7 +266,7 @@ impl Inner {
         }
         let mut next = ListStart::First;
         let (mut deletions, mut moved) = (Vec::new(), Vec::new());
-        // Readers take these for the sign that the directory is complete.
+        // Success markers are copied last, because readers take them as the sign that the directory is complete.
         let mut copied_last = Vec::new();
         let mut is_emptied = true;
         loop {
@@ -287,15 +290,15 @@ impl Inner {
                     self.put_marker(&to_key, to).await?;
                 }
             }
-            // Other programs also store content under keys that end in a slash.
-            let is_marker = |it: &MovedKey| it.key.ends_with('/') && it.object.len == 0;
+            // Only empty objects are markers, because other programs also store content under keys that end in a slash.
+            let is_marker = |moved: &MovedKey| moved.key.ends_with('/') && moved.object.len == 0;
             let (markers, objects): (Vec<_>, Vec<_>) = found.into_iter().partition(is_marker);
             self.put_markers(&markers).await?;
-            deletions.extend(markers.into_iter().map(|it| (it.key, None)));
-            deletions.extend(objects.iter().map(|it| (it.key.clone(), Some(it.object.version.clone()))));
+            deletions.extend(markers.into_iter().map(|moved| (moved.key, None)));
+            deletions.extend(objects.iter().map(|moved| (moved.key.clone(), Some(moved.object.version.clone()))));
             let mut left = objects;
-            left.retain(|it| begun.copied.get(&it.target) != Some(&it.object.version));
-            copied_last.extend(left.extract_if(.., |it| it.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
+            left.retain(|moved| begun.copied.get(&moved.target) != Some(&moved.object.version));
+            copied_last.extend(left.extract_if(.., |moved| moved.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
             moved.extend(self.copy_all(&from_key, &left, condition).await?);
             moved.truncate(MOVED_FILES_MAX);
             match more {
@@ -315,24 +318,30 @@ impl Inner {
 
     async fn copy_all(&self, dir_key: &str, objects: &[MovedKey], condition: &Condition) -> Result<Vec<MovedFile>> {
         if let Some(first) = objects.first() {
-            // A probe that fails would otherwise be repeated by each copy in turn.
+            // Probe the store once up front. Otherwise each copy would repeat a probe that fails.
             self.copy_method(&first.object, condition).await?;
         }
-        let copies = objects.iter().map(|it| async move {
-            Ok(self.moved_file(&it.key[dir_key.len() - 1..], &it.object, &self.copy_into_dir(it, condition).await?))
+        let copies = objects.iter().map(|moved| async move {
+            Ok(self.moved_file(
+                &moved.key[dir_key.len() - 1..],
+                &moved.object,
+                &self.copy_into_dir(moved, condition).await?,
+            ))
         });
         Ok(run_all(self.concurrency(), copies.collect::<Vec<_>>()).await?.into_iter().flatten().collect())
     }
 
     /// Copies one object of a directory. An object at the target with the same content counts as the copy.
-    async fn copy_into_dir(&self, it: &MovedKey, condition: &Condition) -> Result<Object> {
-        match self.copy(&it.key, &it.object, &it.target, condition).await {
-            Err(error @ Error::AlreadyExists { .. }) => self.confirm_copy(&it.key, &it.object, &it.target, error).await,
+    async fn copy_into_dir(&self, moved: &MovedKey, condition: &Condition) -> Result<Object> {
+        match self.copy(&moved.key, &moved.object, &moved.target, condition).await {
+            Err(error @ Error::AlreadyExists { .. }) => {
+                self.confirm_copy(&moved.key, &moved.object, &moved.target, error).await
+            }
             copied => copied,
         }
     }
 
-    /// Checks that the keys behind the first page can be moved, before anything is copied.
+    /// Checks that the keys after the first page can be moved, before anything is copied.
     async fn check_movable(&self, from_key: &str, to_key: &str, mut next: Option<String>) -> Result<()> {
         while let Some(token) = next {
             let (keys, more) = self.keys(from_key, false, KEYS_MAX, &ListStart::Token(token)).await?;
@@ -346,8 +355,8 @@ impl Inner {
     async fn plan_moves(&self, keys: Vec<Key>, from_key: &str, to_key: &str) -> Result<Vec<MovedKey>> {
         let targets = keys.into_iter().map(|found| self.plan_move(found, from_key, to_key));
         let moving = targets.collect::<Result<Vec<_>>>()?;
-        for it in &moving {
-            self.protocol.check_copy(&it.key, &it.target).await?;
+        for moved in &moving {
+            self.protocol.check_copy(&moved.key, &moved.target).await?;
         }
         Ok(moving)
     }
@@ -373,7 +382,7 @@ impl Inner {
     /// marker, and two concurrent requests for the same directory may leave it so.
     async fn put_markers(&self, markers: &[MovedKey]) -> Result<()> {
         let depth = |marker: &&str| marker.matches('/').count();
-        let mut markers: Vec<&str> = markers.iter().map(|it| it.target.as_str()).collect();
+        let mut markers: Vec<&str> = markers.iter().map(|marker| marker.target.as_str()).collect();
         markers.sort_by_key(depth);
         for level in markers.chunk_by(|a, b| depth(a) == depth(b)) {
             let puts: Vec<_> = level.iter().map(|marker| self.protocol.put_marker(marker)).collect();
@@ -433,7 +442,7 @@ impl Inner {
 
     async fn delete_listed(&self, ListedTree { objects, markers }: ListedTree) -> Result<()> {
         let keys_max = self.protocol.rules().delete_keys_max;
-        // The XML of a bulk deletion cannot contain every character.
+        // Keys with characters that XML cannot hold are deleted one by one instead of in bulk.
         let (batched, single): (Vec<_>, Vec<_>) =
             objects.into_iter().partition(|(key, _)| keys_max > 1 && key.chars().all(is_valid_in_xml));
         let in_urls = single.iter().map(|(key, _)| key).chain(markers.iter().map(|(key, _)| key));

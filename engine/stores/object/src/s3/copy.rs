@@ -27,7 +27,7 @@ use citius_understore::{
 
 /// Length of a part, unless the object would have too many.
 const PART_BYTES: u64 = 128 << 20;
-/// Amazon copies a range only from a longer object than this; see the API reference of UploadPartCopy.
+/// Amazon copies a range only if the source object is longer than this; see the API reference of UploadPartCopy.
 const UNRANGED_BYTES_MAX: u64 = 5 << 20;
 const PARTS_IN_FLIGHT_MAX: usize = 4;
 /// The header with the encryption of an object.
@@ -47,7 +47,7 @@ impl S3 {
         self.is_ceph.get_or_try_init(ask).await.copied()
     }
 
-    /// Whether the store is not known to be unable to copy the parts of an existing object.
+    /// Whether the store can copy parts, as far as is known. `key` must name an existing object.
     pub(super) async fn can_copy_parts(&self, key: &str) -> Result<bool> {
         Ok(self.rules().copies_parts && !self.is_ceph(key).await?)
     }
@@ -91,8 +91,8 @@ impl S3 {
                     let other = Error::VersionChanged { path: from.to_owned() };
                     return Err(self.target_exists_or(to, &answer, other).await);
                 }
-                // If the target is unchanged, the store has misread the condition or the source has changed. An attempt
-                // without it tells which.
+                // If the target is unchanged, the store has misread the condition or the source has changed. A retry
+                // without the condition shows which.
                 Condition::Replaces(_)
                     if condition_header.is_some() && self.is_condition_failure(&failure, condition) =>
                 {
@@ -114,24 +114,27 @@ impl S3 {
         of_puts == ConditionalWrite::Atomic && (!self.needs_probes() || self.probes.is_checked(request))
     }
 
-    /// The object that a copy of `source` has made. Costs no request if the answer has the ETag of the source, or is Amazon's.
+    /// Verifies a copy of `source`, and returns the new object. This costs no request if the response has the source's
+    /// ETag or comes from Amazon.
     pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
         let (dialect, whole) = (self.client.dialect, answer.document::<CopyAnswer>(to).ok());
         let made = match (dialect.version, &whole) {
             (Version::Generation, _) => self.version(&answer.headers),
             (Version::Etag, Some(whole)) => quoted(&whole.etag),
-            (Version::Etag, None) => answer.document::<CompleteAnswer>(to).map(|it| it.etag).unwrap_or_default(),
+            (Version::Etag, None) => {
+                answer.document::<CompleteAnswer>(to).map(|completion| completion.etag).unwrap_or_default()
+            }
         };
         let is_certain = made == source.version || (self.has_guaranteed_conditions && made.starts_with('"'));
-        if let Some(mtime_ms @ 1..) = whole.filter(|_| is_certain).map(|it| rfc3339_ms(&it.last_modified)) {
-            // A HEAD request tells whole seconds.
+        if let Some(mtime_ms @ 1..) = whole.filter(|_| is_certain).map(|copy| rfc3339_ms(&copy.last_modified)) {
+            // Round down to whole seconds, to match the time that a HEAD request would report.
             return Ok(Object { len: source.len, version: made, mtime_ms: mtime_ms / 1000 * 1000, properties: None });
         }
         let head = self.send_head(to).await?;
         let copy = self.parse_head(to, &head)?.object;
         let (old, new, made) = (source.version.as_str(), copy.version.as_str(), made.trim_matches('"'));
         let both_whole = !new.is_empty() && !new.contains('-') && !old.contains('-');
-        // If Amazon encrypts an object with a KMS key, its ETag is not a digest.
+        // Do not compare the ETags of objects that Amazon encrypts with a KMS key, because they are not digests.
         let is_digest = !head.header(ENCRYPTION).is_some_and(|how| how.starts_with("aws:kms"));
         if dialect.has_digest_etags && is_digest && both_whole && new != old {
             return Err(Error::WrongCopy { path: to.to_owned(), reason: "the copy has another ETag than its source" });
@@ -147,7 +150,7 @@ impl S3 {
         }
     }
 
-    /// Checks the target again. A rename checks it before all copies, and this may be the last of many.
+    /// Checks the target just before a copy. The rename checked it before the first copy, which may be long ago.
     async fn check_copy_target(&self, to: &str, condition: &Condition) -> Result<()> {
         match *condition != Condition::Any && !self.has_guaranteed_conditions {
             true => self.check_target(to, condition).await,
@@ -206,13 +209,13 @@ impl S3 {
         let part_bytes = PART_BYTES.max(object.len.div_ceil(PARTS_MAX as u64));
         let parts = (0..object.len.div_ceil(part_bytes)).map(|at| {
             let range = at * part_bytes..object.len.min((at + 1) * part_bytes);
-            // A part that is copied twice replaces itself.
+            // Retrying is safe, because a part that is copied twice replaces itself.
             retry_while_unavailable(move || {
                 self.send_part_copy(from, object, to, upload_id, at as u32 + 1, range.clone())
             })
         });
         let parts = stream::iter(parts).buffered(PARTS_IN_FLIGHT_MAX).try_collect().await?;
-        // Some stores ignore the condition of a part.
+        // Check the source's version again, because some stores ignore the condition of a part copy.
         match self.has_guaranteed_conditions || self.head(from).await?.object.version == object.version {
             true => Ok(parts),
             false => Err(Error::VersionChanged { path: from.to_owned() }),

@@ -20,9 +20,9 @@ use citius_understore::{Error, Operation, Result};
 /// When the version of an object is compared before it is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VersionCheck {
-    /// With a HEAD request, unless the store is known to do it.
+    /// The version is always compared: with a HEAD request, unless the store is known to check the condition.
     Always,
-    /// Only if the store does it.
+    /// The version is compared only if the store checks the condition itself.
     OnlyByStore,
 }
 
@@ -76,7 +76,8 @@ impl S3 {
         Ok(probe.is_checked() && self.try_delete_with_etags(objects).await?)
     }
 
-    /// Returns `false` if the store takes no ETags.
+    /// Deletes objects in bulk, each on the condition of its ETag. Returns `false` if the store does not support such
+    /// conditions.
     async fn try_delete_with_etags(&self, objects: &[(String, String)]) -> Result<bool> {
         if self.client.dialect.delete_condition.is_none() || self.has_no_conditional_bulk_delete.load(Relaxed) {
             return Ok(false);
@@ -115,7 +116,8 @@ impl S3 {
         Ok(false)
     }
 
-    /// Returns the keys that were not deleted, with the reasons. A failure of the whole request is given to the first key.
+    /// Sends a bulk deletion. Returns the keys that were not deleted, with the reasons. A failure of the whole request
+    /// is given to the first key.
     async fn send_bulk_delete(&self, objects: &[(String, String)], has_etags: bool) -> Result<Vec<(String, Failure)>> {
         let (first, content) = (&objects[0].0, delete_body(objects, has_etags));
         // Amazon and Alibaba require a digest of this body in a header. MD5 is the one that both accept.

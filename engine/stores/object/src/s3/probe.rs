@@ -28,13 +28,14 @@ pub(super) const OTHER_ETAG: &str = "\"00000000000000000000000000000000\"";
 
 /// The results of the probes of a mount.
 pub(super) struct Probes {
-    /// In the order of [`ConditionalRequest::ALL`].
+    /// The result for each kind of request, in the order of [`ConditionalRequest::ALL`].
     checks: [OnceCell<ConditionCheck>; ConditionalRequest::ALL.len()],
     pub(super) delete: DeleteProbe,
     pub(super) bulk_delete: DeleteProbe,
 }
 
-/// The first deletion is its own probe, because it does only what the caller wants if the store ignores its condition.
+/// Records whether the store checks the condition of a deletion. The first real deletion serves as the probe: if the
+/// store ignores the condition, it only deletes the object that the caller wanted deleted.
 pub(super) struct DeleteProbe {
     is_sent: AtomicBool,
     is_checked: AtomicBool,
@@ -58,7 +59,7 @@ impl DeleteProbe {
         self.is_checked.load(Relaxed)
     }
 
-    /// Whether the caller is the one to send the probe. One without a clear answer is not repeated.
+    /// Returns true to the first caller, which must send the probe. A probe without a clear answer is not repeated.
     pub(super) fn claim(&self) -> bool {
         !self.is_sent.swap(true, Relaxed)
     }
@@ -69,7 +70,7 @@ impl DeleteProbe {
 }
 
 impl S3 {
-    /// See [`Protocol::probe`]. A probe that met a passing fault is repeated by the next call.
+    /// See [`Protocol::probe`]. A probe that hit a transient error is repeated by the next call.
     pub(super) async fn probe_once(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
         let known = &self.probes.checks[request as usize];
         let check = *known.get_or_try_init(|| self.probe_with_own_objects(request, prefix)).await?;
@@ -83,7 +84,7 @@ impl S3 {
         let keys: Vec<_> =
             (0..count).map(|_| format!("{prefix}.citius-probe-{}{FOLDER_SUFFIX}", random_file_id())).collect();
         let check = self.send_probe(request, &keys).await;
-        // An object that stays is hidden, and does no harm.
+        // Errors are ignored, because a leftover probe object is hidden and does no harm.
         join_all(keys.iter().map(|key| self.send_change(Method::DELETE, key, &[]))).await;
         match check {
             Err(
@@ -99,7 +100,8 @@ impl S3 {
         }
     }
 
-    /// The first key is the target, and the last one the source of a copy.
+    /// Sends a request whose condition cannot hold. The first key is the target, and the last key is the source of a
+    /// copy.
     async fn send_probe(&self, request: ConditionalRequest, keys: &[String]) -> Result<ConditionCheck> {
         use ConditionalRequest::*;
 
@@ -123,7 +125,7 @@ impl S3 {
         };
         let is_checked = match Failure::of(&answer) {
             None => false,
-            // A store that misreads the ETag refuses the right one too.
+            // Try the correct ETag as well, because a store that misreads ETags refuses every copy.
             Some(failure) if failure.status == 412 && request == ReplacingCopy => {
                 let headers = [source, ("if-match", versions[0].as_str())];
                 Failure::of(&self.send_change(Method::PUT, target, &headers).await?).is_none()
@@ -139,13 +141,14 @@ impl S3 {
         self.client.send(&Request { headers, ..Request::new(Operation::Change, method, key) }).await
     }
 
-    /// Returns the version of the new object.
+    /// Creates an empty object, and returns its version.
     async fn put_empty(&self, key: &str) -> Result<String> {
         let answer = self.client.send_checked(&Request::new(Operation::Change, Method::PUT, key)).await?;
         Ok(self.version(&answer.headers))
     }
 
-    /// Returns the answer to the completion. Some stores refuse an empty part.
+    /// Makes a multipart upload with `condition`, and returns the response to its completion. It has one byte, because
+    /// some stores refuse an empty part.
     async fn upload_one_byte(&self, key: &str, condition: Header) -> Result<BufferedResponse> {
         let new = NewObject { file_id: random_file_id(), properties: Properties::default() };
         let upload_id = self.begin_upload(key, &new).await?;

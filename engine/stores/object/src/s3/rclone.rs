@@ -28,11 +28,11 @@ use citius_understore::{Condition, Error, Operation, Result};
 
 const MARKER_TYPE: (&str, &str) = ("content-type", "application/x-directory");
 
-/// The signs of this server that a mount has seen.
+/// The evidence that a mount has collected on whether its server is rclone.
 #[derive(Default)]
 pub(super) struct RcloneSigns {
     is_recognized: AtomicBool,
-    /// Other markers wait while the first one is examined.
+    /// Whether the mount's first directory marker has been examined. The lock makes other markers wait until then.
     is_marker_examined: Mutex<bool>,
     /// Whether the first marker was refused when it was sent again with a condition. rclone ignores conditions.
     pub(super) checks_markers: AtomicBool,
@@ -73,8 +73,8 @@ impl S3 {
         }
     }
 
-    /// The server removes a folder with its last object. A DELETE of `dir_key` would remove it too, but also a file
-    /// that has taken its name meanwhile.
+    /// Deletes an empty folder by creating and deleting a marker in it, since rclone removes a folder with its last
+    /// object. A DELETE of `dir_key` could remove a file that has taken the name meanwhile.
     pub(super) async fn delete_empty_folder(&self, dir_key: &str) -> Result<()> {
         let marker = format!("{dir_key}{FOLDER_SUFFIX}");
         self.send_marker(&marker).await?;

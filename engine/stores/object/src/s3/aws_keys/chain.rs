@@ -13,7 +13,7 @@ const ROLES_MAX: usize = 8;
 /// A source of keys, and the roles that are assumed with them.
 pub(in crate::s3) struct Chain {
     pub(super) source: Source,
-    /// Each role is assumed with the keys of the one before it.
+    /// The roles to assume, in order. Each is assumed with the keys of the previous one.
     pub(super) roles: Vec<Role>,
 }
 
@@ -103,7 +103,7 @@ fn source(profile: &Profile, found: &ProfileSettings) -> Result<Source, String> 
         let role_arn = found.get("role_arn").ok_or("it has web_identity_token_file; add role_arn")?.to_owned();
         return Ok(Source::WebIdentity { role_arn, token_file: file.into(), session: session_name(found) });
     }
-    // Ignoring the role would give the mount the rights of another identity.
+    // Refuse the profile, because ignoring its role would give the mount the rights of another identity.
     if has("role_arn") {
         return Err("it has role_arn; add source_profile".to_owned());
     }

@@ -133,7 +133,8 @@ impl CredentialSource for AwsKeyProvider {
             && self.chain.roles.is_empty()
             && let Some(lifetime) = issued.lifetime
         {
-            // A command that prints the same keys until they expire would run all the time in their last minutes.
+            // Cap the renewal margin. Otherwise a command that prints the same keys until they expire would be run
+            // constantly in their last minutes.
             issued.margin = issued.margin.min(lifetime / 2);
         }
         Ok(issued)
@@ -198,7 +199,7 @@ impl AwsKeyProvider {
 }
 
 impl Source {
-    /// Adds the next step to an error of this source.
+    /// Adds advice on what to do next to an error of this source.
     fn explain(&self, error: CredentialError) -> CredentialError {
         let advice = match self {
             Self::Profile(profile) => &format!("check the keys of the profile \"{}\"", profile.name),
@@ -215,7 +216,8 @@ impl Source {
                 "no other source of keys is configured: give the machine a role, or set access keys"
             }
         };
-        // Only the metadata service is asked without a setting that says that it exists.
+        // All other sources are configured explicitly, so their service must exist. The metadata service may simply be
+        // absent.
         let error = if matches!(self, Self::Instance { .. }) { error } else { error.expect_service() };
         error.with_advice(advice)
     }
@@ -236,7 +238,7 @@ async fn read_keys(profile: Profile) -> Result<Credential, String> {
 mod tests {
     use super::*;
 
-    /// A token that is sent over HTTP can be read on the way.
+    /// Plain HTTP to a remote host would expose the container's token.
     #[test]
     fn container_endpoint_must_be_local_or_encrypted() {
         let at = |uri: &str| parse_container_uri(uri).map(|(server, path)| format!("{server} {path}"));

@@ -74,7 +74,7 @@ impl Process {
     }
 }
 
-/// Kills a command and its children if nobody waits for its end any more.
+/// A guard that kills a running command and its children when it is dropped.
 struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {

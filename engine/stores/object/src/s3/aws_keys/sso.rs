@@ -65,7 +65,8 @@ impl Sso {
     }
 }
 
-/// The region becomes part of the host that receives the token, and the library knows only one domain.
+/// Checks that the SSO region is one of `amazonaws.com`, the only domain that the library knows. The region becomes
+/// part of the host name that receives the token.
 fn check_region(region: &str) -> Result<(), String> {
     let is_label = region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if is_label && service_host("oidc", region).ends_with(".amazonaws.com") {

@@ -45,8 +45,8 @@ impl Transport {
 }
 
 impl Exchange {
-    /// Sends requests to a path that the library does not see. It logs the URL of a container's keys, and on ECS that
-    /// URL is enough to get them.
+    /// Sends requests to a path that the library does not see. The library logs the URL of a container's keys, and on
+    /// ECS that URL is enough to get them.
     pub(super) fn with_secret_path(self, path: &str) -> Self {
         Self { secret_path: Some(path.to_owned()), ..self }
     }
@@ -100,7 +100,8 @@ impl HttpSend for Exchange {
             Err(error) => Some(error.clone()),
         };
         let answer = sent.map_err(|_| Error::unexpected("the request failed"))?;
-        // The library puts answers of the metadata service into headers and URLs, where a line end is invalid.
+        // Trim the body, because the library puts answers of the metadata service into headers and URLs, where a
+        // newline is invalid.
         Ok(Response::builder().status(answer.status).body(answer.body.slice_ref(answer.body.trim_ascii()))?)
     }
 }
