@@ -46,7 +46,10 @@ impl Cache {
 
     /// The memory that no eviction frees.
     pub(crate) fn fixed_memory_bytes(&self) -> u64 {
-        (self.budget.capacity_bytes - self.room_max()).saturating_sub(self.entries.memory().scratch_bytes)
+        let totals = self.entries.memory();
+        // Scratch files do not count, because the master evicts them when other files need their room.
+        let pinned_bytes = if self.can_move_pins() { 0 } else { totals.pinned_by_rules() };
+        totals.of(Class::Kept) + pinned_bytes
     }
 
     /// Returns a quota that covers `file`, if `must-cache` files would exceed it after growing by `more_bytes`.

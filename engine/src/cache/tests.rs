@@ -106,6 +106,16 @@ impl Rig {
         self.send((!is_stored).then_some(Event::Filled(id)).into_iter().chain([Event::Held(id, false)]));
     }
 
+    /// Adds a file of one block as a writer does.
+    fn put(&mut self, key: u8, path: &str, arrival: Arrival) {
+        let writer = WriterId(key.into());
+        assert_eq!(self.write(writer.0, BLOCK / MIB), Some(Ok(())));
+        let file = FilePath::new(MountId(1), path);
+        let size = Size { bytes: BLOCK, has_file: true, is_joined: false };
+        let inserted = Event::Inserted { id: EntryId(self.numbers), shard: 0, block: block(key), file, size, arrival };
+        self.send([inserted, Event::WriteEnded(writer)]);
+    }
+
     fn scan(&mut self, keys: std::ops::Range<u8>) {
         keys.for_each(|key| self.load(key, &format!("scan/{key}")));
     }
@@ -443,4 +453,18 @@ fn extra_copies_take_nothing_of_a_quota() {
     rig.load(2, "d/extra");
     rig.send([Event::Extra(EntryId(rig.numbers), true), rule("d", false, Some(BLOCK))]);
     assert_eq!([1, 2].map(|key| rig.locations(key)), [[MEMORY]; 2]);
+}
+
+/// With a disk tier, the bytes of scratch files were once subtracted from those of `must-cache` files.
+#[test]
+fn fixed_memory_is_that_of_kept_files_and_of_pins_that_cannot_move() {
+    for (tiers, expected_bytes) in [(vec![], 2 * BLOCK), (vec![1024], BLOCK)] {
+        let mut rig = Rig::new(1024, &tiers);
+        rig.send([rule("hot", true, None)]);
+        rig.load(1, "hot/a");
+        rig.put(2, "kept", Arrival::Written(Key::Provisional, Retention::Kept));
+        rig.put(3, "scratch", Arrival::Written(Key::Scratch, Retention::Clean));
+        assert_eq!(rig.cache.entries.memory().scratch_bytes, BLOCK);
+        assert_eq!(rig.cache.fixed_memory_bytes(), expected_bytes, "with the tiers {tiers:?}");
+    }
 }
