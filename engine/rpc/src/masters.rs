@@ -1,23 +1,29 @@
 //! Finds and follows the leader among the masters.
 
 use crate::batching::OpenBatch;
-use crate::deadline::Deadline;
+use crate::deadline::{Backoff, Deadline};
 use crate::dialer::Dialer;
 use crate::fault::Fault;
 use crate::peer::{Checkout, Peer, Usage};
 use crate::runtime::race;
 use citius_wire::{KnownMasters, LEADER_PROBE_INTERVAL, Prelude, Request, Status, Token};
 use core::time::Duration;
+use futures::FutureExt;
 use futures::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
+
+/// The pauses between the checks of [`Masters::stay_connected`]. They grow only while no leader accepts a connection.
+const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// The masters of one cluster.
 pub struct Masters {
     dialer: Arc<Dialer>,
     known: Arc<Mutex<KnownMasters>>,
+    /// The masters that another client of this process knows. They are tried after those in `known`.
+    fallback: OnceLock<Arc<Mutex<KnownMasters>>>,
     /// The most recently known leader.
     leader: Mutex<Arc<Peer>>,
     /// Held while the masters are asked who leads, so that thousands of calls do not all ask them.
@@ -39,7 +45,14 @@ impl Masters {
         let first = known.addresses()[0].clone();
         let known = Arc::new(Mutex::new(known));
         let leader = Mutex::new(Peer::leader(&dialer, first, &known));
-        Self { dialer, known, leader, search: AsyncMutex::new(None), open_batch: OpenBatch::default() }
+        Self {
+            dialer,
+            known,
+            fallback: OnceLock::new(),
+            leader,
+            search: AsyncMutex::new(None),
+            open_batch: OpenBatch::default(),
+        }
     }
 
     /// The master that led at the last call.
@@ -50,6 +63,37 @@ impl Masters {
     /// `HOST:PORT` of all masters that are known, the most likely leader first.
     pub fn addresses(&self) -> Vec<String> {
         self.known.lock().addresses().to_vec()
+    }
+
+    /// Makes each search for the leader also try the masters that `other` knows by then. Only the first call counts.
+    pub fn fall_back_on(&self, other: &Self) {
+        self.fallback.get_or_init(|| Arc::clone(&other.known));
+    }
+
+    /// Connects to the leader again whenever it has closed the connection. Sends no requests, and never returns.
+    ///
+    /// A client learns the addresses of the masters only in a handshake, so the leader closes all connections when a
+    /// master joins or leaves. An idle client would notice that only at its next call, when all the masters that it
+    /// knows may be gone.
+    pub async fn stay_connected(&self) {
+        let runtime = self.dialer.runtime;
+        let mut backoff = CHECK_BACKOFF;
+        loop {
+            runtime.sleep(backoff.next_pause(runtime)).await;
+            if self.reconnect_if_closed().await.is_ok() {
+                backoff = CHECK_BACKOFF;
+            }
+        }
+    }
+
+    async fn reconnect_if_closed(&self) -> Result<(), Fault> {
+        let deadline = Deadline::on(self.dialer.runtime, self.dialer.connect_timeout);
+        let mut leader = self.checkout(Usage::Small, deadline).await?;
+        // This channel has sent no request, so all that it can receive is the end of the connection.
+        if leader.receive(0).now_or_never().is_some() {
+            self.checkout(Usage::Small, deadline).await?;
+        }
+        Ok(())
     }
 
     /// Switches later calls to another token of the same user. Calls in flight keep their connections.
@@ -147,7 +191,7 @@ impl Masters {
         let mut tried = vec![last.name().to_owned()];
         let mut faults = vec![fault.clone()];
         loop {
-            let Some(address) = self.known.lock().next(&tried) else {
+            let Some(address) = self.next_address(&tried) else {
                 let of_leader = tried.iter().zip(faults).find(|(address, _)| self.known.lock().can_refuse(address));
                 return Err(of_leader
                     .map(|attempt| attempt.1)
@@ -169,6 +213,11 @@ impl Masters {
                 Err(_) => {}
             }
         }
+    }
+
+    fn next_address(&self, tried: &[String]) -> Option<String> {
+        let own = self.known.lock().next(tried);
+        own.or_else(|| self.fallback.get()?.lock().next(tried))
     }
 
     /// The time that one master gets before others are asked.

@@ -140,6 +140,20 @@ impl AsyncClient {
         Endpoint { master: self.0.masters.addresses().join(","), token: self.0.dialer.token(), renewal }
     }
 
+    /// Keeps a connection to the leader, so that this client learns of new masters even while it makes no calls. A
+    /// program that can be idle for a long time runs this beside its work. It sends no requests, and never returns.
+    pub async fn stay_connected(&self) {
+        Box::pin(self.0.masters.stay_connected()).await;
+    }
+
+    /// Lets this client also try the masters that `other` knows, whenever it has lost the leader. In a server with a
+    /// client for each user, only the server's own client then has to [stay connected](Self::stay_connected).
+    #[must_use]
+    pub fn with_masters_of(self, other: &Self) -> Self {
+        self.0.masters.fall_back_on(&other.0.masters);
+        self
+    }
+
     /// The random id of this client. Each [`AsyncClient::connect`] generates a new one.
     pub fn id(&self) -> ClientId {
         self.0.dialer.client

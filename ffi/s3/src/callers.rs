@@ -129,7 +129,7 @@ impl Callers {
                 let Endpoint { master, token, .. } = self.client.endpoint();
                 let token = id.map_or_else(|| token.clone(), |id| token.for_user(id));
                 let config = Config { forwarded_for: key.1, key_name, ..self.client.config().clone() };
-                AsyncClient::connect(Endpoint::new(master, token), config).await?
+                AsyncClient::connect(Endpoint::new(master, token), config).await?.with_masters_of(&self.client)
             }
         };
         let asked = id.map(|_| Instant::now());

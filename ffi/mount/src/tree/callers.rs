@@ -112,7 +112,7 @@ impl Vfs {
         let connect = || AsyncClient::connect(own.endpoint(), config.clone());
         match connect_patiently(config.runtime, config.timeout, connect, citius_client::Error::is_absence).await {
             Err(error) if error.status() == Status::Unauthenticated => refuse(&error.to_string()),
-            client => Ok(client?),
+            client => Ok(client?.with_masters_of(own)),
         }
     }
 
