@@ -204,7 +204,12 @@ pub fn set_pinned(client: &Client, paths: &[String], is_pinned: bool) -> Result<
 
 /// Warnings that a `rule`, which is a pin or a quota, does not cover the mounts below its directory.
 pub fn uncovered_mounts(mounts: &[Mount], dir: &str, rule: &str) -> Vec<String> {
-    let below = mounts.iter().map(|mount| &mount.path).filter(|path| is_below(path, dir));
+    // Scratch directories have neither pins nor quotas, so the advice would be wrong for them.
+    let below = mounts
+        .iter()
+        .filter(|mount| mount.scratch.is_none())
+        .map(|mount| &mount.path)
+        .filter(|path| is_below(path, dir));
     below
         .map(|path| format!("the {rule} does not cover {path}, which is another mount and needs a {rule} of its own"))
         .collect()

@@ -300,6 +300,8 @@ pub(crate) struct MemoryUsage {
     pub(crate) unpersisted_bytes: u64,
     pub(crate) writing_bytes: u64,
     pub(crate) pinned_bytes: u64,
+    /// The part of `pinned_bytes` that belongs to scratch files.
+    pub(crate) scratch_bytes: u64,
     pub(crate) mapped_bytes: u64,
     pub(crate) fetching_bytes: u64,
 }
@@ -340,7 +342,8 @@ impl fmt::Display for Refusal {
                 "are being written",
                 "write fewer files at once, or make room on the disk of --journal",
             ),
-            (usage.pinned_bytes, "are pinned", "unpin files"),
+            (usage.pinned_bytes - usage.scratch_bytes, "are pinned", "unpin files"),
+            (usage.scratch_bytes, "hold scratch files", "close or delete scratch files"),
             (usage.mapped_bytes, "are mapped by clients", "close maps and views, and end or continue stopped programs"),
             (usage.fetching_bytes, "are being fetched", "try again"),
         ];

@@ -88,6 +88,7 @@ impl Cache {
             unpersisted_bytes: totals.of(Class::Kept) + totals.of(Class::Draining),
             writing_bytes: self.writers.held_bytes(),
             pinned_bytes: totals.of(Class::Pinned),
+            scratch_bytes: totals.scratch_bytes,
             mapped_bytes: totals.of(Class::Mapped),
             fetching_bytes: totals.busy_bytes,
         }

@@ -187,7 +187,8 @@ def test_s3_and_the_command_line_reach_it_and_bad_requests_say_what_to_do(cluste
     cluster.run("cp", "-r", "citius:///kv/a", "citius:///saved")
     cluster.run("cp", "-r", "citius:///saved", "citius:///kv/b")
     assert [found.key for found in bucket.objects.all()] == ["a/parts", "a/small", "b/parts", "b/small"]
-    cluster.run("mount", "check", "/kv", "--write")
+    checked = citius(cluster, "mount", "check", "/kv", "--write")
+    assert checked.returncode == 0 and "no under-store" in checked.stdout and "feature" not in checked.stdout
     refusals = {
         "mount add /x scratch:": "--size",
         "mount add /x scratch: --size big": "expected a size",
@@ -196,6 +197,7 @@ def test_s3_and_the_command_line_reach_it_and_bad_requests_say_what_to_do(cluste
         "mount set /kv --unset size": "--size",
         "mount set / --size 1GiB": "citius quota set",
         "mv /saved /kv/c": "citius cp",
+        "free /kv": "citius rm",
         "pin /kv/a": "has no pins",
         "persist /kv/a/small": "has no store",
     }

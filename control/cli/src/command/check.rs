@@ -67,7 +67,7 @@ fn print(out: &mut impl Write, checkup: &MountCheckup) -> io::Result<()> {
         .map(|step| vec![result(step).to_owned(), step.name.clone(), duration(step), details(step)]);
     write!(out, "{}", table(&["result", "step", ">time", "details"], steps))?;
     // The features of an under-store that does not work are irrelevant.
-    if checkup.failure().is_none() {
+    if checkup.failure().is_none() && !checkup.abilities.is_empty() {
         writeln!(out)?;
         let abilities = checkup.abilities.iter().map(|ability| {
             let source = if ability.is_seen { "tested" } else { "declared" };

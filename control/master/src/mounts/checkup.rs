@@ -31,8 +31,12 @@ impl Mounts {
             Failure::new(Status::NotFound, words)
         };
         let mounted = self.mount_at(path).and_then(|id| self.leader.stores.get(id)).ok_or_else(not_a_mount)?;
-        // The store of a scratch directory takes no files.
-        let may_write = may_write && !mounted.is_scratch();
+        if mounted.is_scratch() {
+            let words = "a scratch directory has no under-store to check; `citius mount ls` shows its use".to_owned();
+            let step =
+                CheckedStep { name: "store".to_owned(), result: StepResult::Skipped, words, status: None, took_us: 0 };
+            return Ok(MountCheckup { uri: mounted.uri_shown.clone(), steps: vec![step], abilities: Vec::new() });
+        }
         let diagnosis = match mounted.open() {
             Some(store) => diagnose_open(store, mounted.read_only, probe(may_write)).await,
             // Finds out why it does not open.

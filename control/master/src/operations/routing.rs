@@ -207,6 +207,9 @@ impl Service {
                 JobOperation::Submit(spec) if spec.kind == JobKind::Move => {
                     (spec.paths.iter().chain(&spec.targets).collect(), "may lose files: use `citius cp`, then `rm`")
                 }
+                JobOperation::Submit(spec) if spec.kind == JobKind::Free => {
+                    (spec.paths.iter().collect(), "has the only copy of its files: delete them with `citius rm`")
+                }
                 _ => return None,
             },
             Operation::Lineage(lineage) if let LineageOperation::Create(spec) = &**lineage => {
