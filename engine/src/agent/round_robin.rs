@@ -1,4 +1,8 @@
 //! Reports a long and changing list one page at a time.
+//!
+//! The caller passes the current list for each page, so a page never names a file that has left the journal. The dirty
+//! files in memory are paged by `dirty_files` instead: there can be millions of them, which are too many to collect
+//! from the shards and sort for each heartbeat.
 
 use citius_wire::FileKey;
 

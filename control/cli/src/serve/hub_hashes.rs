@@ -3,11 +3,12 @@
 //! The Hub has no hash for a range, and several workers fetch the ranges of such a file. So the worker with the first
 //! block reads the whole file as an ordinary client, and drops it from the cache if it is wrong.
 
-use citius_client::raw::wire::MountId;
+use citius_client::raw::wire::{MountId, MountInfo};
 use citius_client::{Client, Config, Endpoint, Error, File, FileKey, ReadType};
 use citius_engine::CachedFiles;
 use citius_hub::{EntryType, TreeEntry, URI_PREFIX, Verifier};
 use citius_hub_store::SMALL_BYTES_MAX;
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -50,13 +51,22 @@ fn check_due_files(
     endpoint: &Endpoint,
     known: &HashMap<FileKey, Progress>,
 ) -> HashMap<FileKey, Progress> {
+    // Most rounds have no file to check, and make no connection.
+    let cluster = LazyCell::new(|| -> Result<(Client, Vec<MountInfo>), Error> {
+        let client = Client::connect(endpoint.clone(), Config::without_leases())?;
+        let mounts = client.mounts()?;
+        Ok((client, mounts))
+    });
     let advance = |version, mount, path: &str| {
         let pause = match known.get(&version) {
             None => POLL_INTERVAL,
             Some(Progress::Due { at, pause }) if *at <= Instant::now() => RETRY_INTERVAL_MAX.min(*pause * 2),
             Some(other) => return *other,
         };
-        let checked = check(endpoint, mount, path)
+        let checked = cluster
+            .as_ref()
+            .map_err(Error::clone)
+            .and_then(|(client, mounts)| check(client, mounts, mount, path))
             .inspect_err(|error| tracing::debug!(%error, "cannot verify a file; will retry"));
         if matches!(checked, Ok(true)) { Progress::Done } else { Progress::Due { at: Instant::now() + pause, pause } }
     };
@@ -65,9 +75,8 @@ fn check_due_files(
 }
 
 /// Returns whether a file is completely cached and matches its hash.
-fn check(endpoint: &Endpoint, mount: MountId, store_path: &str) -> Result<bool, Error> {
-    let client = Client::connect(endpoint.clone(), Config::without_leases())?;
-    let Some(mount) = client.mounts()?.into_iter().find(|info| info.mount == mount) else { return Ok(false) };
+fn check(client: &Client, mounts: &[MountInfo], mount: MountId, store_path: &str) -> Result<bool, Error> {
+    let Some(mount) = mounts.iter().find(|info| info.mount == mount) else { return Ok(false) };
     let path = format!("{}/{store_path}", mount.path);
     let file = client.open_with(&path, ReadType::NoCache)?;
     let entry =

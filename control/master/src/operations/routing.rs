@@ -61,6 +61,8 @@ impl Service {
         let caller = Caller { client: principal.client, serial: batch.first };
         let last = batch.operations.last().filter(|_| batch.operations.len() <= INLINE_OPERATIONS_MAX);
         let last = last.filter(|operation| !matches!(operation, Operation::Delete { recursive: true, .. }));
+        // This route only chooses the thread for the batch. It is not kept for `route_batch`, because an earlier batch of
+        // the connection may yet create the write or the mount that decides the real route.
         self.scratch_service()
             .zip(last)
             .is_some_and(|(scratch, last)| self.route(scratch, caller, last) != Route::Logged)
@@ -85,7 +87,11 @@ impl Service {
             let entered = match &route {
                 Route::ScratchPath(mount) => self.enter(scratch, principal, mount).await,
                 Route::Refused(refusal) => Err(refusal.clone()),
-                Route::Logged | Route::ScratchId => Ok(()),
+                Route::ScratchId => {
+                    scratch.leader.follow_log();
+                    Ok(())
+                }
+                Route::Logged => Ok(()),
             };
             results.extend(match entered {
                 Err(refusal) => vec![Err(refusal); run.operations.len()],
@@ -109,7 +115,6 @@ impl Service {
     /// Executes a batch in the scratch service. Every new file becomes `must-cache`, and every open gets a hold that
     /// prevents eviction.
     async fn execute_in_scratch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
-        self.leader.follow_log();
         for operation in &mut batch.operations {
             match operation {
                 Operation::Create { write_type, .. } => *write_type = WriteType::MustCache,

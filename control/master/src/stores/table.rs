@@ -102,12 +102,11 @@ pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: boo
 /// The options of a mount that are for its under-store. A folder must know `permissions=folder` to be changed, so
 /// workers that do not know it refuse such a mount.
 pub(crate) fn store_options(options: &[(String, Secret)], read_only: bool) -> impl Iterator<Item = (String, Secret)> {
-    let acts_for_users =
-        !read_only && OwnOptions::of(options).is_ok_and(|own| own.permissions.as_deref() == Some("folder"));
+    let own = OwnOptions::of(options).ok();
+    let acts_for_users = !read_only && own.as_ref().is_some_and(|own| own.permissions.as_deref() == Some("folder"));
     let others = options.iter().filter(|(name, _)| !OwnOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own)));
     // Workers must know the size of a scratch directory.
-    let size =
-        OwnOptions::of(options).ok().and_then(|own| Some((SCRATCH_SIZE_OPTION.to_owned(), Secret::new(own.size?))));
+    let size = own.and_then(|own| Some((SCRATCH_SIZE_OPTION.to_owned(), Secret::new(own.size?))));
     others
         .cloned()
         .chain(size)
@@ -492,12 +491,12 @@ impl MountTable {
 
 /// Refuses duplicate options and wrong ones of Citius itself. The under-store checks the rest.
 pub(crate) fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(), Failure> {
-    if OwnOptions::of(options)?.permissions.as_deref() == Some("folder") && !folder_of(uri).starts_with('/') {
+    let own = OwnOptions::of(options)?;
+    if own.permissions.as_deref() == Some("folder") && !folder_of(uri).starts_with('/') {
         let message = "permissions=folder needs a folder: write /path/to/folder";
         return Err(Failure::new(Status::InvalidArgument, message));
     }
-    check_size(uri, OwnOptions::of(options)?.size.as_deref())
-        .map_err(|text| Failure::new(Status::InvalidArgument, text))?;
+    check_size(uri, own.size.as_deref()).map_err(|text| Failure::new(Status::InvalidArgument, text))?;
     let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
