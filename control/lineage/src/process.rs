@@ -53,7 +53,8 @@ impl Launch<'_> {
             .flat_map(|list| std::env::split_paths(&list).collect::<Vec<_>>());
         let mut private = self.host.private.clone();
         // The URI of a folder may lack its scheme.
-        let paths = client.mounts()?.into_iter().map(|mount| PathBuf::from(mount.uri.trim_start_matches("file:")));
+        let paths =
+            client.mounts()?.into_iter().map(|mount| PathBuf::from(citius_wire::without_file_scheme(&mount.uri)));
         private.extend(paths.filter(|path| path.is_absolute()));
         let sandbox = sandbox_words(programs, &private, self.folder.path());
         self.query(&[&sandbox[..], &["true".to_owned()]].concat()).map_err(|cause| {

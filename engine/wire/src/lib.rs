@@ -161,7 +161,7 @@ pub use meta::{
     Batch, BatchReply, EntryKind, FileInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation, Outcome, Persistence,
     WRITERS_LISTED_MAX,
 };
-pub use mounts::MountInfo;
+pub use mounts::{MountInfo, without_file_scheme};
 pub use objects::{
     AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX,
     PARTS_PROPERTY, Part, Properties, TAGS_PROPERTY, TagLookup, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload,

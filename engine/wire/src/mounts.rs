@@ -5,6 +5,12 @@ use crate::ids::MountId;
 use crate::traffic::MountTraffic;
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// Returns the path in a URI of the form `file:///path` or `file:/path`. Any other text is returned unchanged, so the
+/// result begins with a slash only if the URI names an absolute local path.
+pub fn without_file_scheme(uri: &str) -> &str {
+    uri.strip_prefix("file://").or_else(|| uri.strip_prefix("file:")).unwrap_or(uri)
+}
+
 /// A mount as users see it, without secrets.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MountInfo {

@@ -7,7 +7,7 @@ use crate::home_dir;
 use crate::output::{counted, eprint_line, escape_unprintable, format_time, human_bytes, json_line, table};
 use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
-use citius_client::raw::wire::Failure;
+use citius_client::raw::wire::{Failure, without_file_scheme};
 use citius_client::{Client, Status};
 use citius_control::{BackupObject, RecoveredState, real_path, redact, verify_backup};
 use serde_json::json;
@@ -201,8 +201,7 @@ pub(super) fn rescue(global: &GlobalArgs, journals: &[PathBuf], to: &Path) -> Re
 
 /// The path of an absolute URI that names a local file.
 fn local_path(uri: &str) -> Option<&str> {
-    Some(uri.strip_prefix("file://").or_else(|| uri.strip_prefix("file:")).unwrap_or(uri))
-        .filter(|path| path.starts_with('/'))
+    Some(without_file_scheme(uri)).filter(|path| path.starts_with('/'))
 }
 
 fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), CliError> {

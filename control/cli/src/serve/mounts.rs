@@ -186,7 +186,7 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
 /// Compares the URI of an existing mount, in which the master has redacted secrets, with a requested one.
 fn is_same_uri(existing: &str, requested: &str) -> bool {
     let normalized = |uri: &str| {
-        let path = uri.strip_prefix("file://").or(uri.strip_prefix("file:")).unwrap_or(uri).trim_end_matches('/');
+        let path = citius_client::raw::wire::without_file_scheme(uri).trim_end_matches('/');
         absolute_uri(path).unwrap_or_else(|_| path.to_owned())
     };
     normalized(existing) == normalized(&citius_control::redact(requested))

@@ -40,7 +40,7 @@ pub(crate) fn resolve_home_root<'a>(uri: &'a str, home_root: &'a str) -> &'a str
 
 /// The path of a `file:` URI, which may also be given without its scheme; other URIs as they are.
 pub(crate) fn folder_of(uri: &str) -> &str {
-    let path = uri.strip_prefix("file://").or_else(|| uri.strip_prefix("file:")).unwrap_or(uri);
+    let path = citius_wire::without_file_scheme(uri);
     if path.len() > 1 { path.trim_end_matches('/') } else { path }
 }
 
