@@ -125,6 +125,8 @@ fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
 
 /// Like mv(1), it leaves out an owner or a group that the user cannot give.
 fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Error> {
+    // Other copies get their final mode when they are created. A move sets it afterwards, because it also keeps the
+    // extended attributes and the ACL, which have to be set before the mode.
     let client = &attempt.client;
     // Before the mode, which may take away the right to set them.
     client.copy_extended_attributes(&from.path, to)?;

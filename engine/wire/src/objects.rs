@@ -25,6 +25,8 @@ pub const UPLOADS_LISTED_MAX: usize = 256;
 
 /// Whether a file name belongs to a part of a multipart upload. The master shows such files only to S3 endpoints.
 pub fn is_part_name(name: &str) -> bool {
+    // Only the length tells a part from a client's temporary file. Parts cannot get a prefix of their own, because
+    // under-stores already hold the parts of unfinished uploads under these names.
     name.strip_prefix(UPLOAD_FILE_PREFIX).is_some_and(|ids| ids.len() == PART_IDS_BYTES)
 }
 

@@ -2,6 +2,10 @@
 //!
 //! A server gets the device as its standard input, the saved nodes as its standard output, and the folder of its drafts
 //! and the number of its mount in environment variables.
+//!
+//! The CSI driver keeps its devices in a keeper (`citius-keeper`) instead. Kubernetes restarts the driver's whole
+//! container, so a parent process like this one would end with it. A keeper would not be enough here, because it only
+//! holds descriptors, and something has to start the next server.
 
 use crate::drafts_dir::DraftsDir;
 use crate::mount::{MountOptions, Session, device_number, mount, unmount};

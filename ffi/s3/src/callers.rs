@@ -3,6 +3,10 @@
 //! A request uses none of the users' resources until its signature is verified. Until then its sender is a *stranger*,
 //! whose connection can be closed to make room for a newer one. A request that changes something needs one of a limited
 //! number of *turns*, and gets it only if its user may still write.
+//!
+//! Each caller has its own client, because the master learns the user and the address in the handshake of a connection.
+//! The HTTP API and a shared mount keep clients for the same reason, but the three cannot use one cache: the API's
+//! clients are blocking, this cache also holds each user's role, and a mount must not evict a user who has open files.
 
 use crate::access::token_id;
 use crate::error::{Result, refusal};

@@ -67,6 +67,7 @@ async fn serve(listener: Arc<UnixListener>, client: AsyncClient) {
 
 async fn sign_in(stream: &UnixStream, client: &AsyncClient) -> Result<SignedIn, Failure> {
     let uid = stream.peer_cred().map_err(|error| Failure::new(Status::Internal, error.to_string()))?.uid();
+    // Mounts and folders write an unknown uid as its number. A sign-in proves an identity, so it needs a real account.
     let Ok(Ok(Some(account))) = tokio::task::spawn_blocking(move || nix::unistd::User::from_uid(uid.into())).await
     else {
         return Err(Failure::new(Status::Unauthenticated, format!("the worker finds no account with the uid {uid}")));

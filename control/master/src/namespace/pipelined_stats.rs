@@ -1,5 +1,7 @@
 //! Stats that arrive together, each in a frame of its own. They share one check of the lease and one read lock.
 //! While it is held the state cannot change, so files below one directory also share their walk from the root.
+//!
+//! A batch cannot replace this shortcut, because these stats are separate requests, each of which needs its own reply.
 
 use citius_wire::{
     Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,

@@ -2,6 +2,10 @@
 //!
 //! Nothing runs in the background: a listing that misses the cache fetches the next page. Budget: one request for 1,000 objects,
 //! and a few in vain if the directories are large or the program skips most of them.
+//!
+//! Two other modules also list ahead of requests, for different access patterns. This one lists a whole tree for a
+//! program that lists its directories. `revalidation` lists one directory again and again for programs that only open
+//! its files. `staging` lists the directory of a job for tasks that create names in it.
 
 use std::sync::Arc;
 

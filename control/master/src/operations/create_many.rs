@@ -3,6 +3,9 @@
 //! The files share one lock, one lookup of their directory and one command of the log. This is only a shortcut: from the
 //! first file on that needs anything else (it exists, is locked, is retried, or would be refused), the batch is executed
 //! operation by operation, which also finds the reason.
+//!
+//! The general path cannot replace this shortcut, because it looks up the directory and writes a command to the log for
+//! each file.
 
 use std::sync::Arc;
 

@@ -45,7 +45,7 @@ pub(super) async fn serve(
 }
 
 async fn answer(operations: &[Operation], role: Role, member: &Member) -> Result<BatchReply, Failure> {
-    super::check_role(role, operations)?;
+    check_token(role, operations)?;
     match operations {
         [Operation::Masters(operation)] if matches!(**operation, MastersOperation::List | MastersOperation::Digest) => {
             Ok(BatchReply { results: vec![masters::execute(&member.raft, &member.config, operation).await] })
@@ -60,4 +60,15 @@ async fn answer(operations: &[Operation], role: Role, member: &Member) -> Result
             Err(Failure::new(Status::NotLeader, error.to_string()))
         }
     }
+}
+
+/// Refuses administrative operations unless the caller has the cluster's token. The leader checks the role of the user
+/// instead, in `Principal::check_role`. A follower cannot do so, because it may not know the newest users.
+fn check_token(role: Role, operations: &[Operation]) -> Result<(), Failure> {
+    if role == Role::Client && operations.iter().any(Operation::is_administrative) {
+        let message = "a client token does not change mounts or quotas, or administer the cluster: use the file token in the \
+                       home of the master";
+        return Err(Failure::new(Status::PermissionDenied, message));
+    }
+    Ok(())
 }

@@ -27,8 +27,6 @@ pub(crate) use server::{HelloSlot, RpcCounters, RpcServer, Shared};
 
 use std::time::Duration;
 
-use citius_wire::{Failure, Operation, Role, Status};
-
 /// How long a peer may take for its handshake.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one write of replies to a peer may take.
@@ -43,13 +41,3 @@ pub(crate) const DEFERRED_REQUESTS_MAX: usize = 64;
 pub(crate) const REPLY_FRAMES_QUEUED_MAX: usize = 4;
 /// Largest number of RPC threads.
 pub(crate) const THREADS_MAX: usize = 4;
-
-/// Refuses a batch with an operation that needs the cluster's token at a follower, which may not know the newest users.
-fn check_role(role: Role, operations: &[Operation]) -> Result<(), Failure> {
-    if role == Role::Client && operations.iter().any(Operation::is_administrative) {
-        let message = "a client token does not change mounts or quotas, or administer the cluster: use the file token in the \
-                       home of the master";
-        return Err(Failure::new(Status::PermissionDenied, message));
-    }
-    Ok(())
-}
