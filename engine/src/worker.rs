@@ -148,6 +148,9 @@ pub struct CachedFiles(Arc<Node>);
 impl CachedFiles {
     /// The files whose first block this worker owns and has cached with at least `bytes_min` bytes, in the mounts whose
     /// URIs have this prefix. Each has its version, its mount, and its path in that.
+    ///
+    /// # Panics
+    /// If `bytes_min` is less than 1 MiB.
     pub fn beginning_here(&self, uri_prefix: &str, bytes_min: u64) -> Vec<(FileKey, MountId, Arc<str>)> {
         let view = self.0.view();
         let mounts = view.uris().filter(|(_, uri)| uri.starts_with(uri_prefix));

@@ -6,9 +6,12 @@ use super::event::{EntryId, FilePath, Key, PinState, Retention, Size};
 use super::policy::{Eviction, Item, Policy};
 use super::rules::Rules;
 use crate::index::key_hash;
-use citius_wire::{BlockId, CacheRule, FileKey};
+use citius_wire::{BlockId, CacheRule, FileKey, MountId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// First blocks of at least this size are indexed in [`Entries::first_blocks`].
+const FIRST_BLOCK_BYTES_MIN: u64 = 1 << 20;
 
 /// Where a copy is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,6 +212,8 @@ pub(super) struct Entries {
     pinned: BTreeSet<(bool, u64, EntryId)>,
     /// The blocks in memory that a rule has pinned, by [`Entry::pinned_at`].
     pins_by_age: BTreeSet<(u64, EntryId)>,
+    /// The large first blocks of files, by mount and size, so that they are found without a visit to each small file.
+    first_blocks: BTreeSet<(MountId, u64, EntryId)>,
     pin_state: PinState,
     /// The possible victims in memory, by [`Entry::idle_from_ms`].
     by_idle_time: BTreeSet<(u64, EntryId)>,
@@ -246,6 +251,12 @@ fn can_become_idle(entry: &Entry) -> bool {
     can_be_victim(entry) && !entry.is_held && space_of(entry.location) == 0
 }
 
+/// The key of a copy in [`Entries::first_blocks`], if it belongs there.
+fn first_block_key(id: EntryId, entry: &Entry) -> Option<(MountId, u64, EntryId)> {
+    let belongs = entry.block.index == 0 && !entry.is_extra && entry.size.bytes >= FIRST_BLOCK_BYTES_MIN;
+    belongs.then_some((entry.file.mount, entry.size.bytes, id))
+}
+
 fn number_pin(entry: &mut Entry, state: &mut PinState) {
     state.serial += 1;
     (entry.pinned_at, entry.is_over_pin_limit) = (state.serial, false);
@@ -266,6 +277,7 @@ impl Entries {
             spaces: spaces.map(space).collect(),
             pinned: BTreeSet::new(),
             pins_by_age: BTreeSet::new(),
+            first_blocks: BTreeSet::new(),
             pin_state: PinState::default(),
             by_idle_time: BTreeSet::new(),
             extras: BTreeSet::new(),
@@ -344,6 +356,13 @@ impl Entries {
     /// See [`Entries::pinned`].
     pub(super) fn movable_pins(&self) -> impl Iterator<Item = (EntryId, &Entry)> {
         self.pinned.iter().map(|(.., id)| (*id, &self.by_id[id]))
+    }
+
+    /// The first blocks of a mount's files that have at least `bytes_min` bytes and are not extra copies.
+    pub(super) fn large_first_blocks(&self, mount: MountId, bytes_min: u64) -> impl Iterator<Item = &Entry> {
+        assert!(bytes_min >= FIRST_BLOCK_BYTES_MIN, "smaller blocks are not indexed");
+        let keys = (mount, bytes_min, EntryId(0))..=(mount, u64::MAX, EntryId(u64::MAX));
+        self.first_blocks.range(keys).map(|(.., id)| &self.by_id[id])
     }
 }
 
@@ -508,6 +527,13 @@ impl Entries {
     /// Brings everything but `by_id` up to date.
     fn replace(&mut self, id: EntryId, old: Option<&Entry>, new: Option<&Entry>) {
         let is_same_block = old.map(|entry| entry.block) == new.map(|entry| entry.block);
+        let [old_key, new_key] = [old, new].map(|entry| first_block_key(id, entry?));
+        if old_key != new_key {
+            if let Some(key) = old_key {
+                self.first_blocks.remove(&key);
+            }
+            self.first_blocks.extend(new_key);
+        }
         let space = &mut self.spaces[space_of(old.or(new).expect("a change has a side").location)];
         for (entry, sign) in [(old, -1), (new, 1)] {
             let Some(entry) = entry else { continue };
@@ -540,6 +566,8 @@ impl Entries {
     /// Computes all sums and orders anew, and compares.
     #[cfg(test)]
     pub(super) fn validate(&self) {
+        let first_blocks = self.by_id.iter().filter_map(|(id, entry)| first_block_key(*id, entry));
+        assert_eq!(self.first_blocks, first_blocks.collect::<BTreeSet<_>>());
         let mut totals = vec![Totals::default(); self.spaces.len()];
         for (id, entry) in &self.by_id {
             totals[space_of(entry.location)].count(entry, 1);

@@ -123,13 +123,13 @@ impl Cache {
 
     /// The current versions in a mount whose first block is here with at least this many bytes, and no extra copy.
     pub(crate) fn first_blocks(&self, mount: MountId, bytes_min: u64) -> Vec<(FileKey, FilePath)> {
-        let first_block = |file| {
-            let mut copies = self.entries.of_block(BlockId { file, index: 0 }).map(|(_, entry)| entry);
-            copies
-                .find(|entry| !entry.is_extra && entry.size.bytes >= bytes_min)
-                .map(|entry| (file, entry.file.clone()))
-        };
-        self.entries.versions_within(&FilePath::new(mount, "")).into_iter().filter_map(first_block).collect()
+        let copies = self.entries.large_first_blocks(mount, bytes_min);
+        let current = copies.filter(|entry| self.entries.version_at(&entry.file) == Some(entry.block.file));
+        let mut files: Vec<_> = current.map(|entry| (entry.block.file, entry.file.clone())).collect();
+        // A block can be both in memory and on a device.
+        files.sort_unstable();
+        files.dedup();
+        files
     }
 
     /// The bytes and the number of the files on a device.

@@ -468,3 +468,13 @@ fn fixed_memory_is_that_of_kept_files_and_of_pins_that_cannot_move() {
         assert_eq!(rig.cache.fixed_memory_bytes(), expected_bytes, "with the tiers {tiers:?}");
     }
 }
+
+#[test]
+fn first_blocks_are_those_of_the_large_current_files_of_a_mount() {
+    let mut rig = Rig::new(1024, &[]);
+    rig.load(1, "model");
+    rig.load(2, "model");
+    assert_eq!(rig.cache.first_blocks(MountId(1), BLOCK), [(block(2).file, FilePath::new(MountId(1), "model"))]);
+    assert!(rig.cache.first_blocks(MountId(1), BLOCK + 1).is_empty());
+    assert!(rig.cache.first_blocks(MountId(2), BLOCK).is_empty());
+}
