@@ -9,6 +9,10 @@
 //! **Whose write is at a path.** A rename keeps the length, the modification time and, on some systems, the tag; the
 //! record contains them. With a coarse clock they alone prove nothing, so they count only if the temporary file is
 //! gone: while it still exists, its write was not published, whatever is at the target path.
+//!
+//! Local folders have their own staging, in `local/staging.rs` of the contract crate. That one relies on inodes,
+//! owners, ACLs and the fsync of a directory. The network protocols do not all offer these, so the two share only the
+//! naming of their temporary files.
 
 use std::sync::Arc;
 
