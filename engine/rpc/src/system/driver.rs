@@ -139,7 +139,8 @@ impl Driver {
             // The error can be ignored: if a signal interrupts the poll, the caller's loop polls again.
             let _ = poll(&mut polled, timeout.and_then(|time| Timespec::try_from(time).ok()).as_ref());
         }
-        self.signal.store(WOKEN, Ordering::SeqCst);
+        // Unlike a store, a swap makes the work of all earlier wakers visible to this thread.
+        self.signal.swap(WOKEN, Ordering::SeqCst);
         if let Some(eventfd) = eventfd.filter(|_| !polled[sources.len()].revents().is_empty()) {
             let _ = rustix::io::read(eventfd, &mut [0; 8]);
         }
