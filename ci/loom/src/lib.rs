@@ -1,0 +1,64 @@
+//! Checks hand-written synchronisation with [loom](https://github.com/tokio-rs/loom), which runs a small test many
+//! times to explore the interleavings of its threads, and the outdated values that an atomic load may return.
+//!
+//! Each module includes a source file of the product (see `build.rs`), and gives it loom's atomics and mutexes in place
+//! of the usual ones. So the product needs no `cfg(loom)` and no second build. A lost wake-up fails as a deadlock.
+//!
+//! | module | what must hold |
+//! |---|---|
+//! | `driver` | a client's thread does not sleep through a wake-up |
+//! | `executor` | a task of a shard runs after another thread has woken it, and sees that thread's work |
+//! | `inbox` | a shard receives every message, although only the first one in the queue signals the eventfd |
+//! | `loan` | a shard uses or frees a lent range only after the other thread has finished writing it |
+//! | `shared_block` | a shard frees a block only after the other thread has finished reading it |
+//! | `calls` | a blocking call that ends just as it times out does not stay counted as overdue |
+//!
+//! `stubs` replaces the libraries and the kernel, and `io_queue` has memory whose accesses loom checks.
+//!
+//! Counters, simple flags, and state that a single lock protects have no model. Neither have the leader's lease in
+//! `control/raft`, the fence of an under-store, and memory that is shared between processes.
+
+#![cfg(test)]
+// The models use only a part of the included files, which also contain unsafe code and public items.
+#![allow(dead_code, unused_imports, unreachable_pub, unsafe_code)]
+
+mod calls;
+mod driver;
+mod executor;
+mod inbox;
+mod io_queue;
+mod loan;
+mod shared_block;
+mod stubs;
+
+// The included files look for these modules at the root of their crate.
+use stubs::{index, io_thread, spin};
+
+/// How often a thread that could go on is interrupted in one run. `LOOM_MAX_PREEMPTIONS` overrides it.
+const PREEMPTIONS_MAX: usize = 3;
+
+fn model(test: impl Fn() + Send + Sync + 'static) {
+    let mut builder = loom::model::Builder::new();
+    builder.preemption_bound.get_or_insert(PREEMPTIONS_MAX);
+    builder.check(move || {
+        stubs::eventfd::create();
+        test();
+    });
+}
+
+/// Starts two threads that each finish some work and then call `waker`. Returns a check of whether both have finished.
+///
+/// The work is a relaxed store, so only the waker can guarantee that the woken task sees it.
+fn wake_from_two_threads(waker: &std::task::Waker) -> impl Fn() -> bool + use<> {
+    use loom::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    let flags = [(); 2].map(|()| std::sync::Arc::new(AtomicBool::new(false)));
+    for is_done in flags.clone() {
+        let waker = waker.clone();
+        loom::thread::spawn(move || {
+            is_done.store(true, Relaxed);
+            waker.wake();
+        });
+    }
+    move || flags.iter().all(|is_done| is_done.load(Relaxed))
+}
