@@ -41,6 +41,7 @@ mod mount_check;
 mod open_files;
 mod outage;
 mod paths;
+mod previous_clients;
 mod quick_start;
 mod refusals;
 mod s3;

@@ -25,6 +25,11 @@ pub(crate) fn citius() -> Command {
     isolated(Command::new(program))
 }
 
+/// Like [`citius`], but with the previous release if `ci/test upgrade` has built it.
+pub(crate) fn previous_citius() -> Command {
+    std::env::var_os("CITIUS_PREVIOUS_BIN").map(Command::new).map_or_else(citius, isolated)
+}
+
 fn isolated(mut command: Command) -> Command {
     for name in ["CITIUS_HOME", "CITIUS_MASTER", "CITIUS_TOKEN_FILE", "CITIUS_LOG", "CITIUS_TLS"] {
         command.env_remove(name);
