@@ -5,9 +5,8 @@
 use citius_benches::{bytes, ring};
 use citius_wire::units::{GRAIN_BYTES, PAGE_BYTES, SECTOR_BYTES};
 use citius_wire::{
-    Access, Batch, BatchReply, Encoder, EntryKind, FileInfo, FileKey, Flags, FrameBuffer, Handle, Kind, MacKey,
-    MountId, Operation, Origin, Outcome, Persistence, Place, Prelude, Read, ReadMode, ReadReply, ReadReplyView, Right,
-    Serial,
+    Access, Batch, BatchReply, Claims, Encoder, EntryKind, FileInfo, FileKey, Flags, FrameBuffer, Handle, Kind, MacKey,
+    MountId, Operation, Origin, Outcome, Persistence, Place, Prelude, Read, ReadMode, ReadReply, ReadReplyView, Serial,
 };
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;
@@ -147,7 +146,7 @@ fn stat_batch(c: &mut Criterion) {
 }
 
 fn capability(c: &mut Criterion) {
-    let right = Right {
+    let claims = Claims {
         file: FileKey([1; 16]),
         place: Place(2),
         mount: MountId(1),
@@ -160,10 +159,10 @@ fn capability(c: &mut Criterion) {
         expires_ms: 1_900_000_000_000,
     };
     let keys = [MacKey([1; 32]), MacKey([2; 32])];
-    let signed = right.sign(&keys[0]);
+    let signed = claims.sign(&keys[0]);
     let mut group = c.benchmark_group("capability");
-    group.bench_function("sign", |b| b.iter(|| black_box(&right).sign(&keys[0])));
-    group.bench_function("check", |b| b.iter(|| Right::check(black_box(&signed), &keys, 0).expect("a right")));
+    group.bench_function("sign", |b| b.iter(|| black_box(&claims).sign(&keys[0])));
+    group.bench_function("check", |b| b.iter(|| Claims::check(black_box(&signed), &keys, 0).expect("a right")));
     group.finish();
 }
 

@@ -1,7 +1,8 @@
 //! Runs a worker's agent on shards, a journal and sockets that the caller provides. The simulator uses this.
 
 use crate::agent::{
-    CopySource, Node, NodeConfig, Step, report_wall_clock, run_access_checks, run_copier, run_persister,
+    CopySource, SharedWorkerState, Step, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier,
+    run_persister,
 };
 use crate::cache::policy::Eviction;
 use crate::shard::SharedCache;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use citius_rpc::Runtime;
 use citius_understore::{Registry, StorePath, UnderStore, VersionToken};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Right, Status, Token};
+use citius_wire::{Claims, Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Status, Token};
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ pub struct AgentConfig {
 }
 
 /// A running agent, with the calls that a shard makes to it. Its tasks end with their runtime.
-pub struct HostedAgent(Arc<Node>);
+pub struct HostedAgent(Arc<SharedWorkerState>);
 
 impl HostedAgent {
     /// Registers the worker, and starts the tasks of its agent on the current tokio runtime.
@@ -48,7 +49,7 @@ impl HostedAgent {
     pub async fn start(config: AgentConfig) -> crate::Result<Self> {
         let AgentConfig { member, master, token, under_stores, network, shards, journal } = config;
         let memory_bytes = member.weight * PAGE_BYTES as u64;
-        let node = Node::new(NodeConfig {
+        let worker_state = SharedWorkerState::new(WorkerStateConfig {
             cache: SharedCache::open(&[], Eviction::default(), memory_bytes, member.weight)?,
             member,
             master,
@@ -63,13 +64,13 @@ impl HostedAgent {
             runtime: Handle::current(),
             network,
         });
-        let (heartbeat, heartbeat_node) = (node.join().await?, Arc::clone(&node));
-        tokio::spawn(async move { heartbeat_node.run_heartbeats(heartbeat).await });
-        tokio::spawn(report_wall_clock(Arc::clone(&node)));
-        drop(run_access_checks(Arc::clone(&node)).await);
-        tokio::spawn(run_persister(Arc::clone(&node)));
-        tokio::spawn(run_copier(Arc::clone(&node)));
-        Ok(Self(node))
+        let (heartbeat, heartbeat_state) = (worker_state.join().await?, Arc::clone(&worker_state));
+        tokio::spawn(async move { heartbeat_state.run_heartbeats(heartbeat).await });
+        tokio::spawn(report_wall_clock(Arc::clone(&worker_state)));
+        drop(run_access_checks(Arc::clone(&worker_state)).await);
+        tokio::spawn(run_persister(Arc::clone(&worker_state)));
+        tokio::spawn(run_copier(Arc::clone(&worker_state)));
+        Ok(Self(worker_state))
     }
 
     /// The epoch of the newest ring that the agent knows.
@@ -88,33 +89,33 @@ impl HostedAgent {
     }
 
     /// Writes a sealed block to the under-store.
-    pub async fn stage(&self, right: &Arc<Right>, index: u32, length: u32) -> Result<(), Failure> {
-        self.step(right, |done| Step::Stage { index, length, copied: Vec::new(), done }).await
+    pub async fn stage(&self, claims: &Arc<Claims>, index: u32, length: u32) -> Result<(), Failure> {
+        self.step(claims, |done| Step::Stage { index, length, copied: Vec::new(), done }).await
     }
 
     /// Has the under-store copy a version of `source` into the file being written.
     pub async fn stage_copy(
         &self,
-        right: &Arc<Right>,
-        source: &Right,
+        claims: &Arc<Claims>,
+        source: &Claims,
         (path, token): (StorePath, VersionToken),
     ) -> Result<(), Failure> {
         let source = CopySource { mount: source.mount, path, token, length: source.length };
-        self.step(right, |done| Step::Copy { source, done }).await
+        self.step(claims, |done| Step::Copy { source, done }).await
     }
 
     /// Publishes a file whose blocks are staged, or a small one whose block is sealed. Returns its new key.
-    pub async fn publish(&self, right: &Arc<Right>, length: u64, closing: Closing) -> Result<FileKey, Failure> {
-        self.step(right, |done| Step::Publish { length, closing: closing.into(), done }).await
+    pub async fn publish(&self, claims: &Arc<Claims>, length: u64, closing: Closing) -> Result<FileKey, Failure> {
+        self.step(claims, |done| Step::Publish { length, closing: closing.into(), done }).await
     }
 
     async fn step<T>(
         &self,
-        right: &Arc<Right>,
+        claims: &Arc<Claims>,
         step: impl FnOnce(oneshot::Sender<Result<T, Failure>>) -> Step,
     ) -> Result<T, Failure> {
         let (done, answer) = oneshot::channel();
-        self.0.publisher.step(&self.0, right, step(done));
+        self.0.publisher.step(&self.0, claims, step(done));
         answer.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
     }
 
@@ -124,13 +125,13 @@ impl HostedAgent {
     }
 
     /// Reads a file that is in no under-store, from any worker that has a copy.
-    pub async fn read_unpersisted(&self, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        self.0.read_unpersisted(right, range).await
+    pub async fn read_unpersisted(&self, claims: &Claims, range: Range<u64>) -> Result<Bytes, Failure> {
+        self.0.read_unpersisted(claims, range).await
     }
 
     /// As [`HostedAgent::read_unpersisted`], but asks no other worker.
-    pub async fn read_own_copy(&self, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        self.0.read_own_copy(right, range).await
+    pub async fn read_own_copy(&self, claims: &Claims, range: Range<u64>) -> Result<Bytes, Failure> {
+        self.0.read_own_copy(claims, range).await
     }
 
     /// As [`Worker::drain`](crate::Worker::drain).

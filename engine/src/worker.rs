@@ -1,10 +1,12 @@
 //! Starts and stops a worker: its shards, listeners and agent.
 //!
 //! The start order matters. The cache and the shards start first, because the ring needs to know the memory. The listeners are
-//! bound next, so that a port in use is found before the worker registers. Then the node registers. Connections are
+//! bound next, so that a port in use is found before the worker registers. Then the agent registers. Connections are
 //! accepted only after that, so every client finds a worker that knows its cluster.
 
-use crate::agent::{Node, NodeConfig, report_wall_clock, run_access_checks, run_copier, run_persister};
+use crate::agent::{
+    SharedWorkerState, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier, run_persister,
+};
 use crate::cache::policy::Eviction;
 use crate::cache::{Cache, Event, PinListing, PinState};
 use crate::error::{Error, Result};
@@ -105,7 +107,7 @@ pub struct MemoryGrant {
 
 /// A running worker.
 pub struct Worker {
-    node: Arc<Node>,
+    worker_state: Arc<SharedWorkerState>,
     shards: Vec<Arc<ShardInbox>>,
     threads: Vec<ShardThread>,
     tasks: Vec<JoinHandle<()>>,
@@ -117,7 +119,7 @@ pub struct Worker {
 }
 
 /// The pins of a worker, for the task that compares them with the namespace.
-pub struct Pins(Arc<Node>);
+pub struct Pins(Arc<SharedWorkerState>);
 
 impl Pins {
     /// The version of the worker's view of the cluster, which changes with pins, mounts and the ring; `None` if nothing is pinned.
@@ -143,7 +145,7 @@ impl Pins {
 }
 
 /// The files in the cache of a worker, for a task that inspects them.
-pub struct CachedFiles(Arc<Node>);
+pub struct CachedFiles(Arc<SharedWorkerState>);
 
 impl CachedFiles {
     /// The files whose first block this worker owns and has cached with at least `bytes_min` bytes, in the mounts whose
@@ -219,7 +221,7 @@ impl Worker {
             weight: (memory.bytes / PAGE_BYTES as u64).max(1) + disk_weight,
             disk_weight,
         };
-        let node = Node::new(NodeConfig {
+        let worker_state = SharedWorkerState::new(WorkerStateConfig {
             spill_dir: clear_spill_dir(&config),
             member,
             master: config.master,
@@ -235,9 +237,9 @@ impl Worker {
             network: &citius_rpc::Tokio,
         });
         for shard in &shards {
-            shard.send_unbounded(ShardMessage::Node(Arc::clone(&node)));
+            shard.send_unbounded(ShardMessage::SharedWorkerState(Arc::clone(&worker_state)));
         }
-        let heartbeat = match node.join().await {
+        let heartbeat = match worker_state.join().await {
             Ok(heartbeat) => heartbeat,
             Err(error) => {
                 stop_shards(&shards, threads).await;
@@ -252,8 +254,8 @@ impl Worker {
         let acceptor = Arc::new(Acceptor {
             tls: citius_tls::Acceptor::new(&config.token, []),
             token: config.token,
-            worker: node.worker,
-            epoch: Arc::clone(&node.epoch),
+            worker: worker_state.worker,
+            epoch: Arc::clone(&worker_state.epoch),
             shards: shards.clone(),
             connections: SharedPool::new(
                 SharedLimit::Connections,
@@ -261,20 +263,24 @@ impl Worker {
             ),
             handshakes_max: share(DESCRIPTORS_PER_HANDSHAKE, &HANDSHAKES_RANGE),
         });
-        let mut tasks = vec![tokio::spawn(cache.run_clock()), tokio::spawn(report_wall_clock(Arc::clone(&node)))];
-        let heartbeat_node = Arc::clone(&node);
-        tasks.push(tokio::spawn(async move { heartbeat_node.run_heartbeats(heartbeat).await }));
-        restore_devices(&node).await;
+        let mut tasks =
+            vec![tokio::spawn(cache.run_clock()), tokio::spawn(report_wall_clock(Arc::clone(&worker_state)))];
+        let heartbeat_state = Arc::clone(&worker_state);
+        tasks.push(tokio::spawn(async move { heartbeat_state.run_heartbeats(heartbeat).await }));
+        restore_devices(&worker_state).await;
         if let Some(takeover) = takeover {
-            memory.taken_over_bytes = take_over(takeover, grant, &node, &shards).await;
+            memory.taken_over_bytes = take_over(takeover, grant, &worker_state, &shards).await;
         }
         tasks.push(tokio::spawn(Arc::clone(&acceptor).serve_tcp(listener)));
         if let Some(unix) = unix {
             tasks.push(tokio::spawn(acceptor.serve_unix(unix)));
         }
-        tasks.push(run_access_checks(Arc::clone(&node)).await);
-        tasks.extend([tokio::spawn(run_persister(Arc::clone(&node))), tokio::spawn(run_copier(Arc::clone(&node)))]);
-        Ok(Self { node, shards, threads, tasks, data_address, socket_path, memory, uses_glommio, keeper })
+        tasks.push(run_access_checks(Arc::clone(&worker_state)).await);
+        tasks.extend([
+            tokio::spawn(run_persister(Arc::clone(&worker_state))),
+            tokio::spawn(run_copier(Arc::clone(&worker_state))),
+        ]);
+        Ok(Self { worker_state, shards, threads, tasks, data_address, socket_path, memory, uses_glommio, keeper })
     }
 
     /// The address that it listens on for reads and writes.
@@ -284,7 +290,7 @@ impl Worker {
 
     /// The cluster that it has joined, as its leader has named it.
     pub fn cluster(&self) -> Option<ClusterId> {
-        *self.node.master.named_cluster.borrow()
+        *self.worker_state.master.named_cluster.borrow()
     }
 
     /// Number of shards.
@@ -304,50 +310,50 @@ impl Worker {
 
     /// The counters of all shards, summed.
     pub async fn counters(&self) -> Counters {
-        self.node.shards.counters().await
+        self.worker_state.shards.counters().await
     }
 
     /// The use of its devices, pins and quotas.
     pub fn cache_usage(&self) -> CacheUsage {
-        self.node.cache.usage()
+        self.worker_state.cache.usage()
     }
 
     /// The files in its cache.
     pub fn cached_files(&self) -> CachedFiles {
-        CachedFiles(Arc::clone(&self.node))
+        CachedFiles(Arc::clone(&self.worker_state))
     }
 
     /// Its pins.
     pub fn pins(&self) -> Pins {
-        Pins(Arc::clone(&self.node))
+        Pins(Arc::clone(&self.worker_state))
     }
 
     /// Waits until `citius workers drain` has saved all files of this worker, and hands its cache on to the others. The
     /// worker should then stop.
     pub async fn released(&self) {
-        self.node.released.notified().await;
+        self.worker_state.released.notified().await;
         // Memory is listed first, because its blocks may be moving to a device. It is handed on last, so that they are
         // the newest at their next owners too.
         let in_memory = Inboxes(self.shards.clone()).blocks_to_hand_on().await;
-        let mut blocks = self.node.cache.blocks_to_hand_on();
+        let mut blocks = self.worker_state.cache.blocks_to_hand_on();
         blocks.extend(in_memory);
-        self.node.hand_on(blocks).await;
+        self.worker_state.hand_on(blocks).await;
     }
 
     /// Has the files that only this worker holds copied or persisted, until `limit` ends; not at all without one. Then waits,
     /// however long, until no acknowledged `async-through` block depends on its memory. Logs the files that it could not save.
     pub async fn drain(&self, limit: Option<BoxFuture<'_, ()>>) {
-        self.node.drain(limit).await;
+        self.worker_state.drain(limit).await;
     }
 
     /// Tells the master that the worker leaves, finishes running operations, and stops. Returns what stays for the next worker.
     /// Without [`Worker::drain`] first, it loses what a crash would lose.
     pub async fn stop(self) -> Option<KeptMemory> {
-        self.node.leave().await;
+        self.worker_state.leave().await;
         for task in &self.tasks {
             task.abort();
         }
-        self.node.cache.stop_devices().await;
+        self.worker_state.cache.stop_devices().await;
         stop_shards(&self.shards, self.threads).await;
         if let Some(path) = self.socket_path {
             // If another process has replaced the socket, that process will bind its own again.
@@ -357,8 +363,8 @@ impl Worker {
     }
 }
 
-async fn restore_devices(node: &Node) {
-    let (cache, cluster) = (Arc::clone(&node.cache), node.view().cluster_digest());
+async fn restore_devices(worker_state: &SharedWorkerState) {
+    let (cache, cluster) = (Arc::clone(&worker_state.cache), worker_state.view().cluster_digest());
     tokio::task::spawn_blocking(move || cache.restore(cluster))
         .await
         .expect("errors of a device only take it out of use");
@@ -376,9 +382,14 @@ async fn start_keeper(config: &WorkerConfig) -> Option<Takeover> {
 }
 
 /// Gives the shards their keeper and the memory of the previous worker. Returns the bytes of that memory.
-async fn take_over(takeover: Takeover, grant: Grant, node: &Node, shards: &[Arc<ShardInbox>]) -> u64 {
-    let (view, keeper, count) = (node.view(), Arc::clone(&takeover.keeper), shards.len() as u16);
-    let member = view.ring.members.iter().position(|member| member.worker == node.worker);
+async fn take_over(
+    takeover: Takeover,
+    grant: Grant,
+    worker_state: &SharedWorkerState,
+    shards: &[Arc<ShardInbox>],
+) -> u64 {
+    let (view, keeper, count) = (worker_state.view(), Arc::clone(&takeover.keeper), shards.len() as u16);
+    let member = view.ring.members.iter().position(|member| member.worker == worker_state.worker);
     let divide = move || {
         let shard_of = |label: &Label| {
             member.map_or(0, |member| view.ring.copy_holder(member, label.place, label.block.index).shard)
@@ -386,13 +397,13 @@ async fn take_over(takeover: Takeover, grant: Grant, node: &Node, shards: &[Arc<
         takeover.divide(view.cluster_digest(), &grant, count, shard_of)
     };
     let (mut shares, joined_pages) = tokio::task::spawn_blocking(divide).await.unwrap_or_default();
-    if !node.cache.reserve_kept(u64::from(joined_pages) * PAGE_BYTES as u64).await {
+    if !worker_state.cache.reserve_kept(u64::from(joined_pages) * PAGE_BYTES as u64).await {
         shares.iter_mut().for_each(|share| share.parts.clear());
     }
     // When the keeper answers, it has closed the memfds that do not stay.
     let kept = keeper.measure().await;
     for (mut share, shard) in shares.into_iter().zip(shards) {
-        if !node.cache.reserve_kept(u64::from(share.pages) * PAGE_BYTES as u64).await {
+        if !worker_state.cache.reserve_kept(u64::from(share.pages) * PAGE_BYTES as u64).await {
             (share.memfds, share.pages) = (Vec::new(), 0);
         }
         shard.send_unbounded(ShardMessage::Adopt(share));

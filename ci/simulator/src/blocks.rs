@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use citius_engine::host::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
 use citius_engine::index::sector_crcs;
-use citius_wire::{BlockId, Counters, Failure, FileKey, JournalUsage, Origin, Right, Status, WriteType};
+use citius_wire::{BlockId, Claims, Counters, Failure, FileKey, JournalUsage, Origin, Status, WriteType};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -23,14 +23,15 @@ pub(crate) struct Memory(Arc<Mutex<BTreeMap<BlockId, Block>>>);
 struct Block {
     bytes: Bytes,
     /// The capability with which the block was written, and the time of the write. `None` once the block is persisted.
-    dirty: Option<(Arc<Right>, Instant)>,
+    dirty: Option<(Arc<Claims>, Instant)>,
 }
 
 impl Memory {
-    pub(crate) fn write(&self, right: &Arc<Right>, index: u32, bytes: Bytes) {
-        self.0
-            .lock()
-            .insert(BlockId { file: right.file, index }, Block { bytes, dirty: Some((right.clone(), Instant::now())) });
+    pub(crate) fn write(&self, claims: &Arc<Claims>, index: u32, bytes: Bytes) {
+        self.0.lock().insert(
+            BlockId { file: claims.file, index },
+            Block { bytes, dirty: Some((claims.clone(), Instant::now())) },
+        );
     }
 
     pub(crate) fn get(&self, block: BlockId) -> Option<Bytes> {
@@ -45,9 +46,9 @@ impl Memory {
         self.0.lock().len()
     }
 
-    fn dirty(&self) -> Vec<(Arc<Right>, Instant)> {
+    fn dirty(&self) -> Vec<(Arc<Claims>, Instant)> {
         let mut files: Vec<_> = self.0.lock().values().filter_map(|block| block.dirty.clone()).collect();
-        files.dedup_by_key(|(right, _)| right.file);
+        files.dedup_by_key(|(claims, _)| claims.file);
         files
     }
 }
@@ -87,13 +88,13 @@ impl Shards for Memory {
 
     fn dirty_files(&self, age: Duration) -> BoxFuture<'_, Vec<FileKey>> {
         let old = self.dirty().into_iter().filter(|(_, since)| since.elapsed() > age);
-        Box::pin(ready(old.map(|(right, _)| right.file).collect()))
+        Box::pin(ready(old.map(|(claims, _)| claims.file).collect()))
     }
 
     fn memory_only_files(&self) -> BoxFuture<'_, Vec<String>> {
         let mut files = self.dirty();
-        files.retain(|(right, _)| matches!(right.origin, Origin::Writer { write_type: WriteType::MustCache, .. }));
-        Box::pin(ready(files.iter().map(|(right, _)| right.path.clone()).collect()))
+        files.retain(|(claims, _)| matches!(claims.origin, Origin::Writer { write_type: WriteType::MustCache, .. }));
+        Box::pin(ready(files.iter().map(|(claims, _)| claims.path.clone()).collect()))
     }
 }
 

@@ -11,9 +11,9 @@ use citius_engine::index::sector_crcs;
 use citius_understore::{StorePath, VersionToken};
 use citius_wire::units::{SECTOR_BYTES, block_length};
 use citius_wire::{
-    Attach, Attached, BlockId, Commit, Detach, Done, Encoder, Failure, FileKey, Flags, FrameBuffer, Get, Handle, Head,
-    Incarnation, Kind, Member, Nonce, Origin, Publish, Published, Put, Read, ReadMode, ReadReply, Request, Right, Seal,
-    ServerHandshake, Stage, StageCopy, Staged, Status, Welcome, WorkerId, Write, WriteType,
+    Attach, Attached, BlockId, Claims, Commit, Detach, Done, Encoder, Failure, FileKey, Flags, FrameBuffer, Get,
+    Handle, Head, Incarnation, Kind, Member, Nonce, Origin, Publish, Published, Put, Read, ReadMode, ReadReply,
+    Request, Seal, ServerHandshake, Stage, StageCopy, Staged, Status, Welcome, WorkerId, Write, WriteType,
 };
 
 use crate::blocks::{Journal, Memory};
@@ -110,45 +110,46 @@ impl Worker {
             }
             Kind::Write => {
                 let Write { handle, offset } = head.read::<Write>()?;
-                let right = session.right(handle);
-                let block = session.open_blocks.entry(block_at(&right, offset)).or_default();
-                assert_eq!(offset % u64::from(right.block_bytes), block.len() as u64, "a block is written in order");
+                let claims = session.claims(handle);
+                let block = session.open_blocks.entry(block_at(&claims, offset)).or_default();
+                assert_eq!(offset % u64::from(claims.block_bytes), block.len() as u64, "a block is written in order");
                 block.extend_from_slice(payload);
                 reply.send::<Write>(&Done {}, &[]);
             }
             Kind::Seal => {
                 let Seal { handle, index, .. } = head.read::<Seal>()?;
-                let right = session.right(handle);
-                let block = session.open_blocks.remove(&BlockId { file: right.file, index });
-                self.memory.write(&right, index, block.expect("a block keeps its connection").into());
+                let claims = session.claims(handle);
+                let block = session.open_blocks.remove(&BlockId { file: claims.file, index });
+                self.memory.write(&claims, index, block.expect("a block keeps its connection").into());
                 reply.send::<Seal>(&Done {}, &[]);
             }
             Kind::Stage => {
                 let Stage { handle, index, length, .. } = head.read::<Stage>()?;
-                let right = session.right(handle);
-                reply
-                    .when_done::<Stage>(async move { self.agent.stage(&right, index, length).await.map(|()| Done {}) });
+                let claims = session.claims(handle);
+                reply.when_done::<Stage>(
+                    async move { self.agent.stage(&claims, index, length).await.map(|()| Done {}) },
+                );
             }
             Kind::Staged => reply.send::<Staged>(&Done {}, &[]),
             Kind::StageCopy => {
                 let copy = head.read::<StageCopy>()?;
-                let right = session.right(copy.handle);
+                let claims = session.claims(copy.handle);
                 let source = self.right_of(&copy.capability)?;
                 reply.when_done::<StageCopy>(async move {
                     let version = stored_version(&source).expect("only a persisted file is copied in its store");
-                    self.agent.stage_copy(&right, &source, version).await.map(|()| Done {})
+                    self.agent.stage_copy(&claims, &source, version).await.map(|()| Done {})
                 });
             }
             Kind::Publish => {
                 let Publish { handle, length, closing } = head.read::<Publish>()?;
-                let right = session.right(handle);
+                let claims = session.claims(handle);
                 let published = closing.reply();
                 reply.when_done::<Publish>(
-                    async move { self.agent.publish(&right, length, closing).await.map(published) },
+                    async move { self.agent.publish(&claims, length, closing).await.map(published) },
                 );
             }
             Kind::Commit => {
-                let file = session.right(head.read::<Commit>()?.handle).file;
+                let file = session.claims(head.read::<Commit>()?.handle).file;
                 reply.when_done::<Commit>(async move {
                     self.commit(file).await;
                     Ok(Done {})
@@ -156,12 +157,12 @@ impl Worker {
             }
             Kind::Read => {
                 let read = head.read::<Read>()?;
-                spawn(self.answer_read(session.right(read.handle), read, reply));
+                spawn(self.answer_read(session.claims(read.handle), read, reply));
             }
             Kind::Get => {
                 let get = head.read::<Get>()?;
-                let right = self.right_of(&get.file.capability)?;
-                spawn(self.answer_read(right, get.read(), Reply { kind: Kind::Read, ..reply }));
+                let claims = self.right_of(&get.file.capability)?;
+                spawn(self.answer_read(claims, get.read(), Reply { kind: Kind::Read, ..reply }));
             }
             kind => reply.fail(&Failure::unknown_request(kind)),
         }
@@ -173,28 +174,28 @@ impl Worker {
     }
 
     /// Verifies a capability, but ignores its expiry.
-    fn right_of(&self, capability: &[u8]) -> Result<Arc<Right>, Failure> {
-        Right::check(capability, &self.agent.keys(), 0).map(Arc::new)
+    fn right_of(&self, capability: &[u8]) -> Result<Arc<Claims>, Failure> {
+        Claims::check(capability, &self.agent.keys(), 0).map(Arc::new)
     }
 
     /// Takes the steps of `engine/src/shard/put.rs`.
     async fn put(&self, put: Put) -> Result<Published, Failure> {
-        let (right, content) = (self.right_of(&put.capability)?, Bytes::from(put.content));
+        let (claims, content) = (self.right_of(&put.capability)?, Bytes::from(put.content));
         let published = put.closing.reply();
         if put.incarnation != self.member.incarnation {
             return Err(Failure::new(Status::Aborted, "the worker was restarted"));
         }
-        if let Some(file) = self.agent.published_key(right.file) {
+        if let Some(file) = self.agent.published_key(claims.file) {
             return Ok(published(file));
         }
         let length = content.len() as u64;
-        self.memory.write(&right, 0, content);
-        match right.origin {
+        self.memory.write(&claims, 0, content);
+        match claims.origin {
             Origin::Writer { write_type: WriteType::MustCache, .. } => {}
-            Origin::Writer { write_type: WriteType::AsyncThrough, .. } => self.commit(right.file).await,
-            _ => return self.agent.publish(&right, length, put.closing).await.map(published),
+            Origin::Writer { write_type: WriteType::AsyncThrough, .. } => self.commit(claims.file).await,
+            _ => return self.agent.publish(&claims, length, put.closing).await.map(published),
         }
-        Ok(published(right.file))
+        Ok(published(claims.file))
     }
 
     async fn commit(&self, file: FileKey) {
@@ -204,39 +205,39 @@ impl Worker {
     }
 
     /// Answers a read, with its range widened to whole sectors.
-    async fn answer_read(self: Arc<Self>, right: Arc<Right>, read: Read, reply: Reply) {
+    async fn answer_read(self: Arc<Self>, claims: Arc<Claims>, read: Read, reply: Reply) {
         let offset = read.offset - read.offset % SECTOR_BYTES as u64;
         let end = (read.offset + u64::from(read.length)).next_multiple_of(SECTOR_BYTES as u64);
-        match Box::pin(self.read(&right, offset..end, read.mode)).await {
+        match Box::pin(self.read(&claims, offset..end, read.mode)).await {
             Ok(bytes) => reply.send::<Read>(&ReadReply { offset, crcs: sector_crcs(&bytes).into() }, &bytes),
             Err(failure) => reply.fail(&failure),
         }
     }
 
     /// Reads a range of one block, up to the end of the file.
-    async fn read(&self, right: &Right, range: Range<u64>, mode: ReadMode) -> Result<Bytes, Failure> {
-        let block = block_at(right, range.start);
-        let is_being_written = matches!(right.origin, Origin::Writer { .. });
+    async fn read(&self, claims: &Claims, range: Range<u64>, mode: ReadMode) -> Result<Bytes, Failure> {
+        let block = block_at(claims, range.start);
+        let is_being_written = matches!(claims.origin, Origin::Writer { .. });
         // Use the cached block only if its length fits: once a file is persisted, it has the default block size.
-        let length = block_length(right.length, right.block_bytes, block.index) as usize;
+        let length = block_length(claims.length, claims.block_bytes, block.index) as usize;
         if let Some(bytes) = self.memory.get(block).filter(|bytes| is_being_written || bytes.len() == length) {
-            let start = (range.start % u64::from(right.block_bytes)) as usize;
+            let start = (range.start % u64::from(claims.block_bytes)) as usize;
             return Ok(bytes.slice(start..bytes.len().min(start + (range.end - range.start) as usize)));
         }
         if is_being_written {
             return Err(Failure::new(Status::Aborted, "the file was aborted"));
         }
-        let range = range.start..range.end.min(right.length);
-        let (path, token) = match stored_version(right) {
-            _ if mode == ReadMode::Resident => return self.agent.read_own_copy(right, range).await,
+        let range = range.start..range.end.min(claims.length);
+        let (path, token) = match stored_version(claims) {
+            _ if mode == ReadMode::Resident => return self.agent.read_own_copy(claims, range).await,
             Some(version) => version,
-            None => return self.agent.read_unpersisted(right, range).await,
+            None => return self.agent.read_unpersisted(claims, range).await,
         };
-        let store = self.agent.store(right.mount).await?;
+        let store = self.agent.store(claims.mount).await?;
         let mut content = Vec::new();
         let fetched = store.read(&path, &token, range, &mut |_, bytes: &[u8]| content.extend_from_slice(bytes)).await;
         fetched.map(|()| content.into()).map_err(|error| {
-            let failure = error.to_failure("reading", &right.path);
+            let failure = error.to_failure("reading", &claims.path);
             if error.is_not_found() { Failure { status: Status::VersionChanged, ..failure } } else { failure }
         })
     }
@@ -246,24 +247,24 @@ impl Worker {
 #[derive(Default)]
 struct Session {
     /// The attached capabilities, indexed by handle.
-    rights: Vec<Arc<Right>>,
+    rights: Vec<Arc<Claims>>,
     open_blocks: BTreeMap<BlockId, Vec<u8>>,
 }
 
 impl Session {
-    fn right(&self, handle: Handle) -> Arc<Right> {
+    fn claims(&self, handle: Handle) -> Arc<Claims> {
         self.rights[handle.0 as usize].clone()
     }
 }
 
-fn block_at(right: &Right, offset: u64) -> BlockId {
-    BlockId { file: right.file, index: (offset / u64::from(right.block_bytes)) as u32 }
+fn block_at(claims: &Claims, offset: u64) -> BlockId {
+    BlockId { file: claims.file, index: (offset / u64::from(claims.block_bytes)) as u32 }
 }
 
 /// The path and the version of a file in its under-store, or `None` if the file is not persisted.
-fn stored_version(right: &Right) -> Option<(StorePath, VersionToken)> {
-    let Origin::UnderStore { token } = &right.origin else { return None };
-    let path = StorePath::parse(&right.path).expect("masters sign valid paths");
+fn stored_version(claims: &Claims) -> Option<(StorePath, VersionToken)> {
+    let Origin::UnderStore { token } = &claims.origin else { return None };
+    let path = StorePath::parse(&claims.path).expect("masters sign valid paths");
     Some((path, VersionToken::new(token).expect("masters sign valid tokens")))
 }
 

@@ -10,12 +10,12 @@
 
 use super::master::unexpected_outcome;
 use super::peers::{PeerRequest, shard_for};
-use super::{Node, PEER_TIMEOUT};
+use super::{PEER_TIMEOUT, SharedWorkerState};
 use bytes::Bytes;
 use citius_understore::{Folder, UnderStore};
 use citius_wire::{
-    AccessReport, Failure, FileKey, FolderComparison, FolderId, FolderSample, MountId, Operation, Outcome, ReadMode,
-    Right, Status,
+    AccessReport, Claims, Failure, FileKey, FolderComparison, FolderId, FolderSample, MountId, Operation, Outcome,
+    ReadMode, Status,
 };
 use futures::future::join_all;
 use std::ops::Range;
@@ -78,24 +78,24 @@ impl Access {
 
 /// Checks all mounts once, so that the first writes already avoid this worker if it has a fault. Returns the task that
 /// runs the later checks.
-pub(crate) async fn run_access_checks(node: Arc<Node>) -> JoinHandle<()> {
-    let (mut leader, mut is_reported) = (node.master.named_cluster.subscribe(), false);
-    let _ = timeout(FIRST_CHECKS_TIMEOUT, join_all(node.start_due_checks(false))).await;
-    let _ = timeout(FIRST_CHECKS_TIMEOUT, node.report_faults(&mut is_reported)).await;
+pub(crate) async fn run_access_checks(worker_state: Arc<SharedWorkerState>) -> JoinHandle<()> {
+    let (mut leader, mut is_reported) = (worker_state.master.named_cluster.subscribe(), false);
+    let _ = timeout(FIRST_CHECKS_TIMEOUT, join_all(worker_state.start_due_checks(false))).await;
+    let _ = timeout(FIRST_CHECKS_TIMEOUT, worker_state.report_faults(&mut is_reported)).await;
     tokio::spawn(async move {
         loop {
             let is_new_leader = tokio::select! {
                 () = sleep(REPORT_INTERVAL) => false,
-                () = node.access_changed.notified() => false,
+                () = worker_state.access_changed.notified() => false,
                 _ = leader.changed() => true,
             };
-            node.start_due_checks(is_new_leader);
-            node.report_faults(&mut is_reported).await;
+            worker_state.start_due_checks(is_new_leader);
+            worker_state.report_faults(&mut is_reported).await;
         }
     })
 }
 
-impl Node {
+impl SharedWorkerState {
     /// Returns the under-store of a mount, but fails if it is a different folder from the master's. A write calls this
     /// before it stages its file and again before it logs its intent, because the folder may be replaced in between.
     pub(super) async fn store_to_write(self: &Arc<Self>, mount: MountId) -> Result<Arc<dyn UnderStore>, Failure> {
@@ -127,18 +127,18 @@ impl Node {
     /// `VersionChanged` or `NoSpace`, which any worker would answer; else `Unavailable`.
     pub(crate) async fn read_relayed(
         &self,
-        right: &Right,
+        claims: &Claims,
         range: Range<u64>,
         mode: ReadMode,
     ) -> Result<Bytes, Failure> {
-        let (view, index) = (self.view(), (range.start / u64::from(right.block_bytes)) as u32);
+        let (view, index) = (self.view(), (range.start / u64::from(claims.block_bytes)) as u32);
         let mut others: Vec<_> = view.ring.members.iter().filter(|member| member.worker != self.worker).collect();
-        let first = right.place.0.wrapping_add(index.into()).checked_rem(others.len() as u64);
+        let first = claims.place.0.wrapping_add(index.into()).checked_rem(others.len() as u64);
         others.rotate_left(first.unwrap_or(0) as usize);
-        let request = PeerRequest { right, key: self.signing_key()?, mode, timeout: PEER_TIMEOUT };
+        let request = PeerRequest { claims, key: self.signing_key()?, mode, timeout: PEER_TIMEOUT };
         let deadline = Instant::now() + PEER_TIMEOUT;
         for member in others.into_iter().take(RELAYS_MAX) {
-            let peer = shard_for(member, right.place, index);
+            let peer = shard_for(member, claims.place, index);
             match self.peers.read(&peer, &request, range.clone()).await {
                 Err(failure) if !matches!(failure.status, Status::VersionChanged | Status::NoSpace) => {
                     tracing::debug!(%failure, "another worker cannot relay a read");
@@ -180,16 +180,16 @@ impl Node {
     /// Checks a mount in a task of its own, so that a caller that gives up leaves no sample behind. The task fails with the
     /// fault, or with the reason why the check was not possible.
     fn start_check(self: &Arc<Self>, mount: MountId) -> JoinHandle<Result<(), Failure>> {
-        let (node, requested) = (Arc::clone(self), Instant::now());
+        let (worker_state, requested) = (Arc::clone(self), Instant::now());
         self.runtime.spawn(async move {
-            let Some(access) = node.view().access(mount).cloned() else { return Ok(()) };
+            let Some(access) = worker_state.view().access(mount).cloned() else { return Ok(()) };
             let mut last = access.checking.lock().await;
             let known = access.fault();
             let fault = if last.is_some_and(|(at, has_result)| at > requested && (has_result || known.is_some())) {
                 known.clone()
             } else {
                 let (_, has_result) = last.insert((Instant::now(), false));
-                node.find_fault(mount, &access).await.inspect(|_| *has_result = true)?
+                worker_state.find_fault(mount, &access).await.inspect(|_| *has_result = true)?
             };
             access.findings().fault.clone_from(&fault);
             if known.is_some() != fault.is_some() {
@@ -197,7 +197,7 @@ impl Node {
                     Some(fault) => tracing::warn!(%mount, "this worker cannot use an under-store: {fault}"),
                     None => tracing::warn!(%mount, "this worker can use an under-store again"),
                 }
-                node.access_changed.notify_one();
+                worker_state.access_changed.notify_one();
             }
             fault.map_or(Ok(()), |fault| Err(Failure::new(Status::UnderStore, fault)))
         })
@@ -205,10 +205,10 @@ impl Node {
 
     async fn find_fault(self: &Arc<Self>, mount: MountId, access: &Access) -> Result<Option<String>, Failure> {
         if self.view().store(mount).is_err() {
-            let node = Arc::clone(self);
+            let worker_state = Arc::clone(self);
             // Opening the store may block on files, so it runs on a blocking thread. If it panics, the store stays
             // closed.
-            let _ = tokio::task::spawn_blocking(move || node.reopen(mount)).await;
+            let _ = tokio::task::spawn_blocking(move || worker_state.reopen(mount)).await;
         }
         let store = match self.view().store(mount) {
             Ok(store) => Arc::clone(store),

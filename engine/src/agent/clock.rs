@@ -1,6 +1,6 @@
 //! The master's clock, as this worker knows it. Capabilities expire by it, so the clocks of the machines may differ.
 
-use super::Node;
+use super::SharedWorkerState;
 use citius_wire::Operation;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
@@ -30,11 +30,12 @@ impl MasterClock {
 }
 
 /// Tells the master the time of this machine, so that it can warn of a difference.
-pub(crate) async fn report_wall_clock(node: Arc<Node>) {
+pub(crate) async fn report_wall_clock(worker_state: Arc<SharedWorkerState>) {
     loop {
         let time_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         // Without retries, which would report an old time.
-        let report = node.master.operate(Operation::WallClock { worker: node.worker, time_ms }, Duration::ZERO);
+        let report =
+            worker_state.master.operate(Operation::WallClock { worker: worker_state.worker, time_ms }, Duration::ZERO);
         if let Err(failure) = report.await {
             tracing::debug!(%failure, "cannot report the time of this machine");
         }

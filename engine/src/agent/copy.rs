@@ -6,11 +6,11 @@
 //! ```
 //! A report that is lost does no harm: the master orders the same files again, and their blocks are only verified.
 
-use super::Node;
+use super::SharedWorkerState;
 use super::master::unexpected_workers_outcome;
 use citius_wire::units::{block_count, block_length};
 use citius_wire::{
-    BlockId, CopyJob, CopyOrders, CopyReport, Epoch, Failure, FileKey, Right, Status, WorkersOperation, WorkersOutcome,
+    BlockId, Claims, CopyJob, CopyOrders, CopyReport, Epoch, Failure, FileKey, Status, WorkersOperation, WorkersOutcome,
 };
 use futures::{FutureExt, StreamExt, stream};
 use std::ops::Range;
@@ -29,37 +29,37 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 type Ended = (FileKey, Epoch, Result<(), Failure>);
 
 /// Reports to the master and follows its orders, until the worker stops.
-pub(crate) async fn run_copier(node: Arc<Node>) {
+pub(crate) async fn run_copier(worker_state: Arc<SharedWorkerState>) {
     let mut batch: JoinSet<Vec<Ended>> = JoinSet::new();
     loop {
         let ended = tokio::select! {
-            () = node.should_report_copies.notified() => Vec::new(),
+            () = worker_state.should_report_copies.notified() => Vec::new(),
             Some(ended) = batch.join_next() => ended.unwrap_or_default(),
         };
-        match node.report_copies(ended, batch.is_empty()).await {
-            Ok(orders) if orders.is_released => node.released.notify_one(),
+        match worker_state.report_copies(ended, batch.is_empty()).await {
+            Ok(orders) if orders.is_released => worker_state.released.notify_one(),
             Ok(orders) if orders.jobs.is_empty() => {}
-            Ok(orders) => drop(batch.spawn(copy_all(Arc::clone(&node), orders))),
+            Ok(orders) => drop(batch.spawn(copy_all(Arc::clone(&worker_state), orders))),
             Err(failure) => tracing::debug!(%failure, "cannot ask the master for files to copy; will retry"),
         }
     }
 }
 
-async fn copy_all(node: Arc<Node>, CopyOrders { epoch, jobs, .. }: CopyOrders) -> Vec<Ended> {
+async fn copy_all(worker_state: Arc<SharedWorkerState>, CopyOrders { epoch, jobs, .. }: CopyOrders) -> Vec<Ended> {
     let copy = |job: CopyJob| {
-        let node = Arc::clone(&node);
-        async move { (job.source.file, job.epoch, node.copy_file(&job, epoch).await) }
+        let worker_state = Arc::clone(&worker_state);
+        async move { (job.source.file, job.epoch, worker_state.copy_file(&job, epoch).await) }
     };
     let mut ended: Vec<Ended> = stream::iter(jobs).map(copy).buffer_unordered(COPIES_MAX).collect().await;
     // Do not report failures that happened under an old ring. The master gives new orders for the new ring.
-    ended.retain(|(.., result)| result.is_ok() || !node.is_past(epoch));
+    ended.retain(|(.., result)| result.is_ok() || !worker_state.is_past(epoch));
     if ended.iter().any(|(.., result)| result.is_err()) {
         tokio::time::sleep(FAILURE_PAUSE).await;
     }
     ended
 }
 
-impl Node {
+impl SharedWorkerState {
     async fn report_copies(&self, ended: Vec<Ended>, is_idle: bool) -> Result<CopyOrders, Failure> {
         let (worker, incarnation) = (self.worker, self.incarnation);
         let report = CopyReport { worker, incarnation, journal: self.journal.usage(), ended, is_idle };
@@ -85,7 +85,7 @@ impl Node {
     }
 
     /// The blocks of a file that this worker holds in the ring of an epoch.
-    pub(crate) async fn held_blocks(&self, file: &Right, epoch: Epoch) -> Result<Vec<u32>, Failure> {
+    pub(crate) async fn held_blocks(&self, file: &Claims, epoch: Epoch) -> Result<Vec<u32>, Failure> {
         let ring = self.ring_of(epoch).await?;
         let is_held = |index: &u32| {
             let holders = [ring.owner(file.place, *index), ring.replica(file.place, *index)];

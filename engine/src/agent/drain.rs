@@ -6,7 +6,7 @@
 //! ```
 //! The worker serves its blocks, persists files and sends heartbeats until it leaves.
 
-use super::Node;
+use super::SharedWorkerState;
 use super::master::unexpected_workers_outcome;
 use citius_wire::{
     Failure, HOLDINGS_PATHS_MAX, Holdings, Status, WorkerState, WorkerStatus, WorkersOperation, WorkersOutcome,
@@ -26,7 +26,7 @@ const FAILING_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a worker that cannot stop yet says why.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Node {
+impl SharedWorkerState {
     /// Drains this worker and leaves the cluster. Without a `limit`, it only syncs the journal.
     pub(crate) async fn drain(&self, limit: Option<impl Future<Output = ()>>) {
         let mut last = None;

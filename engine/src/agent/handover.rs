@@ -1,11 +1,11 @@
 //! Hands the cache of a drained worker over to other workers. After leaving the ring, the worker tells the next owner
 //! of each block to fetch the block from here. The handover causes no requests to masters or under-stores.
 
-use super::Node;
+use super::SharedWorkerState;
 use super::peers::{PeerRequest, shard_for};
 use crate::cache::FilePath;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
-use citius_wire::{Access, BlockId, Failure, Origin, Place, ReadMode, Right, Status};
+use citius_wire::{Access, BlockId, Claims, Failure, Origin, Place, ReadMode, Status};
 use futures::{StreamExt, stream};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -27,7 +27,7 @@ pub(crate) struct HeldBlock {
     pub(crate) ranges: Vec<Range<u32>>,
 }
 
-impl Node {
+impl SharedWorkerState {
     /// Offers each block to its next owner. A block that is not taken is skipped, which costs a fetch from the
     /// under-store later.
     pub(crate) async fn hand_on(&self, blocks: Vec<HeldBlock>) {
@@ -66,7 +66,7 @@ impl Node {
             .map(|member| shard_for(member, held.place, held.block.index));
         let start = u64::from(held.block.index) * u64::from(BLOCK_BYTES_DEFAULT);
         for range in &held.ranges {
-            let right = &Right {
+            let claims = &Claims {
                 file: held.block.file,
                 place: held.place,
                 mount: held.file.mount,
@@ -79,7 +79,7 @@ impl Node {
                 expires_ms: self.clock.now_ms() + RANGE_TIMEOUT.as_millis() as u64,
             };
             let request =
-                PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Cache, timeout: RANGE_TIMEOUT };
+                PeerRequest { claims, key: self.signing_key()?, mode: ReadMode::Cache, timeout: RANGE_TIMEOUT };
             self.peers
                 .read_ahead(&peer, &request, start + u64::from(range.start)..start + u64::from(range.end))
                 .await?;

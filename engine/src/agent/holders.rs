@@ -6,12 +6,12 @@
 //! | has joined lately | the next workers in the block's ranking, since several may have joined together |
 //! | owns a block of a worker that has left the ring | that worker, which may be draining |
 
-use super::Node;
+use super::SharedWorkerState;
 use super::peers::{PeerRequest, shard_for};
 use bytes::Bytes;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Attach, Failure, FindSource, FoundSource, Member, Origin, ReadMode, Right, Ring, ShardAddress, Status, WorkerId,
+    Attach, Claims, Failure, FindSource, FoundSource, Member, Origin, ReadMode, Ring, ShardAddress, Status, WorkerId,
 };
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, future};
@@ -80,19 +80,20 @@ impl Absences {
     }
 }
 
-impl Node {
+impl SharedWorkerState {
     /// The source for an extra copy of a block; `None` if this worker must read the under-store itself.
     ///
     /// A worker asks only workers that outrank it for the block. So two workers never wait for each other, even if they
     /// know different rings.
-    pub(crate) async fn find_source(&self, right: &Right, index: u32, failed: Vec<WorkerId>) -> Option<Holder> {
-        let file = Attach { capability: right.sign(&self.signing_key().ok()?) };
+    pub(crate) async fn find_source(&self, claims: &Claims, index: u32, failed: Vec<WorkerId>) -> Option<Holder> {
+        let file = Attach { capability: claims.sign(&self.signing_key().ok()?) };
         let request = FindSource { file, index, copier: self.worker, failed };
         let view = self.view();
-        let own_score = self.member.score(right.place, index);
+        let own_score = self.member.score(claims.place, index);
         let above =
-            view.ring.ranking(right.place, index).take_while(|other| other.score(right.place, index) > own_score);
-        let above: Vec<_> = above.take(ACTING_OWNERS_MAX).map(|member| shard_for(member, right.place, index)).collect();
+            view.ring.ranking(claims.place, index).take_while(|other| other.score(claims.place, index) > own_score);
+        let above: Vec<_> =
+            above.take(ACTING_OWNERS_MAX).map(|member| shard_for(member, claims.place, index)).collect();
         for owner in above {
             let answer = tokio::select! {
                 answer = self.peers.find_source(&owner, &request) => answer.ok(),
@@ -101,7 +102,7 @@ impl Node {
             let Some(answer) = answer else { continue };
             // The error can be dropped. If the under-store has failed, this worker's own fetch will report it.
             let FoundSource { worker } = answer.ok()?;
-            let peer = self.view().ring.member(worker).map_or(owner, |member| shard_for(member, right.place, index));
+            let peer = self.view().ring.member(worker).map_or(owner, |member| shard_for(member, claims.place, index));
             return Some(Holder { peer, mode: ReadMode::IfCopied });
         }
         None
@@ -109,34 +110,34 @@ impl Node {
 
     /// Reads a sample of a block from its owner, and returns the bytes per second. `None` if the owner is `source`, or
     /// does not deliver.
-    pub(crate) async fn speed_of_owner(&self, right: &Right, index: u32, source: WorkerId) -> Option<f64> {
+    pub(crate) async fn speed_of_owner(&self, claims: &Claims, index: u32, source: WorkerId) -> Option<f64> {
         let view = self.view();
-        let owner = Some(&view.ring.members[view.ring.owner(right.place, index)?.member])
+        let owner = Some(&view.ring.members[view.ring.owner(claims.place, index)?.member])
             .filter(|owner| owner.worker != source)?;
-        let owner = Holder { peer: shard_for(owner, right.place, index), mode: ReadMode::Resident };
-        let start = u64::from(index) * u64::from(right.block_bytes);
+        let owner = Holder { peer: shard_for(owner, claims.place, index), mode: ReadMode::Resident };
+        let start = u64::from(index) * u64::from(claims.block_bytes);
         let began = Instant::now();
-        let sample = self.read_from(&owner, right, start..right.length.min(start + SAMPLE_BYTES)).await.ok()?;
+        let sample = self.read_from(&owner, claims, start..claims.length.min(start + SAMPLE_BYTES)).await.ok()?;
         Some(sample.len() as f64 / began.elapsed().as_secs_f64())
     }
 
     /// The workers that may still cache a block that this worker is about to fetch. The list is empty if the ring has
     /// not changed lately.
-    pub(crate) fn former_owners(&self, right: &Right, index: u32) -> Vec<Holder> {
-        if let Origin::Handover(from) = &right.origin {
+    pub(crate) fn former_owners(&self, claims: &Claims, index: u32) -> Vec<Holder> {
+        if let Origin::Handover(from) = &claims.origin {
             return vec![Holder { peer: ShardAddress::clone(from), mode: ReadMode::Resident }];
         }
-        let own_score = self.member.score(right.place, index);
-        let outranks = |other: &Member| other.score(right.place, index) > own_score;
+        let own_score = self.member.score(claims.place, index);
+        let outranks = |other: &Member| other.score(claims.place, index) > own_score;
         let view = self.view();
         let mut members = Vec::new();
         if self.joined.elapsed() < FORMER_OWNER_PERIOD || view.ring.members.iter().any(outranks) {
-            members.extend(view.ring.ranking(right.place, index).take(1 + FORMER_OWNERS_MAX));
+            members.extend(view.ring.ranking(claims.place, index).take(1 + FORMER_OWNERS_MAX));
         }
         let absences = self.absences();
         members.extend(absences.departed.iter().filter(|member| outranks(member)));
         members.retain(|member| member.worker != self.worker && !absences.is_silent(member.worker));
-        let peers = members.iter().map(|member| shard_for(member, right.place, index));
+        let peers = members.iter().map(|member| shard_for(member, claims.place, index));
         peers.map(|peer| Holder { peer, mode: ReadMode::Resident }).collect()
     }
 
@@ -148,18 +149,18 @@ impl Node {
     pub(crate) async fn first_with_sector(
         self: &Arc<Self>,
         holders: Vec<Holder>,
-        right: &Arc<Right>,
+        claims: &Arc<Claims>,
         end: u64,
     ) -> Option<Holder> {
         let start = (end - 1) / SECTOR_BYTES as u64 * SECTOR_BYTES as u64;
         // Each probe is a task of its own, so that the slower probes still finish and detach their handles.
         let probe = |holder: Holder| {
-            let node = Arc::clone(self);
-            let right = Arc::clone(right);
+            let worker_state = Arc::clone(self);
+            let claims = Arc::clone(claims);
             self.runtime.spawn(async move {
-                let read = node.read_from(&holder, &right, start..end).await;
+                let read = worker_state.read_from(&holder, &claims, start..end).await;
                 if read.as_ref().is_err_and(|failure| failure.status != Status::NotFound) {
-                    node.absences().note_silence(holder.worker());
+                    worker_state.absences().note_silence(holder.worker());
                 }
                 read.ok().map(|_| holder)
             })
@@ -172,8 +173,13 @@ impl Node {
     ///
     /// # Errors
     /// `NotFound` if the holder does not have all of them; or the reason why it did not answer.
-    pub(crate) async fn read_from(&self, holder: &Holder, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let request = PeerRequest { right, key: self.signing_key()?, mode: holder.mode, timeout: HOLDER_TIMEOUT };
+    pub(crate) async fn read_from(
+        &self,
+        holder: &Holder,
+        claims: &Claims,
+        range: Range<u64>,
+    ) -> Result<Bytes, Failure> {
+        let request = PeerRequest { claims, key: self.signing_key()?, mode: holder.mode, timeout: HOLDER_TIMEOUT };
         tokio::select! {
             biased;
             read = self.peers.read(&holder.peer, &request, range) => read,

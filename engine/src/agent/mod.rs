@@ -41,8 +41,8 @@ use bytes::Bytes;
 use citius_rpc::Runtime;
 use citius_understore::{Registry, UnderStore};
 use citius_wire::{
-    BlockId, ClientId, ClusterId, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey, Member,
-    MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Right, Ring, Status, Task, Token, Work,
+    BlockId, Claims, ClientId, ClusterId, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey,
+    Member, MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Ring, Status, Task, Token, Work,
     WorkerId,
 };
 use clock::MasterClock;
@@ -72,7 +72,7 @@ const MANY_TASKS: usize = 1_000;
 const RINGS_MAX: usize = 64;
 
 /// The state of a worker that its agent's tasks share.
-pub(crate) struct Node {
+pub(crate) struct SharedWorkerState {
     pub(crate) worker: WorkerId,
     pub(crate) incarnation: Incarnation,
     pub(crate) runtime: Handle,
@@ -118,7 +118,7 @@ pub(crate) struct Node {
     journal_round_robin: Mutex<RoundRobin>,
 }
 
-pub(crate) struct NodeConfig {
+pub(crate) struct WorkerStateConfig {
     pub(crate) member: Member,
     pub(crate) master: String,
     pub(crate) cluster: Option<ClusterId>,
@@ -135,8 +135,8 @@ pub(crate) struct NodeConfig {
     pub(crate) network: &'static dyn Runtime,
 }
 
-impl Node {
-    pub(crate) fn new(config: NodeConfig) -> Arc<Self> {
+impl SharedWorkerState {
+    pub(crate) fn new(config: WorkerStateConfig) -> Arc<Self> {
         let (worker, incarnation) = (config.member.worker, config.member.incarnation);
         let client = ClientId::of_worker(worker, incarnation);
         Arc::new(Self {
@@ -400,17 +400,17 @@ impl Node {
     }
 
     /// Reads a sealed block of a file being written, from the worker that holds it.
-    pub(crate) async fn read_written_block(&self, right: &Right, index: u32, length: u32) -> Result<Bytes, Failure> {
-        let Origin::Writer { epoch, .. } = right.origin else {
+    pub(crate) async fn read_written_block(&self, claims: &Claims, index: u32, length: u32) -> Result<Bytes, Failure> {
+        let Origin::Writer { epoch, .. } = claims.origin else {
             return Err(Failure::new(Status::PermissionDenied, "only a file being written can be staged"));
         };
         let ring = self.ring_of(epoch).await?;
         let owner = ring
-            .owner(right.place, index)
+            .owner(claims.place, index)
             .ok_or_else(|| Failure::new(Status::Unavailable, "the ring of this file has no workers"))?;
         let member = &ring.members[owner.member];
         if member.worker == self.worker {
-            let block = BlockId { file: right.file, index };
+            let block = BlockId { file: claims.file, index };
             let shared = self.shards.share_block(owner.shard, block).await?;
             if shared.bytes.len() != length as usize {
                 return Err(Failure::new(
@@ -424,15 +424,15 @@ impl Node {
                     format!(
                         "sector {sector} of block {index} of {} was damaged in memory before it was stored: write the \
                          file again",
-                        right.path
+                        claims.path
                     ),
                 )
             })?;
             return Ok(shared.bytes);
         }
-        let peer = shard_for(member, right.place, index);
-        let start = u64::from(index) * u64::from(right.block_bytes);
-        let request = PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
+        let peer = shard_for(member, claims.place, index);
+        let start = u64::from(index) * u64::from(claims.block_bytes);
+        let request = PeerRequest { claims, key: self.signing_key()?, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
         let read = self.peers.read(&peer, &request, start..start + u64::from(length)).await;
         read.map_err(|failure| {
             let is_here = |other: &Member| other.worker == member.worker && other.incarnation == member.incarnation;
@@ -440,25 +440,25 @@ impl Node {
                 return failure;
             }
             // A retry cannot help: the only copy was lost with its worker.
-            let words = format!("block {index} of {} was lost with its worker: write the file again", right.path);
+            let words = format!("block {index} of {} was lost with its worker: write the file again", claims.path);
             Failure::new(Status::Aborted, words)
         })
     }
 
     /// Tells the shard that holds a block that the under-store has the block too. If that fails, the block only stays
     /// pinned until the file is published.
-    pub(crate) async fn notify_staged(&self, right: &Right, index: u32) {
-        let Origin::Writer { epoch, .. } = right.origin else { return };
+    pub(crate) async fn notify_staged(&self, claims: &Claims, index: u32) {
+        let Origin::Writer { epoch, .. } = claims.origin else { return };
         let Ok(ring) = self.ring_of(epoch).await else { return };
-        let Some(owner) = ring.owner(right.place, index) else { return };
+        let Some(owner) = ring.owner(claims.place, index) else { return };
         let member = &ring.members[owner.member];
         if member.worker == self.worker {
-            let block = BlockId { file: right.file, index };
-            return self.shards.notify_staged(owner.shard, block, keeps_blocks(right));
+            let block = BlockId { file: claims.file, index };
+            return self.shards.notify_staged(owner.shard, block, keeps_blocks(claims));
         }
-        let peer = shard_for(member, right.place, index);
+        let peer = shard_for(member, claims.place, index);
         let Ok(key) = self.signing_key() else { return };
-        let request = PeerRequest { right, key, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
+        let request = PeerRequest { claims, key, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
         if let Err(failure) = self.peers.notify_staged(&peer, &request, index).await {
             tracing::debug!(%failure, "cannot tell a worker that its block is staged");
         }
@@ -493,6 +493,6 @@ impl Node {
 }
 
 /// Names a file in the log of slow operations. A worker knows the ids of mounts, but not their paths.
-pub(crate) fn subject_of(right: &Right) -> String {
-    format!("{} in mount {}", right.path, right.mount)
+pub(crate) fn subject_of(claims: &Claims) -> String {
+    format!("{} in mount {}", claims.path, claims.mount)
 }

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use citius_rpc::{Address, Channel, Checkout, Deadline, Dialer, Fault, Runtime, Tokio, Usage};
 use citius_wire::{
-    Attach, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Place, Read,
-    ReadAhead, ReadMode, Request, Right, ShardAddress, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
+    Attach, Claims, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Place,
+    Read, ReadAhead, ReadMode, Request, ShardAddress, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
 };
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,7 +28,7 @@ pub(super) fn shard_for(member: &Member, place: Place, index: u32) -> ShardAddre
 /// Parameters of the requests to a peer.
 pub(super) struct PeerRequest<'a> {
     /// The file, and what the peer shall permit.
-    pub(super) right: &'a Right,
+    pub(super) claims: &'a Claims,
     /// The key that signs the capability.
     pub(super) key: MacKey,
     /// How the peer treats bytes that it does not have.
@@ -129,7 +129,7 @@ impl Peers {
 
     /// The handle is not shared with other requests, whose rights to the same file may differ.
     async fn attach(&self, peer: &ShardAddress, request: &PeerRequest<'_>) -> Result<(Checkout, Handle), Failure> {
-        let attach = Attach { capability: request.right.sign(&request.key) };
+        let attach = Attach { capability: request.claims.sign(&request.key) };
         let (channel, attached) = self.call_first(peer, &attach, request.deadline()).await?;
         Ok((channel, attached?.handle))
     }

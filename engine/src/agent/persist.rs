@@ -7,11 +7,11 @@
 //! An attempt is made once. The master decides about retries, and settles a publication whose outcome is unknown.
 
 use super::publication::{CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
-use super::{Node, subject_of};
+use super::{SharedWorkerState, subject_of};
 use citius_slow_log::Timer;
 use citius_understore::{Condition, StagedRecord, StorePath, VersionToken};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Failure, Operation, Outcome, PUT_BYTES_MAX, PersistJob, PersistReport, Right, Status};
+use citius_wire::{Claims, Failure, Operation, Outcome, PUT_BYTES_MAX, PersistJob, PersistReport, Status};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,26 +26,26 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 const AWAIT_FAILURE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Reports to the master and follows its orders, until the worker stops.
-pub(crate) async fn run_persister(node: Arc<Node>) {
-    tokio::join!(follow_orders(&node), await_urgent_files(&node));
+pub(crate) async fn run_persister(worker_state: Arc<SharedWorkerState>) {
+    tokio::join!(follow_orders(&worker_state), await_urgent_files(&worker_state));
 }
 
 /// Asks for orders as soon as a program waits for a file, and not only at the next heartbeat.
-async fn await_urgent_files(node: &Node) {
+async fn await_urgent_files(worker_state: &SharedWorkerState) {
     loop {
-        match node.master.operate(Operation::AwaitBacklog(node.worker), MASTER_TIMEOUT).await {
-            Ok(_) => node.has_backlog.notify_one(),
+        match worker_state.master.operate(Operation::AwaitBacklog(worker_state.worker), MASTER_TIMEOUT).await {
+            Ok(_) => worker_state.has_backlog.notify_one(),
             Err(_) => tokio::time::sleep(AWAIT_FAILURE_PAUSE).await,
         }
     }
 }
 
-async fn follow_orders(node: &Arc<Node>) {
+async fn follow_orders(worker_state: &Arc<SharedWorkerState>) {
     let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
     let mut running: HashMap<task::Id, Arc<Attempt>> = HashMap::new();
     loop {
         let first = tokio::select! {
-            () = node.has_backlog.notified() => None,
+            () = worker_state.has_backlog.notified() => None,
             Some(ended) = tasks.join_next_with_id() => Some(ended),
         };
         let mut failed = Vec::new();
@@ -55,8 +55,10 @@ async fn follow_orders(node: &Arc<Node>) {
             failed.extend(running.remove(&task).map(|attempt| attempt.job.attempt).zip(result.err()));
         }
         let ids = running.values().map(|attempt| attempt.job.attempt).collect();
-        let report = PersistReport { worker: node.worker, incarnation: node.incarnation, running: ids, failed };
-        let orders = match node.master.operate(Operation::PersistReport(Box::new(report)), MASTER_TIMEOUT).await {
+        let report =
+            PersistReport { worker: worker_state.worker, incarnation: worker_state.incarnation, running: ids, failed };
+        let orders = match worker_state.master.operate(Operation::PersistReport(Box::new(report)), MASTER_TIMEOUT).await
+        {
             Ok(Outcome::PersistOrders(orders)) => *orders,
             reply => {
                 tracing::warn!(?reply, "cannot ask the master for files to persist; will retry");
@@ -67,7 +69,8 @@ async fn follow_orders(node: &Arc<Node>) {
             attempt.is_cancelled.store(true, Ordering::Relaxed);
         }
         for job in orders.start {
-            let attempt = Arc::new(Attempt { node: Arc::clone(node), job, is_cancelled: AtomicBool::new(false) });
+            let attempt =
+                Arc::new(Attempt { worker_state: Arc::clone(worker_state), job, is_cancelled: AtomicBool::new(false) });
             running.insert(tasks.spawn(Arc::clone(&attempt).run()).id(), attempt);
         }
     }
@@ -75,7 +78,7 @@ async fn follow_orders(node: &Arc<Node>) {
 
 /// One attempt to persist a file.
 struct Attempt {
-    node: Arc<Node>,
+    worker_state: Arc<SharedWorkerState>,
     job: PersistJob,
     /// Only saves work: the master refuses the intent of a cancelled attempt.
     is_cancelled: AtomicBool,
@@ -93,10 +96,12 @@ impl Attempt {
     async fn persist(&self) -> Result<(), Failure> {
         let PersistJob { attempt, source, .. } = &self.job;
         let _timer = Timer::start("persist", || format!("{}, {} bytes", subject_of(source), source.length));
-        self.node.store_to_write(source.mount).await?;
-        let mut publication = Publication::new(&self.node, source.mount, &source.path, *attempt, Some(source.length));
+        self.worker_state.store_to_write(source.mount).await?;
+        let mut publication =
+            Publication::new(&self.worker_state, source.mount, &source.path, *attempt, Some(source.length));
         // If the store refuses the condition, the master resolves the conflict.
-        let asked = self.node.master.operate(Operation::PersistCondition { attempt: *attempt }, MASTER_TIMEOUT).await;
+        let asked =
+            self.worker_state.master.operate(Operation::PersistCondition { attempt: *attempt }, MASTER_TIMEOUT).await;
         let condition = match asked? {
             Outcome::Done => Condition::Any,
             outcome => publication.condition_of(outcome)?,
@@ -117,7 +122,7 @@ impl Attempt {
             }
         };
         // New readers use the new key at once. Other workers learn it with their next heartbeat.
-        self.node.rekey(source.file, publication.log_done(&token, MASTER_TIMEOUT).await?);
+        self.worker_state.rekey(source.file, publication.log_done(&token, MASTER_TIMEOUT).await?);
         Ok(())
     }
 
@@ -137,7 +142,7 @@ impl Attempt {
         let invalid = |error| publication.failure(PUBLISHING, &error);
         let path = StorePath::parse(path).map_err(invalid)?;
         let token = VersionToken::new(token).map_err(invalid)?;
-        let Right { mount, length, .. } = self.job.source;
+        let Claims { mount, length, .. } = self.job.source;
         publication.copy(&CopySource { mount, path, token, length }).await.map_err(failure_of)
     }
 
@@ -147,8 +152,10 @@ impl Attempt {
             if self.is_cancelled.load(Ordering::Relaxed) {
                 return Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed"));
             }
-            let bytes =
-                self.node.read_unpersisted(source, start..source.length.min(start + PIECE_BYTES as u64)).await?;
+            let bytes = self
+                .worker_state
+                .read_unpersisted(source, start..source.length.min(start + PIECE_BYTES as u64))
+                .await?;
             let is_small = source.length <= PUT_BYTES_MAX as u64;
             let written = if is_small { publication.write_whole(bytes).await } else { publication.write(bytes).await };
             written.map_err(failure_of)?;

@@ -11,7 +11,7 @@
 //! Budget: two log entries, and in a folder two syncs. Publications that run at the same time share the log writes and
 //! the syncs.
 
-use super::Node;
+use super::SharedWorkerState;
 use super::group_commit::{GroupCommit, Turn};
 use super::master::unexpected_outcome;
 use bytes::Bytes;
@@ -83,7 +83,7 @@ enum Metadata {
 
 /// One attempt to put a file at its path in an under-store.
 pub(super) struct Publication<'a> {
-    node: &'a Arc<Node>,
+    worker_state: &'a Arc<SharedWorkerState>,
     mount: MountId,
     path: &'a str,
     /// The id of this attempt in the master's log.
@@ -98,9 +98,15 @@ pub(super) struct Publication<'a> {
 }
 
 impl<'a> Publication<'a> {
-    pub(super) fn new(node: &'a Arc<Node>, mount: MountId, path: &'a str, id: FileKey, length: Option<u64>) -> Self {
+    pub(super) fn new(
+        worker_state: &'a Arc<SharedWorkerState>,
+        mount: MountId,
+        path: &'a str,
+        id: FileKey,
+        length: Option<u64>,
+    ) -> Self {
         Self {
-            node,
+            worker_state,
             mount,
             path,
             id,
@@ -150,7 +156,7 @@ impl<'a> Publication<'a> {
 
     async fn ask_for_metadata(&self, is_copy: bool) -> Result<Option<Properties>, StepError> {
         let query = Operation::Object(Box::new(ObjectOperation::MetadataOfWrite { id: self.id, is_copy }));
-        let outcome = self.node.master.operate(query, MASTER_TIMEOUT).await.map_err(StepError::Master)?;
+        let outcome = self.worker_state.master.operate(query, MASTER_TIMEOUT).await.map_err(StepError::Master)?;
         let Outcome::Object(outcome) = outcome else { return Ok(None) };
         Ok(if let ObjectOutcome::Properties(metadata) = *outcome { Some(metadata) } else { None })
     }
@@ -183,7 +189,7 @@ impl<'a> Publication<'a> {
             return self.write(content).await;
         }
         let file = SmallFile { path, file_id: FileId(self.id.0), content };
-        let staged = self.node.shared_syncs.staging.run(self.mount, file, |files| store.stage_all(files)).await;
+        let staged = self.worker_state.shared_syncs.staging.run(self.mount, file, |files| store.stage_all(files)).await;
         let (staged, turn) = staged.map_err(StepError::Store)?;
         self.staged = Some((store, staged.map_err(|error| self.store_error(WRITING, &error))?));
         self.turn = turn;
@@ -259,7 +265,7 @@ impl<'a> Publication<'a> {
         attributes: Option<Box<WriterAttributes>>,
         staged_attributes: Option<Box<AttributeChange>>,
     ) -> Result<Outcome, StepError> {
-        let Node { worker, incarnation, .. } = **self.node;
+        let SharedWorkerState { worker, incarnation, .. } = **self.worker_state;
         let record = self.export(record.clone());
         let intent = Operation::PublishIntent {
             file: self.id,
@@ -270,7 +276,7 @@ impl<'a> Publication<'a> {
             attributes,
             staged_attributes,
         };
-        self.node.master.operate(intent, MASTER_TIMEOUT).await.map_err(StepError::Master)
+        self.worker_state.master.operate(intent, MASTER_TIMEOUT).await.map_err(StepError::Master)
     }
 
     /// The condition that the master has set for the publication.
@@ -290,7 +296,7 @@ impl<'a> Publication<'a> {
         let _turn = std::mem::take(&mut self.turn);
         let (store, mut staged) = self.staged.take().ok_or_else(cancelled)?;
         let (staged, published) = if shares_syncs(&*store) {
-            let publishing = &self.node.shared_syncs.publishing;
+            let publishing = &self.worker_state.shared_syncs.publishing;
             let published = publishing.run(self.mount, (staged, condition), |files| publish_all(&*store, files)).await;
             published.map_err(|_| cancelled())?.0
         } else {
@@ -304,7 +310,7 @@ impl<'a> Publication<'a> {
     /// Logs that the file is in its under-store, and returns its new key.
     pub(super) async fn log_done(&self, token: &VersionToken, timeout: Duration) -> Result<FileKey, Failure> {
         let done = Operation::PublishDone { file: self.id, token: token.as_bytes().to_vec() };
-        match self.node.master.operate(done, timeout).await? {
+        match self.worker_state.master.operate(done, timeout).await? {
             Outcome::Persisted { file } => Ok(file),
             other => Err(unexpected_outcome(&other, self.id)),
         }
@@ -326,7 +332,7 @@ impl<'a> Publication<'a> {
     }
 
     async fn target(&self) -> Result<(Arc<dyn UnderStore>, StorePath), StepError> {
-        let store = self.node.store_to_write(self.mount).await.map_err(StepError::Store)?;
+        let store = self.worker_state.store_to_write(self.mount).await.map_err(StepError::Store)?;
         Ok((store, StorePath::parse(self.path).map_err(|error| self.store_error(WRITING, &error))?))
     }
 
@@ -336,8 +342,8 @@ impl<'a> Publication<'a> {
         let apart = || StepError::Store(Failure::new(Status::Unsupported, text.clone()));
         self.abandon().await;
         let (_, to) = self.target().await?;
-        self.node.store(source.mount).await.map_err(StepError::Store)?;
-        let bucket = self.node.view().shared_bucket([source.mount, self.mount]).ok_or_else(apart)?;
+        self.worker_state.store(source.mount).await.map_err(StepError::Store)?;
+        let bucket = self.worker_state.view().shared_bucket([source.mount, self.mount]).ok_or_else(apart)?;
         let [from, to] = bucket.paths(&source.path, &to).map_err(|_| apart())?;
         if !bucket.has_same_options
             && bucket.store.stat(&from).await.is_err_and(|error| error.status() == Status::PermissionDenied)
@@ -361,7 +367,7 @@ impl<'a> Publication<'a> {
         if matches!(record.body, StagedBody::Upload { .. }) {
             let record = self.export(self.relative_to_mount(record).await?);
             let started = Operation::StageStarted { file: self.id, record };
-            self.node.master.report(started, self.id, MASTER_TIMEOUT).await.map_err(StepError::Master)?;
+            self.worker_state.master.report(started, self.id, MASTER_TIMEOUT).await.map_err(StepError::Master)?;
             self.is_upload_logged = true;
         }
         Ok(())
@@ -369,7 +375,7 @@ impl<'a> Publication<'a> {
 
     /// Encodes a record for the log, with its time limit by the master's clock.
     fn export(&self, record: StagedRecord) -> Vec<u8> {
-        record.exported(self.node.clock.now_ms()).encode()
+        record.exported(self.worker_state.clock.now_ms()).encode()
     }
 
     fn store_error(&self, doing: &str, error: &StoreError) -> StepError {

@@ -20,14 +20,14 @@
 //! - Nothing is acknowledged before its completion is logged.
 //! - Blocks are staged once, in order.
 
-use crate::agent::Node;
+use crate::agent::SharedWorkerState;
 use crate::agent::master::is_transient;
 use crate::agent::publication::{CopiedRange, CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
 use crate::shard::keeps_blocks;
 use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
 use citius_understore::{Condition, Settled, StagedRecord, VersionToken};
-use citius_wire::{Attributes, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Right, Status, WriterAttributes};
+use citius_wire::{Attributes, Claims, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Status, WriterAttributes};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -100,12 +100,12 @@ pub(crate) struct Publisher {
 
 impl Publisher {
     /// Sends a step to the task of its file. The first step starts the task. Never blocks, so shards may call it.
-    pub(crate) fn step(&self, node: &Arc<Node>, right: &Arc<Right>, step: Step) {
-        if let Some(key) = self.published_key(right.file) {
+    pub(crate) fn step(&self, worker_state: &Arc<SharedWorkerState>, claims: &Arc<Claims>, step: Step) {
+        if let Some(key) = self.published_key(claims.file) {
             return step.succeed(key);
         }
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let sender = match files.get(&right.file) {
+        let sender = match files.get(&claims.file) {
             // A second task would stage data again while the first one removes it.
             Some(sender) if sender.is_closed() => {
                 drop(files);
@@ -121,13 +121,13 @@ impl Publisher {
             }
             None => {
                 let (sender, steps) = mpsc::channel(STEPS_MAX);
-                files.insert(right.file, sender.clone());
-                let (node, right) = (Arc::clone(node), Arc::clone(right));
-                node.runtime.clone().spawn(async move {
-                    let file = right.file;
-                    let user = Some(right.user.as_str()).filter(|user| *user != citius_wire::ADMIN_USER);
-                    citius_understore::act_for(user, run(&node, &right, steps)).await;
-                    let mut files = node.publisher.files.lock().unwrap_or_else(PoisonError::into_inner);
+                files.insert(claims.file, sender.clone());
+                let (worker_state, claims) = (Arc::clone(worker_state), Arc::clone(claims));
+                worker_state.runtime.clone().spawn(async move {
+                    let file = claims.file;
+                    let user = Some(claims.user.as_str()).filter(|user| *user != citius_wire::ADMIN_USER);
+                    citius_understore::act_for(user, run(&worker_state, &claims, steps)).await;
+                    let mut files = worker_state.publisher.files.lock().unwrap_or_else(PoisonError::into_inner);
                     if files.get(&file).is_some_and(mpsc::Sender::is_closed) {
                         files.remove(&file);
                     }
@@ -165,11 +165,11 @@ impl Publisher {
 }
 
 /// The task of one file: runs until the file is published, fails or is aborted.
-async fn run(node: &Arc<Node>, right: &Right, mut steps: mpsc::Receiver<Step>) {
+async fn run(worker_state: &Arc<SharedWorkerState>, claims: &Claims, mut steps: mpsc::Receiver<Step>) {
     let mut file = WrittenFile {
-        node,
-        right,
-        publication: Publication::new(node, right.mount, &right.path, right.file, None),
+        worker_state,
+        claims,
+        publication: Publication::new(worker_state, claims.mount, &claims.path, claims.file, None),
         next_index: 0,
         copied: None,
         length: 0,
@@ -245,8 +245,8 @@ async fn aborted(steps: &mpsc::Receiver<Step>) {
 
 /// A file whose writer waits for its publication.
 struct WrittenFile<'a> {
-    node: &'a Arc<Node>,
-    right: &'a Right,
+    worker_state: &'a Arc<SharedWorkerState>,
+    claims: &'a Claims,
     publication: Publication<'a>,
     next_index: u32,
     /// The file that was copied into the staged write, instead of blocks.
@@ -292,10 +292,10 @@ impl WrittenFile<'_> {
                 format!("block {index} cannot be staged before block {}", self.next_index),
             ));
         }
-        let start = u64::from(index) * u64::from(self.right.block_bytes);
+        let start = u64::from(index) * u64::from(self.claims.block_bytes);
         let pieces = self.pieces(start..start + u64::from(length), copied)?;
         let bytes = match pieces.iter().any(|piece| matches!(piece, Piece::Written(_))) {
-            true => self.node.read_written_block(self.right, index, length).await?,
+            true => self.worker_state.read_written_block(self.claims, index, length).await?,
             false => Bytes::new(),
         };
         self.publication.begin().await?;
@@ -309,14 +309,14 @@ impl WrittenFile<'_> {
             }?;
         }
         self.is_partly_staged = false;
-        self.node.notify_staged(self.right, index).await;
+        self.worker_state.notify_staged(self.claims, index).await;
         self.next_index += 1;
         Ok(())
     }
 
     /// The pieces that are left to stage of a block. A range from an earlier block may have covered its beginning.
     fn pieces<'a>(&self, block: Range<u64>, copied: &'a [CopiedRange]) -> Result<Vec<Piece<'a>>, Failure> {
-        let invalid = |text| Err(Failure::new(Status::InvalidArgument, format!("{}: {text}", self.right.path)));
+        let invalid = |text| Err(Failure::new(Status::InvalidArgument, format!("{}: {text}", self.claims.path)));
         if self.length < block.start {
             return invalid("only the last block may be short");
         }
@@ -327,7 +327,8 @@ impl WrittenFile<'_> {
         let mut position = self.length;
         for next in copied {
             let is_in_source = !next.range.is_empty() && next.range.end <= next.source.length;
-            if !(position..block.end).contains(&next.offset) || !is_in_source || next.source.mount != self.right.mount {
+            if !(position..block.end).contains(&next.offset) || !is_in_source || next.source.mount != self.claims.mount
+            {
                 return invalid("a copied range must begin in its block, and lie in a file of the same mount");
             }
             pieces.extend(written(position, next.offset).into_iter().chain([Piece::Copied(next)]));
@@ -344,9 +345,9 @@ impl WrittenFile<'_> {
         }
         let content = match length {
             0 => Bytes::new(),
-            _ => self.node.read_written_block(self.right, 0, length as u32).await?,
+            _ => self.worker_state.read_written_block(self.claims, 0, length as u32).await?,
         };
-        self.node.store_to_write(self.right.mount).await?;
+        self.worker_state.store_to_write(self.claims.mount).await?;
         self.is_partly_staged = true;
         self.publication.write_whole(content).await?;
         (self.is_partly_staged, self.next_index, self.length) = (false, 1, length);
@@ -359,7 +360,7 @@ impl WrittenFile<'_> {
             return Ok(());
         }
         if self.copied.is_some() || self.next_index > 0 {
-            let words = format!("{} already has content and cannot become a copy of {}", self.right.path, source.path);
+            let words = format!("{} already has content and cannot become a copy of {}", self.claims.path, source.path);
             return Err(Failure::new(Status::InvalidArgument, words));
         }
         self.publication.begin().await?;
@@ -379,18 +380,18 @@ impl WrittenFile<'_> {
                 format!("{} bytes are staged, but the file should have {length}", self.length),
             ));
         }
-        let file = self.right.file;
+        let file = self.claims.file;
         // From here on the log may have the intent, even if the reply is lost.
         let record = self.unsettled_intent.insert(self.publication.seal().await?);
         let given =
-            (!attributes.is_empty()).then(|| Box::new(WriterAttributes { user: self.right.user.clone(), attributes }));
+            (!attributes.is_empty()).then(|| Box::new(WriterAttributes { user: self.claims.user.clone(), attributes }));
         let logged = self.publication.log_intent(record, length, given).await;
         let record = record.clone();
         let condition = match logged {
             // The under-store has got no request that must be waited out, so the path is free for another attempt.
             Err(StepError::Master(refusal)) if !is_transient(&refusal) => {
                 self.publication.abandon().await;
-                if self.node.master.operate(Operation::PublishFailed { file }, MASTER_TIMEOUT).await.is_ok() {
+                if self.worker_state.master.operate(Operation::PublishFailed { file }, MASTER_TIMEOUT).await.is_ok() {
                     self.unsettled_intent = None;
                 }
                 return Err(refusal);
@@ -411,11 +412,11 @@ impl WrittenFile<'_> {
         self.unsettled_intent = None;
         let key = self.publication.log_done(&token, SETTLE_TIMEOUT).await?;
         // First, so that a repeated `Put` finds either the block or the key.
-        self.node.publisher.record_published(file, key);
-        if keeps_blocks(self.right) {
-            self.node.shards.rekey(file, key);
+        self.worker_state.publisher.record_published(file, key);
+        if keeps_blocks(self.claims) {
+            self.worker_state.shards.rekey(file, key);
         } else {
-            self.node.shards.drop_file(file);
+            self.worker_state.shards.drop_file(file);
         }
         Ok(key)
     }
@@ -434,7 +435,7 @@ impl WrittenFile<'_> {
         let record = self.unsettled_intent.insert(record.after_failure(&error)).clone();
         match self.settle(&record, OUTCOME_TIMEOUT).await {
             Ok(Settled::Published(token)) => {
-                tracing::info!(file = %self.right.file, %error, "a file was published in spite of an error");
+                tracing::info!(file = %self.claims.file, %error, "a file was published in spite of an error");
                 Ok(token)
             }
             Ok(Settled::Absent) => {
@@ -452,13 +453,13 @@ impl WrittenFile<'_> {
         let mut backoff = SETTLE_BACKOFF;
         let deadline = Instant::now() + timeout;
         loop {
-            let settled = match self.node.store(self.right.mount).await {
+            let settled = match self.worker_state.store(self.claims.mount).await {
                 Ok(store) => store.settle(record).await.map_err(|error| self.publication.failure(PUBLISHING, &error)),
                 Err(failure) => Err(failure),
             };
             match settled {
                 Err(failure) if Instant::now() < deadline => {
-                    tracing::warn!(file = %self.right.file, %failure, "cannot determine yet whether a file was published");
+                    tracing::warn!(file = %self.claims.file, %failure, "cannot determine yet whether a file was published");
                 }
                 settled => return settled,
             }
@@ -471,8 +472,8 @@ impl WrittenFile<'_> {
     /// # Errors
     /// The master's reason why it is not.
     async fn check_not_aborted(&self) -> Result<(), Failure> {
-        let renew = Operation::Renew { file: self.right.file };
-        match self.node.master.operate(renew, MASTER_TIMEOUT).await {
+        let renew = Operation::Renew { file: self.claims.file };
+        match self.worker_state.master.operate(renew, MASTER_TIMEOUT).await {
             Ok(_) => Ok(()),
             // Only the writer may renew its lease, so this failure proves that the lease exists.
             Err(failure) if failure.status == Status::PermissionDenied => Ok(()),
@@ -486,7 +487,7 @@ impl WrittenFile<'_> {
     async fn abandon(&mut self) {
         self.publication.abandon().await;
         let Some(record) = self.unsettled_intent.clone() else { return };
-        let file = self.right.file;
+        let file = self.claims.file;
         // Otherwise the intent would reserve the path as long as this worker lives.
         let end = match self.settle(&record, SETTLE_TIMEOUT).await {
             Ok(Settled::Absent) => Operation::PublishFailed { file },
@@ -497,7 +498,7 @@ impl WrittenFile<'_> {
                 return;
             }
         };
-        if let Err(failure) = self.node.master.operate(end, SETTLE_TIMEOUT).await {
+        if let Err(failure) = self.worker_state.master.operate(end, SETTLE_TIMEOUT).await {
             tracing::warn!(%file, %failure, "cannot report the outcome of a publication to the master");
         }
         self.unsettled_intent = None;

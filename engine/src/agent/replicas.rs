@@ -6,12 +6,12 @@
 
 use super::master::unexpected_workers_outcome;
 use super::peers::{PeerRequest, shard_for};
-use super::{Node, PEER_TIMEOUT};
+use super::{PEER_TIMEOUT, SharedWorkerState};
 use crate::index::verify_sectors;
 use bytes::Bytes;
 use citius_wire::units::{SECTOR_BYTES, block_length};
 use citius_wire::{
-    BlockId, Failure, Holders, Member, Origin, ReadMode, Right, Status, WorkersOperation, WorkersOutcome,
+    BlockId, Claims, Failure, Holders, Member, Origin, ReadMode, Status, WorkersOperation, WorkersOutcome,
 };
 use std::ops::Range;
 use std::time::Duration;
@@ -19,31 +19,31 @@ use std::time::Duration;
 /// How long a leader is looked for, to ask for the holders of a block.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Node {
+impl SharedWorkerState {
     /// Reads verified bytes of a file: whole sectors of one block.
     ///
     /// # Errors
     /// `DataLost` or `Corrupt` if there is no good copy; `Unavailable` if a worker that may have one cannot be asked.
-    pub(crate) async fn read_unpersisted(&self, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let (block, _) = locate(right, &range);
-        let mut failure = match self.read_own_copy(right, range.clone()).await {
+    pub(crate) async fn read_unpersisted(&self, claims: &Claims, range: Range<u64>) -> Result<Bytes, Failure> {
+        let (block, _) = locate(claims, &range);
+        let mut failure = match self.read_own_copy(claims, range.clone()).await {
             Ok(bytes) => return Ok(bytes),
             Err(failure) => failure,
         };
-        let expected = self.expected_holders(right, block.index).await?;
-        if let Some(bytes) = self.read_any_copy(&expected, right, &range, &mut failure).await {
+        let expected = self.expected_holders(claims, block.index).await?;
+        if let Some(bytes) = self.read_any_copy(&expected, claims, &range, &mut failure).await {
             return Ok(bytes);
         }
         if let Some(Holders { origin, mut running, down }) = self.present_holders(block).await? {
             running.retain(|member| {
-                member.worker != self.worker && (origin != right.origin || !expected.contains(member))
+                member.worker != self.worker && (origin != claims.origin || !expected.contains(member))
             });
-            let right = &Right { origin, ..right.clone() };
-            if let Some(bytes) = self.read_any_copy(&running, right, &range, &mut failure).await {
+            let claims = &Claims { origin, ..claims.clone() };
+            if let Some(bytes) = self.read_any_copy(&running, claims, &range, &mut failure).await {
                 return Ok(bytes);
             }
             if let Some(worker) = down.iter().find(|worker| **worker != self.worker) {
-                let (index, path) = (block.index, &right.path);
+                let (index, path) = (block.index, &claims.path);
                 let text = format!(
                     "block {index} of {path} is on worker {worker}, which is not running: start it, or give it up with \
                      `citius workers rm {worker}`"
@@ -53,30 +53,30 @@ impl Node {
         }
         if failure.status == Status::NotFound {
             let text =
-                format!("no worker has block {} of {}: delete the file or write it again", block.index, right.path);
+                format!("no worker has block {} of {}: delete the file or write it again", block.index, claims.path);
             return Err(Failure::new(Status::DataLost, text));
         }
         Err(failure)
     }
 
-    /// As [`Node::read_unpersisted`], but asks no other worker.
+    /// As [`SharedWorkerState::read_unpersisted`], but asks no other worker.
     ///
     /// # Errors
     /// `NotFound` if this worker has no copy.
-    pub(crate) async fn read_own_copy(&self, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let (block, within) = locate(right, &range);
+    pub(crate) async fn read_own_copy(&self, claims: &Claims, range: Range<u64>) -> Result<Bytes, Failure> {
+        let (block, within) = locate(claims, &range);
         // Memory first: a block leaves it only after it has reached the journal.
-        match self.read_memory(right, block, within.clone()).await {
+        match self.read_memory(claims, block, within.clone()).await {
             Err(_) if self.journal.has(block) => {
-                self.journal.read(block, block_length(right.length, right.block_bytes, block.index), within).await
+                self.journal.read(block, block_length(claims.length, claims.block_bytes, block.index), within).await
             }
             read => read,
         }
     }
 
     /// Copies bytes out of a block, so that a slow under-store never holds memory that writers wait for.
-    async fn read_memory(&self, right: &Right, block: BlockId, range: Range<u32>) -> Result<Bytes, Failure> {
-        let shard = self.member.shard_of(right.place, block.index);
+    async fn read_memory(&self, claims: &Claims, block: BlockId, range: Range<u32>) -> Result<Bytes, Failure> {
+        let shard = self.member.shard_of(claims.place, block.index);
         let shared = self.shards.share_block(shard, block).await.map_err(|failure| {
             let status = if failure.status.is_retryable() { Status::Unavailable } else { Status::NotFound };
             Failure { status, ..failure }
@@ -84,20 +84,20 @@ impl Node {
         let start = range.start as usize;
         let bytes = shared.bytes.get(start..range.end as usize).map(Bytes::copy_from_slice);
         bytes.filter(|bytes| verify_sectors(bytes, &shared.crcs[start / SECTOR_BYTES..]).is_ok()).ok_or_else(|| {
-            Failure::new(Status::Corrupt, format!("block {} of {} is damaged in memory", block.index, right.path))
+            Failure::new(Status::Corrupt, format!("block {} of {} is damaged in memory", block.index, claims.path))
         })
     }
 
     /// The other workers of the current ring that held a block when its file was opened.
-    async fn expected_holders(&self, right: &Right, index: u32) -> Result<Vec<Member>, Failure> {
-        let (Origin::Backlog { epoch } | Origin::Memory { epoch }) = right.origin else { return Ok(Vec::new()) };
+    async fn expected_holders(&self, claims: &Claims, index: u32) -> Result<Vec<Member>, Failure> {
+        let (Origin::Backlog { epoch } | Origin::Memory { epoch }) = claims.origin else { return Ok(Vec::new()) };
         let ring = match self.ring_of(epoch).await {
             // The ring went with its last file, so this one was copied, persisted or deleted.
             Err(failure) if failure.status == Status::NotFound => return Ok(Vec::new()),
             ring => ring?,
         };
-        let replica = ring.replica(right.place, index).filter(|_| is_journaled(right));
-        let holders = ring.owner(right.place, index).into_iter().chain(replica);
+        let replica = ring.replica(claims.place, index).filter(|_| is_journaled(claims));
+        let holders = ring.owner(claims.place, index).into_iter().chain(replica);
         let others = holders.map(|holder| ring.members[holder.member].worker).filter(|worker| *worker != self.worker);
         let view = self.view();
         Ok(others.filter_map(|worker| view.ring.member(worker).cloned()).collect())
@@ -117,12 +117,12 @@ impl Node {
     async fn read_any_copy(
         &self,
         members: &[Member],
-        right: &Right,
+        claims: &Claims,
         range: &Range<u64>,
         failure: &mut Failure,
     ) -> Option<Bytes> {
         for member in members {
-            match self.read_copy_of(member, right, range.clone()).await {
+            match self.read_copy_of(member, claims, range.clone()).await {
                 Ok(bytes) => return Some(bytes),
                 Err(other) if other.status == Status::NotFound || failure.status == Status::Unavailable => {}
                 Err(other) if other.status == Status::Corrupt => *failure = other,
@@ -132,21 +132,21 @@ impl Node {
         None
     }
 
-    async fn read_copy_of(&self, member: &Member, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let peer = shard_for(member, right.place, locate(right, &range).0.index);
-        let request = PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Resident, timeout: PEER_TIMEOUT };
+    async fn read_copy_of(&self, member: &Member, claims: &Claims, range: Range<u64>) -> Result<Bytes, Failure> {
+        let peer = shard_for(member, claims.place, locate(claims, &range).0.index);
+        let request = PeerRequest { claims, key: self.signing_key()?, mode: ReadMode::Resident, timeout: PEER_TIMEOUT };
         self.peers.read(&peer, &request, range).await
     }
 }
 
-fn is_journaled(right: &Right) -> bool {
-    matches!(right.origin, Origin::Backlog { .. })
+fn is_journaled(claims: &Claims) -> bool {
+    matches!(claims.origin, Origin::Backlog { .. })
 }
 
 /// The block that contains a range of a file, and the range within that block.
-fn locate(right: &Right, range: &Range<u64>) -> (BlockId, Range<u32>) {
-    let block_bytes = u64::from(right.block_bytes);
-    let block = BlockId { file: right.file, index: (range.start / block_bytes) as u32 };
+fn locate(claims: &Claims, range: &Range<u64>) -> (BlockId, Range<u32>) {
+    let block_bytes = u64::from(claims.block_bytes);
+    let block = BlockId { file: claims.file, index: (range.start / block_bytes) as u32 };
     let start = (range.start % block_bytes) as u32;
     (block, start..start + (range.end - range.start) as u32)
 }

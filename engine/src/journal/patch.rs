@@ -4,7 +4,7 @@ use super::block_file::{self, Changes};
 use super::{Journal, remove_partial, sync_dir};
 use crate::block_format::Footer;
 use citius_wire::units::block_length;
-use citius_wire::{BlockId, Failure, FileKey, PatchedBlock, Right, Status};
+use citius_wire::{BlockId, Claims, Failure, FileKey, PatchedBlock, Status};
 use std::sync::Arc;
 
 impl Journal {
@@ -15,7 +15,7 @@ impl Journal {
     /// `NotFound` if the block of the source is not here.
     pub(crate) async fn patch(
         self: &Arc<Self>,
-        source: &Right,
+        source: &Claims,
         file: FileKey,
         PatchedBlock { index, length, changed }: PatchedBlock,
         bytes: Vec<u8>,

@@ -5,13 +5,13 @@ use super::read::ColdReply;
 use super::write::stopping;
 use super::{AttachedFile, BlockRange};
 use super::{Shard, ShardMessage};
-use crate::agent::{Node, subject_of};
+use crate::agent::{SharedWorkerState, subject_of};
 use crate::index::SectorCrcs;
 use crate::io_queue::{Span, SpanMut};
 use bytes::Bytes;
 use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{BlockId, Failure, Origin, Patch, PatchedBlock, ReadReply, Right, Status, WriteType};
+use citius_wire::{BlockId, Claims, Failure, Origin, Patch, PatchedBlock, ReadReply, Status, WriteType};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ impl Shard {
     /// # Errors
     /// The failure of the journal for an earlier block of the file.
     pub(crate) fn journal(&self, file: &AttachedFile, index: u32) -> Result<(), Failure> {
-        if !matches!(file.right.origin, Origin::Writer { write_type: WriteType::AsyncThrough, .. }) {
+        if !matches!(file.claims.origin, Origin::Writer { write_type: WriteType::AsyncThrough, .. }) {
             return Ok(());
         }
-        let (block, inbox) = (BlockId { file: file.right.file, index }, Arc::clone(&self.inbox));
+        let (block, inbox) = (BlockId { file: file.claims.file, index }, Arc::clone(&self.inbox));
         let release = move || inbox.send_unbounded(ShardMessage::Staged { block, keep: true });
         self.journal.append(block, self.share_block(block)?, release)
     }
@@ -35,7 +35,7 @@ impl Shard {
     /// The failure of the journal.
     pub(crate) async fn commit(&self, file: &AttachedFile, must_sync: bool) -> Result<(), Failure> {
         let key = file.for_writing()?.file;
-        let _timer = Timer::start("journal-commit", || subject_of(&file.right));
+        let _timer = Timer::start("journal-commit", || subject_of(&file.claims));
         let journal = Arc::clone(&self.journal);
         self.on_agent(move |_| async move { journal.commit(key, must_sync).await }).await
     }
@@ -47,7 +47,7 @@ impl Shard {
     /// # Errors
     /// `InvalidArgument` if the files do not have the same holders, or the changes do not fit; the failure of the journal.
     pub(crate) async fn patch(&self, file: &AttachedFile, request: Patch) -> Result<(), Failure> {
-        let source = Right::check(&request.source.capability, &self.view().keys, self.now_ms())?;
+        let source = Claims::check(&request.source.capability, &self.view().keys, self.now_ms())?;
         let target = file.for_writing()?;
         let has_same_holders = match (&source.origin, &target.origin) {
             (Origin::Backlog { epoch }, Origin::Writer { write_type: WriteType::AsyncThrough, epoch: own }) => {
@@ -63,7 +63,7 @@ impl Shard {
         let Some(block) = request.block.filter(|block| has_same_holders && fits(block)) else {
             return Err(Failure::new(Status::InvalidArgument, format!("{} cannot reuse this block", target.path)));
         };
-        let _timer = Timer::start("journal-commit", || subject_of(&file.right));
+        let _timer = Timer::start("journal-commit", || subject_of(&file.claims));
         let journal = Arc::clone(&self.journal);
         let key = target.file;
         self.on_agent(move |_| async move { journal.patch(&source, key, block, request.bytes).await }).await
@@ -76,10 +76,10 @@ impl Shard {
         offset: u64,
         into: SpanMut,
     ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
-        let right = Arc::clone(&file.right);
-        let read = move |node: Arc<Node>, range| {
-            let right = Arc::clone(&right);
-            async move { node.read_unpersisted(&right, range).await }
+        let claims = Arc::clone(&file.claims);
+        let read = move |worker_state: Arc<SharedWorkerState>, range| {
+            let claims = Arc::clone(&claims);
+            async move { worker_state.read_unpersisted(&claims, range).await }
         };
         self.fetch_on_agent(offset, into, read).await
     }
@@ -89,14 +89,14 @@ impl Shard {
         &self,
         offset: u64,
         into: SpanMut,
-        read: impl Fn(Arc<Node>, Range<u64>) -> Read + Send + 'static,
+        read: impl Fn(Arc<SharedWorkerState>, Range<u64>) -> Read + Send + 'static,
     ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
         let busy = |_| Failure::new(Status::Busy, "too many fetches at once: try again");
         let (mut loaned, loan) = self.loans.lend(into).map_err(busy)?;
-        let fill = move |node: Arc<Node>| async move {
+        let fill = move |worker_state: Arc<SharedWorkerState>| async move {
             let mut crcs = SectorCrcs::with_capacity(loaned.len());
             for (piece, start) in loaned.bytes_mut().chunks_mut(PAGE_BYTES).zip((offset..).step_by(PAGE_BYTES)) {
-                let reading = read(Arc::clone(&node), start..start + piece.len() as u64);
+                let reading = read(Arc::clone(&worker_state), start..start + piece.len() as u64);
                 let bytes = reading.await?;
                 crcs.push(&bytes);
                 piece.copy_from_slice(&bytes);
@@ -110,9 +110,9 @@ impl Shard {
 
     /// Serves this worker's copy of a block to another worker, past the cache.
     pub(super) async fn read_own_copy(&self, file: &AttachedFile, wanted: &BlockRange) -> Result<ColdReply, Failure> {
-        let (right, offset, length) = (Arc::clone(&file.right), wanted.offset(), wanted.range.len() as u64);
-        let read = move |node: Arc<Node>| async move {
-            let bytes = node.read_own_copy(&right, offset..offset + length).await?;
+        let (claims, offset, length) = (Arc::clone(&file.claims), wanted.offset(), wanted.range.len() as u64);
+        let read = move |worker_state: Arc<SharedWorkerState>| async move {
+            let bytes = worker_state.read_own_copy(&claims, offset..offset + length).await?;
             Ok((crate::index::sector_crcs(&bytes), Vec::from(bytes)))
         };
         let (crcs, bytes) = self.on_agent(read).await?;
@@ -122,12 +122,12 @@ impl Shard {
     /// Runs work on the agent's threads, and waits for its result.
     pub(super) async fn on_agent<T: Send + 'static, Work>(
         &self,
-        work: impl FnOnce(Arc<Node>) -> Work,
+        work: impl FnOnce(Arc<SharedWorkerState>) -> Work,
     ) -> Result<T, Failure>
     where
         Work: Future<Output = Result<T, Failure>> + Send + 'static,
     {
-        let node = self.node()?;
-        node.runtime.spawn(work(Arc::clone(node))).await.map_err(|_| stopping())?
+        let worker_state = self.worker_state()?;
+        worker_state.runtime.spawn(work(Arc::clone(worker_state))).await.map_err(|_| stopping())?
     }
 }

@@ -101,7 +101,7 @@ impl Shard {
     async fn open_disk_file<'a>(&self, file: &'a DiskFile) -> Result<&'a (Rc<File>, Vec<u32>), DiskError> {
         let open = async || {
             let stopping = || DiskError::Busy(std::io::ErrorKind::BrokenPipe.into());
-            let (stored, runtime) = (Arc::clone(&file.stored), &self.node().map_err(|_| stopping())?.runtime);
+            let (stored, runtime) = (Arc::clone(&file.stored), &self.worker_state().map_err(|_| stopping())?.runtime);
             let opening = {
                 let _context = runtime.enter();
                 tokio::time::timeout(DEVICE_TIMEOUT, runtime.spawn_blocking(move || stored.file.open(&stored.folder)))
@@ -193,17 +193,17 @@ impl Shard {
 
     /// The blocks of a file on devices that this shard would read. Any shard could, but each block is to be reported once.
     pub(super) fn own_stored_blocks(&self, file: &AttachedFile) -> Vec<(u32, Arc<StoredBlock>)> {
-        let (view, mut blocks) = (self.view(), self.cache.shared.stored_blocks(file.right.file));
-        let worker = self.node.get().map(|node| node.worker);
+        let (view, mut blocks) = (self.view(), self.cache.shared.stored_blocks(file.claims.file));
+        let worker = self.worker_state.get().map(|worker_state| worker_state.worker);
         let member = view.ring.members.iter().position(|member| Some(member.worker) == worker);
-        let shard_of = |index| member.map_or(0, |member| view.ring.copy_holder(member, file.right.place, index).shard);
+        let shard_of = |index| member.map_or(0, |member| view.ring.copy_holder(member, file.claims.place, index).shard);
         blocks.retain(|(index, _)| shard_of(*index) == self.number);
         blocks
     }
 
     /// The blocks of a file, in all tiers.
     pub(crate) fn resident(&self, file: &AttachedFile) -> ResidentReply {
-        let (index, key) = (self.blocks.borrow(), file.right.file);
+        let (index, key) = (self.blocks.borrow(), file.claims.file);
         let mut blocks = BTreeMap::<u32, ResidentBlock>::new();
         for stat in index.blocks_of(key) {
             let block = blocks.entry(stat.id.index).or_insert_with(|| absent(stat.id.index));

@@ -10,7 +10,7 @@ use crate::cache::{EntryId, Event, Key, Retention};
 use crate::index::{BlockStat, BlockState};
 use crate::tier::mem::Memory;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
-use citius_wire::{BlockId, FileKey, Freed, Origin, Recalled, Right};
+use citius_wire::{BlockId, Claims, FileKey, Freed, Origin, Recalled};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -171,13 +171,13 @@ impl Shard {
 
     /// Drops the clean blocks of a file from all tiers, unless it is pinned.
     pub(crate) fn free(self: &Rc<Self>, file: &AttachedFile) -> Freed {
-        if self.cache.shared.ask(|cache| cache.is_pinned(file.right.file)) {
+        if self.cache.shared.ask(|cache| cache.is_pinned(file.claims.file)) {
             return Freed { bytes: 0 };
         }
-        self.kept.remove_file(file.right.file);
+        self.kept.remove_file(file.claims.file);
         let mut bytes = 0;
         for block in self.resident(file).blocks.iter().filter(|block| !block.dirty) {
-            self.remove_block(BlockId { file: file.right.file, index: block.index });
+            self.remove_block(BlockId { file: file.claims.file, index: block.index });
             bytes += block.cached_bytes;
         }
         self.cache.send(self.own_stored_blocks(file).iter().map(|(_, stored)| Event::Removed(stored.id)));
@@ -185,11 +185,11 @@ impl Shard {
     }
 
     /// The kind of key that a block of `length` bytes has.
-    pub(super) fn key_of(&self, right: &Right, index: u32, length: u32) -> Key {
-        match right.origin {
+    pub(super) fn key_of(&self, claims: &Claims, index: u32, length: u32) -> Key {
+        match claims.origin {
             Origin::UnderStore { .. } | Origin::Handover(_) => Key::Final,
-            _ if self.is_scratch(right) => Key::Scratch,
-            _ if survives_rekey(right.block_bytes, index, length) => Key::Provisional,
+            _ if self.is_scratch(claims) => Key::Scratch,
+            _ if survives_rekey(claims.block_bytes, index, length) => Key::Provisional,
             _ => Key::Temporary,
         }
     }

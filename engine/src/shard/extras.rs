@@ -79,7 +79,9 @@ impl Shard {
     pub(super) fn mark_if_extra(&self, entry: &CacheEntry) {
         let ring = &self.view().ring;
         let owner = ring.owner(entry.place, entry.block.get().index).map(|owner| ring.members[owner.member].worker);
-        entry.set_extra(owner.zip(self.node.get()).is_some_and(|(owner, node)| owner != node.worker));
+        entry.set_extra(
+            owner.zip(self.worker_state.get()).is_some_and(|(owner, worker_state)| owner != worker_state.worker),
+        );
     }
 }
 
@@ -94,7 +96,7 @@ impl Shard {
             add(&self.counters.misses, 1);
             self.fetch_missing(&file, &wanted, Fill::Ahead(Purpose::Load)).await?;
         }
-        let worker = self.node()?.worker;
+        let worker = self.worker_state()?.worker;
         let mut spreading = self.spreading.borrow_mut();
         let sources = spreading.sources.get_or_insert_mut(wanted.block, || Sources::new(worker));
         Ok(FoundSource { worker: sources.assign(request.copier, &request.failed) })
@@ -109,11 +111,12 @@ impl Shard {
         if ring.members.len() < 2 || read.mode != ReadMode::Cache || file.token.is_none() {
             return Ok(());
         }
-        let block = BlockId { file: file.right.file, index: (read.offset / u64::from(file.right.block_bytes)) as u32 };
+        let block =
+            BlockId { file: file.claims.file, index: (read.offset / u64::from(file.claims.block_bytes)) as u32 };
         let mut spreading = self.spreading.borrow_mut();
         let demand = spreading.demands.get_or_insert_mut(block, Demand::default);
         let rank @ 1.. = demand.rank_for(reader, read.length, ring.members.len(), self.now_ms()) else { return Ok(()) };
-        let members = Vec::from_iter(ring.ranking(file.right.place, block.index).nth(rank).cloned());
+        let members = Vec::from_iter(ring.ranking(file.claims.place, block.index).nth(rank).cloned());
         let ring = Some(Box::new(Ring { epoch: ring.epoch, members }));
         Err(Failure { ring, ..Failure::new(Status::Redirected, "many clients read this block: read a copy") })
     }

@@ -95,7 +95,7 @@ impl Shard {
                 return Err(no_source_failure(file, wanted.block));
             }
             // Before the block is added, because a packed one takes all of its memory then.
-            let store = if self.is_cached(wanted) { None } else { self.usable_store(file.right.mount).await? };
+            let store = if self.is_cached(wanted) { None } else { self.usable_store(file.claims.mount).await? };
             if let Some(store) = &store {
                 self.check_cacheable(file, store, wanted).await?;
             }
@@ -141,7 +141,7 @@ impl Shard {
         }
         match self.open(file, store).await {
             Ok(Some(open)) => self.check_open(file, &open, Use::Cache),
-            Err(failure) if self.diagnose(file.right.mount, &failure).await.is_none() => Err(failure),
+            Err(failure) if self.diagnose(file.claims.mount, &failure).await.is_none() => Err(failure),
             Ok(None) | Err(_) => Ok(()),
         }
     }
@@ -163,9 +163,9 @@ impl Shard {
         Ok(find().unwrap_or_else(|| {
             let hold = self.cache.insert_fetched(
                 wanted.block,
-                self.key_of(&file.right, wanted.block.index, wanted.block_length),
-                file.right.place,
-                FilePath::new(file.right.mount, &file.right.path),
+                self.key_of(&file.claims, wanted.block.index, wanted.block_length),
+                file.claims.place,
+                FilePath::new(file.claims.mount, &file.claims.path),
                 &memory,
             );
             self.mark_if_extra(&hold);
@@ -287,7 +287,7 @@ impl Shard {
                     self.keep_fetched(task.block, &task.memory, range.start, &crcs);
                 }
                 if self.blocks.borrow().crcs(task.block).is_some() {
-                    self.join_in_a_pause(Layout::of(&task.file.right));
+                    self.join_in_a_pause(Layout::of(&task.file.claims));
                 }
                 Ok(())
             }
@@ -331,8 +331,8 @@ impl Shard {
         purpose: Use,
     ) -> Result<Fetched, Failure> {
         let mut span = into()?;
-        let (length, mount) = (span.len(), file.right.mount);
-        let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.right)));
+        let (length, mount) = (span.len(), file.claims.mount);
+        let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.claims)));
         if file.is_pending() {
             return self.fetch_unpersisted(file, offset, span).await;
         }
@@ -344,7 +344,7 @@ impl Shard {
         }
         if file.is_handed_on() {
             // A reader who shares this fetch tries again.
-            return Err(Failure::new(Status::Busy, format!("a draining worker has not sent {}", file.right.path)));
+            return Err(Failure::new(Status::Busy, format!("a draining worker has not sent {}", file.claims.path)));
         }
         if let Some(fault) = self.view().fault(mount) {
             if let Some(relayed) = self.fetch_relayed(file, offset, span, purpose).await {
@@ -370,7 +370,7 @@ impl Shard {
         into: SpanMut,
         purpose: Use,
     ) -> Result<Fetched, Failure> {
-        let store = &self.store(file.right.mount).await?;
+        let store = &self.store(file.claims.mount).await?;
         if store.capabilities().descriptors
             && let Some(open) = self.open(file, store).await?
         {
@@ -392,10 +392,10 @@ impl Shard {
     /// `VersionChanged`; `NoSpace` if the bytes are for the cache and the file is being written by another program. Readers
     /// then bypass the cache, as they do when it is full.
     fn check_open(&self, file: &AttachedFile, open: &OpenFile, purpose: Use) -> Result<(), Failure> {
-        match open.check().inspect_err(|_| self.files.close(file.right.file))? {
+        match open.check().inspect_err(|_| self.files.close(file.claims.file))? {
             Stability::Changing if purpose == Use::Cache => Err(Failure::new(
                 Status::NoSpace,
-                format!("{READING} {}: not cached, because another program is writing it", file.right.path),
+                format!("{READING} {}: not cached, because another program is writing it", file.claims.path),
             )),
             Stability::Changing | Stability::Stable => Ok(()),
         }
@@ -415,14 +415,14 @@ impl Shard {
             self.executor.step(length - at).await;
             let read = self.io.read_at(Fd::from(&open.descriptor), rest, offset + at as u64);
             let (count, span) = read.await;
-            let count = count.map_err(|error| read_failure(&error, &file.right.path))?;
+            let count = count.map_err(|error| read_failure(&error, &file.claims.path))?;
             let traffic = open.store.traffic();
             traffic.count_request();
             traffic.count_content();
             traffic.count_read(count as u64);
             if count == 0 {
                 // The file is shorter than the version that was opened.
-                self.files.close(file.right.file);
+                self.files.close(file.claims.file);
                 return Err(version_changed(file));
             }
             let (read, unread) = span.split_at(count);
@@ -442,14 +442,14 @@ impl Shard {
         file: &AttachedFile,
         store: &Arc<dyn UnderStore>,
     ) -> Result<Option<Rc<OpenFile>>, Failure> {
-        let key = file.right.file;
+        let key = file.claims.file;
         if let Some(open) = self.files.get(key) {
             return Ok(Some(open));
         }
         let token = file.token.clone().ok_or_else(|| no_source_failure(file, BlockId { file: key, index: 0 }))?;
         let (sender, receiver) = oneshot::channel();
         let (path, wanted, opener) = (file.path.clone(), token, Arc::clone(store));
-        self.node()?.runtime.spawn(async move {
+        self.worker_state()?.runtime.spawn(async move {
             // The reader may have disconnected.
             drop(sender.send(opener.open_local(&path, &wanted).await));
         });
@@ -493,7 +493,7 @@ impl Shard {
         into: SpanMut,
     ) -> Result<(SpanMut, Vec<u32>), Failure> {
         let token =
-            file.token.clone().ok_or_else(|| no_source_failure(file, BlockId { file: file.right.file, index: 0 }))?;
+            file.token.clone().ok_or_else(|| no_source_failure(file, BlockId { file: file.claims.file, index: 0 }))?;
         let busy = || Failure::new(Status::Busy, "too many fetches from under-stores at once: try again");
         let length = into.len() as u64;
         let (loaned, loan) = self.loans.lend(into).map_err(|_| busy())?;
@@ -504,11 +504,11 @@ impl Shard {
             path: file.path.clone(),
             token,
             range: offset..offset + length,
-            is_whole: offset == 0 && length == file.right.length,
+            is_whole: offset == 0 && length == file.claims.length,
             sink: Box::new(PageSink::new(loaned, offset, &crcs)),
             done: Box::new(move |result| drop(sender.send(result))),
         };
-        self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.right.path))?;
+        self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.claims.path))?;
         receiver
             .await
             .map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
@@ -613,31 +613,31 @@ fn read_failure(error: &std::io::Error, path: &str) -> Failure {
 }
 
 pub(super) fn keeps_being_freed(file: &AttachedFile) -> Failure {
-    Failure::new(Status::NoSpace, format!("{} is freed again and again while it is being cached", file.right.path))
+    Failure::new(Status::NoSpace, format!("{} is freed again and again while it is being cached", file.claims.path))
 }
 
 /// The failure for an error of an open file. A file that is missing now existed when it was opened, so it has changed.
 fn changed_if_missing(file: &AttachedFile, error: &citius_understore::Error) -> Failure {
-    if error.is_not_found() { version_changed(file) } else { error.to_failure(READING, &file.right.path) }
+    if error.is_not_found() { version_changed(file) } else { error.to_failure(READING, &file.claims.path) }
 }
 
 fn version_changed(file: &AttachedFile) -> Failure {
     Failure::new(
         Status::VersionChanged,
-        format!("{READING} {}: changed in the under-store since it was opened; open it again", file.right.path),
+        format!("{READING} {}: changed in the under-store since it was opened; open it again", file.claims.path),
     )
 }
 
 /// The failure for a block that is not in memory and has no copy in an under-store.
 pub(super) fn no_source_failure(file: &AttachedFile, block: BlockId) -> Failure {
-    match file.right.origin {
+    match file.claims.origin {
         Origin::Writer { .. } => {
-            Failure::new(Status::NotFound, format!("block {} of {} is not written yet", block.index, file.right.path))
+            Failure::new(Status::NotFound, format!("block {} of {} is not written yet", block.index, file.claims.path))
         }
         Origin::Memory { .. } | Origin::Backlog { .. } | Origin::UnderStore { .. } | Origin::Handover(_) => {
             Failure::new(
                 Status::DataLost,
-                format!("{} was only in memory and is lost: delete it or write it again", file.right.path),
+                format!("{} was only in memory and is lost: delete it or write it again", file.claims.path),
             )
         }
     }

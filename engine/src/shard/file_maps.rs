@@ -13,7 +13,7 @@ impl Shard {
     /// # Errors
     /// `NoSpace`.
     pub(super) async fn check_file_map_limit(&self, file: &AttachedFile) -> Result<(), Failure> {
-        let fits = || self.cache.shared.ask(|cache| cache.can_keep_file_map(file.right.file));
+        let fits = || self.cache.shared.ask(|cache| cache.can_keep_file_map(file.claims.file));
         // The limit does not apply to a file that cannot be fetched again, because such a file is never evicted anyway.
         if !file.has_source() || fits() {
             return Ok(());
@@ -31,7 +31,7 @@ impl Shard {
         let text = format!(
             "keeping {} in memory would leave writers no room: close or unmap other files, or give the worker \
              more --memory",
-            file.right.path
+            file.claims.path
         );
         Err(Failure::new(Status::NoSpace, text))
     }

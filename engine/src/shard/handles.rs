@@ -4,7 +4,7 @@
 
 use citius_understore::{StorePath, VersionToken};
 use citius_wire::units::{SECTOR_BYTES, block_length};
-use citius_wire::{Access, BlockId, Failure, Handle, MacKey, Origin, Right, Status, TRANSFER_BYTES_MAX};
+use citius_wire::{Access, BlockId, Claims, Failure, Handle, MacKey, Origin, Status, TRANSFER_BYTES_MAX};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) const HANDLES_MAX: usize = 64 << 10;
 /// A file that a connection may use, from a checked capability.
 pub(crate) struct AttachedFile {
     /// The permission that the capability grants.
-    pub(crate) right: Arc<Right>,
+    pub(crate) claims: Arc<Claims>,
     /// Path of the file in its under-store.
     pub(crate) path: StorePath,
     /// The version that fetches are conditional on. `None` if the file is in no under-store.
@@ -69,7 +69,7 @@ impl Handles {
     pub(crate) fn get(&self, handle: Handle, now_ms: u64) -> Result<&Rc<AttachedFile>, Failure> {
         let attached =
             self.slots.get(handle.0 as usize).and_then(Option::as_ref).ok_or_else(|| unknown_handle(handle))?;
-        if now_ms >= attached.right.expires_ms {
+        if now_ms >= attached.claims.expires_ms {
             return Err(Failure::new(Status::CapabilityExpired, "the capability has expired: open the file again"));
         }
         Ok(attached)
@@ -77,8 +77,8 @@ impl Handles {
 }
 
 /// The failure for a path or version that the under-store rejects.
-fn store_failure(right: &Right, error: &citius_understore::Error) -> Failure {
-    error.to_failure("attaching", &right.path)
+fn store_failure(claims: &Claims, error: &citius_understore::Error) -> Failure {
+    error.to_failure("attaching", &claims.path)
 }
 
 fn unknown_handle(handle: Handle) -> Failure {
@@ -110,25 +110,25 @@ impl AttachedFile {
     /// # Errors
     /// `CapabilityForged`, `CapabilityExpired`; `InvalidName` for a path that is invalid in every under-store.
     pub(crate) fn check(capability: &[u8], keys: &[MacKey], now_ms: u64) -> Result<Self, Failure> {
-        let right = Right::check(capability, keys, now_ms)?;
-        let path = StorePath::parse(&right.path).map_err(|error| store_failure(&right, &error))?;
-        let token = match &right.origin {
+        let claims = Claims::check(capability, keys, now_ms)?;
+        let path = StorePath::parse(&claims.path).map_err(|error| store_failure(&claims, &error))?;
+        let token = match &claims.origin {
             Origin::UnderStore { token } => {
-                Some(VersionToken::new(token).map_err(|error| store_failure(&right, &error))?)
+                Some(VersionToken::new(token).map_err(|error| store_failure(&claims, &error))?)
             }
             Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover(_) => None,
         };
-        Ok(Self { right: Arc::new(right), path, token })
+        Ok(Self { claims: Arc::new(claims), path, token })
     }
 
     /// Whether it is an `async-through` file that was not persisted when it was opened.
     pub(crate) fn is_pending(&self) -> bool {
-        matches!(self.right.origin, Origin::Backlog { .. })
+        matches!(self.claims.origin, Origin::Backlog { .. })
     }
 
     /// Whether a draining worker offers its blocks.
     pub(crate) fn is_handed_on(&self) -> bool {
-        matches!(self.right.origin, Origin::Handover(_))
+        matches!(self.claims.origin, Origin::Handover(_))
     }
 
     /// Whether blocks that are not cached can be fetched.
@@ -140,12 +140,12 @@ impl AttachedFile {
     ///
     /// # Errors
     /// `PermissionDenied` if the file was opened for reading.
-    pub(crate) fn for_writing(&self) -> Result<&Arc<Right>, Failure> {
-        match self.right.access {
-            Access::Write => Ok(&self.right),
+    pub(crate) fn for_writing(&self) -> Result<&Arc<Claims>, Failure> {
+        match self.claims.access {
+            Access::Write => Ok(&self.claims),
             Access::Read => Err(Failure::new(
                 Status::PermissionDenied,
-                format!("{} was opened for reading, not for writing", self.right.path),
+                format!("{} was opened for reading, not for writing", self.claims.path),
             )),
         }
     }
@@ -155,17 +155,17 @@ impl AttachedFile {
     /// # Errors
     /// `InvalidArgument` past the end of the file.
     pub(crate) fn whole_block(&self, index: u32) -> Result<BlockRange, Failure> {
-        let right = &self.right;
-        let length = block_length(right.length, right.block_bytes, index);
+        let claims = &self.claims;
+        let length = block_length(claims.length, claims.block_bytes, index);
         if length == 0 {
             return Err(Failure::new(
                 Status::InvalidArgument,
-                format!("{} has no block {index}: it has {} bytes", right.path, right.length),
+                format!("{} has no block {index}: it has {} bytes", claims.path, claims.length),
             ));
         }
         Ok(BlockRange {
-            block: BlockId { file: right.file, index },
-            block_start: u64::from(index) * u64::from(right.block_bytes),
+            block: BlockId { file: claims.file, index },
+            block_start: u64::from(index) * u64::from(claims.block_bytes),
             block_length: length,
             range: 0..length,
         })
@@ -183,30 +183,30 @@ impl AttachedFile {
         length: u32,
         block_length_known: impl FnOnce(BlockId) -> Option<u32>,
     ) -> Result<BlockRange, Failure> {
-        let right = &self.right;
+        let claims = &self.claims;
         let refuse = |why: &str| {
             Failure::new(
                 Status::InvalidArgument,
-                format!("a read of {length} bytes at {offset} of {}: {why}", right.path),
+                format!("a read of {length} bytes at {offset} of {}: {why}", claims.path),
             )
         };
         if length == 0 || length > TRANSFER_BYTES_MAX {
             return Err(refuse("it must have 1 byte to 4 MiB"));
         }
-        let block_bytes = u64::from(right.block_bytes);
+        let block_bytes = u64::from(claims.block_bytes);
         let index = u32::try_from(offset / block_bytes).map_err(|_| refuse("the offset is too large"))?;
-        let block = BlockId { file: right.file, index };
-        let block_length = match right.origin {
+        let block = BlockId { file: claims.file, index };
+        let block_length = match claims.origin {
             Origin::Writer { .. } => block_length_known(block).unwrap_or(0),
             Origin::UnderStore { .. } | Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Handover(_) => {
-                block_length(right.length, right.block_bytes, index)
+                block_length(claims.length, claims.block_bytes, index)
             }
         };
         let start = (offset % block_bytes) as u32;
         if start >= block_length {
             return Err(refuse("it begins past the end"));
         }
-        if start + length > right.block_bytes {
+        if start + length > claims.block_bytes {
             return Err(refuse("it crosses the end of a block"));
         }
         let sector = SECTOR_BYTES as u32;
@@ -225,8 +225,8 @@ mod tests {
     use super::*;
     use citius_wire::{FileKey, MountId, Place};
 
-    fn right(length: u64) -> Right {
-        Right {
+    fn claims(length: u64) -> Claims {
+        Claims {
             file: FileKey([1; 16]),
             place: Place(1),
             mount: MountId(1),
@@ -243,14 +243,14 @@ mod tests {
     fn attached(length: u64) -> Rc<AttachedFile> {
         let key = MacKey([1; 32]);
         let mut handles = Handles::default();
-        let handle = handles.attach(&right(length).sign(&key), &[key], 0).unwrap();
+        let handle = handles.attach(&claims(length).sign(&key), &[key], 0).unwrap();
         Rc::clone(handles.get(handle, 0).unwrap())
     }
 
     #[test]
     fn handles_expire_and_are_reused_after_detach() {
         let key = MacKey([1; 32]);
-        let capability = right(1).sign(&key);
+        let capability = claims(1).sign(&key);
         let keys = [key];
         let mut handles = Handles::default();
         let (a, b) = (handles.attach(&capability, &keys, 0).unwrap(), handles.attach(&capability, &keys, 0).unwrap());

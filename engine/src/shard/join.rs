@@ -23,7 +23,7 @@ use super::{AttachedFile, Shard, ShardMessage, SharedBlock, add};
 use crate::cache::{Cache, Purpose};
 use crate::tier::mem::{Backing, FilePart, JoinState, JoinedFile, Memory};
 use citius_wire::units::{PAGE_BYTES, block_count};
-use citius_wire::{BlockId, Failure, FileKey, Place, Right, Status};
+use citius_wire::{BlockId, Claims, Failure, FileKey, Place, Status};
 use core::ops::Range;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -47,8 +47,8 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub(super) fn of(right: &Right) -> Self {
-        Self { key: right.file, place: right.place, length: right.length, block_bytes: right.block_bytes }
+    pub(super) fn of(claims: &Claims) -> Self {
+        Self { key: claims.file, place: claims.place, length: claims.length, block_bytes: claims.block_bytes }
     }
 
     fn range_of(self, index: u32) -> Range<usize> {
@@ -107,7 +107,7 @@ impl Shard {
     pub(crate) async fn map_file(self: &Rc<Self>, file: &AttachedFile) -> Result<OwnedFd, Failure> {
         // Fail early for an empty file, which has nothing to map.
         file.whole_block(0)?;
-        let layout = Layout::of(&file.right);
+        let layout = Layout::of(&file.claims);
         let parts = self.find_parts(layout).await?;
         if !parts.are_joined {
             // Skip the check while a join is running: that join takes memory only briefly, and may be joining this very
@@ -116,20 +116,20 @@ impl Shard {
                 self.check_joinable(layout, &parts)?;
             }
             self.join_opened(layout);
-            return Err(Failure::new(Status::NotFound, format!("{} is not joined yet", file.right.path)));
+            return Err(Failure::new(Status::NotFound, format!("{} is not joined yet", file.claims.path)));
         }
         let descriptor = self.ask_shard(layout, parts.indexes[0], JoinStep::Open).await??;
         self.mark_as_file_map(file).await?;
         add(&self.counters.maps, 1);
         add(&self.counters.hits, 1);
-        add(&self.counters.read_bytes, file.right.length);
+        add(&self.counters.read_bytes, file.claims.length);
         Ok(descriptor)
     }
 
     /// Marks a file as a file map, and then checks the limit. This order makes concurrent opens count each other. The
     /// caller already has a descriptor, so no shard mistakes the file for closed.
     async fn mark_as_file_map(&self, file: &AttachedFile) -> Result<(), Failure> {
-        let layout = Layout::of(&file.right);
+        let layout = Layout::of(&file.claims);
         let changes = self.ask_shards(layout, |reply| JoinStep::Mark(true, reply)).await?;
         if changes.contains(&true)
             && let Err(refusal) = self.check_file_map_limit(file).await
@@ -241,7 +241,7 @@ impl Shard {
         index: u32,
         step: impl FnOnce(Sender<T>) -> JoinStep,
     ) -> Result<T, Failure> {
-        let worker = self.node()?.worker;
+        let worker = self.worker_state()?.worker;
         let view = self.view();
         let member = view.ring.members.iter().find(|member| member.worker == worker).ok_or_else(not_cached)?;
         let inboxes = self.cache.shared.shards();

@@ -96,13 +96,13 @@ impl Shard {
             LoadReason::Speculative => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Speculation)).await,
         };
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;
-        self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
+        self.cache.send([Event::Loaded(hold.id, FilePath::new(file.claims.mount, &file.claims.path))]);
         if let Some(refusal) = self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)) {
             self.cache.shared.ask(|cache| cache.check_pin_share(hold.id))?;
             return Err(failure_of(&refusal));
         }
         drop(hold);
-        self.join_loaded(Layout::of(&file.right)).await;
+        self.join_loaded(Layout::of(&file.claims)).await;
         Ok(())
     }
 

@@ -103,7 +103,7 @@ impl Shard {
     /// Sleeps on tokio's timer: a shard has no timer of its own.
     pub(super) async fn sleep(&self, time: Duration) -> Result<(), Failure> {
         let (over, wait) = oneshot::channel();
-        self.node()?.runtime.spawn(async move {
+        self.worker_state()?.runtime.spawn(async move {
             tokio::time::sleep(time).await;
             // The waiting task may have been dropped.
             let _ = over.send(());

@@ -3,7 +3,7 @@
 use super::join::JoinStep;
 use super::shared_block::SharedBlock;
 use super::shared_cache::Move;
-use crate::agent::{HeldBlock, Node};
+use crate::agent::{HeldBlock, SharedWorkerState};
 use crate::cache::{EntryId, WriterId};
 use crate::inbox::Inbox;
 use crate::net::acceptor::Accepted;
@@ -17,13 +17,13 @@ pub(crate) type ShardInbox = Inbox<ShardMessage>;
 
 /// A message to a shard.
 pub(crate) enum ShardMessage {
-    /// The node that the shard belongs to. Always the first message.
-    Node(Arc<Node>),
+    /// The state of the worker that the shard belongs to. Always the first message.
+    SharedWorkerState(Arc<SharedWorkerState>),
     /// The keeper, and memory of the previous worker. Comes before the first connection.
     Adopt(ShardShare),
     /// A client connection after its handshake.
     Connection(Accepted),
-    /// The node has a newer view of the cluster.
+    /// The agent has a newer view of the cluster.
     ViewChanged,
     /// A written file is persisted: its blocks are clean now and get a new key.
     Rekey {

@@ -72,7 +72,7 @@ pub(crate) use shared_block::SharedBlock;
 pub(crate) use shared_cache::SharedCache;
 pub(crate) use write::keeps_blocks;
 
-use crate::agent::{Node, View};
+use crate::agent::{SharedWorkerState, View};
 use crate::executor::{
     Executor, Glommio, Queue, ShardThread, catch_panic_sync, clear_eventfd, new_eventfd, run_event_loop,
 };
@@ -155,7 +155,7 @@ pub(crate) struct Shard {
     number: u16,
     inbox: Arc<ShardInbox>,
     /// Set by the first message, before the first connection.
-    node: OnceCell<Arc<Node>>,
+    worker_state: OnceCell<Arc<SharedWorkerState>>,
     view: RefCell<Arc<View>>,
     bridge: Bridge,
     journal: Arc<Journal>,
@@ -226,7 +226,7 @@ impl Shard {
             counters: ShardCounters::default(),
             number: config.number,
             inbox: Inbox::new(inbox_eventfd),
-            node: OnceCell::new(),
+            worker_state: OnceCell::new(),
             view: RefCell::default(),
             bridge: config.bridge.clone(),
             journal: Arc::clone(&config.journal),
@@ -300,7 +300,7 @@ impl Shard {
 
     fn handle_message(self: &Rc<Self>, message: ShardMessage) {
         match message {
-            ShardMessage::Node(node) => drop(self.node.set(node)),
+            ShardMessage::SharedWorkerState(worker_state) => drop(self.worker_state.set(worker_state)),
             ShardMessage::Adopt(share) => self.adopt(share),
             ShardMessage::Connection(accepted) => {
                 self.executor.spawn(connection::serve(Rc::clone(self), accepted));
@@ -347,9 +347,9 @@ impl Shard {
         Arc::clone(&self.view.borrow())
     }
 
-    /// The master's clock; see [`Node::clock`]. 0 before this worker has registered.
+    /// The master's clock; see [`SharedWorkerState::clock`]. 0 before this worker has registered.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.node.get().map_or(0, |node| node.clock.now_ms())
+        self.worker_state.get().map_or(0, |worker_state| worker_state.clock.now_ms())
     }
 
     /// Submits queued operations without sleeping.
@@ -359,8 +359,8 @@ impl Shard {
         }
     }
 
-    fn node(&self) -> Result<&Arc<Node>, Failure> {
-        self.node.get().ok_or_else(|| Failure::new(Status::Unavailable, "the worker is starting"))
+    fn worker_state(&self) -> Result<&Arc<SharedWorkerState>, Failure> {
+        self.worker_state.get().ok_or_else(|| Failure::new(Status::Unavailable, "the worker is starting"))
     }
 
     /// The under-store of a mount. The agent finds one that is newer than this shard's view.
@@ -368,7 +368,7 @@ impl Shard {
         if let Ok(store) = self.view().store(mount) {
             return Ok(Arc::clone(store));
         }
-        self.on_agent(move |node| async move { node.store(mount).await }).await
+        self.on_agent(move |worker_state| async move { worker_state.store(mount).await }).await
     }
 
     /// Refuses a block of an under-store file that belongs to another shard.
@@ -382,28 +382,28 @@ impl Shard {
     }
 
     fn owns(&self, file: &AttachedFile, index: u32) -> Result<bool, Failure> {
-        let worker = self.node()?.worker;
+        let worker = self.worker_state()?.worker;
         let view = self.view();
-        let owner = view.ring.owner(file.right.place, index);
+        let owner = view.ring.owner(file.claims.place, index);
         Ok(owner.is_some_and(|owner| view.ring.members[owner.member].worker == worker && owner.shard == self.number))
     }
 
     /// Fetches the newest view of the cluster from the master.
     async fn refresh(&self) -> Result<(), Failure> {
-        let node = Arc::clone(self.node()?);
+        let worker_state = Arc::clone(self.worker_state()?);
         let (sender, receiver) = oneshot::channel();
-        let asking = Arc::clone(&node);
-        node.runtime.spawn(async move { drop(sender.send(asking.refresh().await)) });
+        let asking = Arc::clone(&worker_state);
+        worker_state.runtime.spawn(async move { drop(sender.send(asking.refresh().await)) });
         receiver.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))??;
         self.update_view();
         Ok(())
     }
 
-    /// Takes the newest view from the node. The message carries no view, so an older view can never replace a newer
+    /// Takes the newest view from the agent. The message carries no view, so an older view can never replace a newer
     /// one.
     fn update_view(&self) {
-        let Some(node) = self.node.get() else { return };
-        let old = self.view.replace(node.view());
+        let Some(worker_state) = self.worker_state.get() else { return };
+        let old = self.view.replace(worker_state.view());
         if old.ring.epoch != self.view().ring.epoch {
             self.cache.extras().iter().for_each(|entry| self.mark_if_extra(entry));
         }

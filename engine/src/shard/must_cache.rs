@@ -5,7 +5,7 @@ use super::Shard;
 use crate::cache::FilePath;
 use citius_shares::Permit;
 use citius_wire::units::human_bytes;
-use citius_wire::{BlockId, Failure, FileKey, Origin, Right, Status, WriteType};
+use citius_wire::{BlockId, Claims, Failure, FileKey, Origin, Status, WriteType};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 
@@ -31,30 +31,30 @@ impl Shard {
     ///
     /// # Errors
     /// `NoSpace` if its file is `must-cache`, and a quota or the share of its user is used up.
-    pub(super) fn charge(&self, right: &Right, index: u32, length: usize) -> Result<(), Failure> {
-        let Origin::Writer { write_type: WriteType::MustCache, .. } = right.origin else { return Ok(()) };
-        if self.is_scratch(right) {
+    pub(super) fn charge(&self, claims: &Claims, index: u32, length: usize) -> Result<(), Failure> {
+        let Origin::Writer { write_type: WriteType::MustCache, .. } = claims.origin else { return Ok(()) };
+        if self.is_scratch(claims) {
             return Ok(());
         }
         let shared = &self.cache.shared;
         let view = self.view();
         if !view.rules.is_empty()
             && let Some(quota) =
-                shared.ask(|cache| cache.quota_full_of_kept(&FilePath::new(right.mount, &right.path), length as u64))
+                shared.ask(|cache| cache.quota_full_of_kept(&FilePath::new(claims.mount, &claims.path), length as u64))
         {
             let message = format!(
                 "must-cache files fill the quota above {}, of which this worker has {}: persist or delete some, or \
                  raise it with `citius quota set`",
-                right.path,
+                claims.path,
                 human_bytes(quota)
             );
             return Err(Failure::new(Status::NoSpace, message));
         }
-        let Some(user) = view.limited_user(self.node()?.worker, &right.user) else { return Ok(()) };
+        let Some(user) = view.limited_user(self.worker_state()?.worker, &claims.user) else { return Ok(()) };
         // Record the file, so that the master is asked about it if the end of the write is never reported.
-        self.writes.record_file(right, self.now_ms());
+        self.writes.record_file(claims, self.now_ms());
         let mut charges = self.writes.charges.0.borrow_mut();
-        let blocks = charges.entry(right.file).or_default();
+        let blocks = charges.entry(claims.file).or_default();
         let more = (length as u64).saturating_sub(blocks.get(&index).map_or(0, Permit::amount));
         let uncharged = shared.ask(|cache| cache.fixed_memory_bytes()).saturating_sub(shared.must_cache.used());
         let mut permit = shared.must_cache.try_take_beside(uncharged, &user, more)?;

@@ -5,7 +5,7 @@
 
 use super::fetch::{FetchTask, Fetched, Fill, pieces};
 use super::{AttachedFile, BlockRange, Shard, add};
-use crate::agent::{Holder, Node};
+use crate::agent::{Holder, SharedWorkerState};
 use crate::cache::Event;
 use crate::executor::{Queue, catch_panic};
 use crate::index::Fetch;
@@ -34,15 +34,20 @@ const SLOWNESS_MAX: f64 = 8.0;
 impl Shard {
     /// A worker that has at least the end of a range, and is a better source than the under-store.
     pub(super) async fn former_owner(&self, file: &AttachedFile, range: Range<u64>) -> Option<Holder> {
-        if !file.is_handed_on() && self.view().store(file.right.mount).is_ok_and(|store| store.local().is_some()) {
+        if !file.is_handed_on() && self.view().store(file.claims.mount).is_ok_and(|store| store.local().is_some()) {
             return None;
         }
-        let right = Arc::clone(&file.right);
-        let holders = self.node().ok()?.former_owners(&right, (range.start / u64::from(right.block_bytes)) as u32);
+        let claims = Arc::clone(&file.claims);
+        let holders =
+            self.worker_state().ok()?.former_owners(&claims, (range.start / u64::from(claims.block_bytes)) as u32);
         if holders.is_empty() {
             return None;
         }
-        self.on_agent(|node| async move { Ok(node.first_with_sector(holders, &right, range.end).await) }).await.ok()?
+        self.on_agent(
+            |worker_state| async move { Ok(worker_state.first_with_sector(holders, &claims, range.end).await) },
+        )
+        .await
+        .ok()?
     }
 
     pub(super) async fn fetch_from(
@@ -53,11 +58,11 @@ impl Shard {
         into: SpanMut,
     ) -> Option<Fetched> {
         let length = into.len() as u64;
-        let right = Arc::clone(&file.right);
-        let read = move |node: Arc<Node>, range| {
+        let claims = Arc::clone(&file.claims);
+        let read = move |worker_state: Arc<SharedWorkerState>, range| {
             let holder = holder.clone();
-            let right = Arc::clone(&right);
-            async move { node.read_from(&holder, &right, range).await }
+            let claims = Arc::clone(&claims);
+            async move { worker_state.read_from(&holder, &claims, range).await }
         };
         let fetched = self.fetch_on_agent(offset, into, read).await;
         let fetched = fetched.inspect_err(|failure| tracing::debug!(%failure, "another worker cannot serve a block"));
@@ -101,8 +106,10 @@ impl Shard {
     }
 
     async fn ask_for_source(&self, file: &AttachedFile, index: u32, failed: Vec<WorkerId>) -> Option<Holder> {
-        let right = Arc::clone(&file.right);
-        self.on_agent(|node| async move { Ok(node.find_source(&right, index, failed).await) }).await.ok()?
+        let claims = Arc::clone(&file.claims);
+        self.on_agent(|worker_state| async move { Ok(worker_state.find_source(&claims, index, failed).await) })
+            .await
+            .ok()?
     }
 
     /// Copies pieces in order until one fails or the source is too slow, and returns those that are left.
@@ -142,8 +149,10 @@ impl Shard {
             copied_bytes.set(PIECES_IN_FLIGHT_MAX * PIECE_BYTES as usize);
             self.sleep(interval).await?;
             let speed = copied_bytes.get() as f64 / interval.as_secs_f64();
-            let right = Arc::clone(&task.file.right);
-            let sample = move |node: Arc<Node>| async move { Ok(node.speed_of_owner(&right, index, source).await) };
+            let claims = Arc::clone(&task.file.claims);
+            let sample = move |worker_state: Arc<SharedWorkerState>| async move {
+                Ok(worker_state.speed_of_owner(&claims, index, source).await)
+            };
             if self.on_agent(sample).await?.is_some_and(|of_owner| of_owner > SLOWNESS_MAX * speed) {
                 return Ok(());
             }

@@ -12,16 +12,16 @@ impl Shard {
     pub(crate) async fn put(self: &Rc<Self>, request: Put) -> Result<FileKey, Failure> {
         let Put { capability, incarnation, must_sync, content, closing } = request;
         let file = Rc::new(AttachedFile::check(&capability, &self.view().keys, self.now_ms())?);
-        let (right, node, length) = (file.for_writing()?, self.node()?, content.len());
-        if incarnation != node.incarnation {
-            let words = format!("the worker was restarted while {} was written: write the file again", right.path);
+        let (claims, worker_state, length) = (file.for_writing()?, self.worker_state()?, content.len());
+        if incarnation != worker_state.incarnation {
+            let words = format!("the worker was restarted while {} was written: write the file again", claims.path);
             return Err(Failure::new(Status::Aborted, words));
         }
         // The request may be a retry, after any of the steps.
-        if let Some(key) = node.publisher.published_key(right.file) {
+        if let Some(key) = worker_state.publisher.published_key(claims.file) {
             return Ok(key);
         }
-        let is_sealed = self.blocks.borrow().stat(BlockId { file: right.file, index: 0 }).is_some();
+        let is_sealed = self.blocks.borrow().stat(BlockId { file: claims.file, index: 0 }).is_some();
         if length > 0 && !is_sealed {
             let mut pending = self.prepare_write(&file, 0, length).await?;
             self.executor.step(length).await;
@@ -30,11 +30,11 @@ impl Shard {
             self.seal(&file, 0, length as u32).await?;
         }
         drop(content);
-        match right.origin {
-            Origin::Writer { write_type: WriteType::MustCache, .. } => Ok(right.file),
+        match claims.origin {
+            Origin::Writer { write_type: WriteType::MustCache, .. } => Ok(claims.file),
             Origin::Writer { write_type: WriteType::AsyncThrough, .. } => {
                 self.journal(&file, 0)?;
-                self.commit(&file, must_sync).await.map(|()| right.file)
+                self.commit(&file, must_sync).await.map(|()| claims.file)
             }
             _ => self.publish(&file, length as u64, closing).await,
         }

@@ -145,8 +145,8 @@ impl Shard {
         }
         // The draining worker may not have heard of a newer version, whose pin the old one would take.
         let current =
-            self.cache.shared.ask(|cache| cache.version_at(&FilePath::new(file.right.mount, &file.right.path)));
-        if current.is_some_and(|current| current != file.right.file) {
+            self.cache.shared.ask(|cache| cache.version_at(&FilePath::new(file.claims.mount, &file.claims.path)));
+        if current.is_some_and(|current| current != file.claims.file) {
             return Ok(());
         }
         self.fetch_ahead(file, &wanted, Fill::Load).await
@@ -273,7 +273,7 @@ impl Shard {
         if !file.has_source() {
             return Err(Failure::new(
                 Status::Corrupt,
-                format!("{} is damaged in memory, and there is no other copy", file.right.path),
+                format!("{} is damaged in memory, and there is no other copy", file.claims.path),
             ));
         }
         // The whole block is dropped and not only the sector. Replies in flight and mappings of clients may refer to

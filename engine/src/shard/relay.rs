@@ -10,7 +10,7 @@ use super::Shard;
 use super::fetch::{Fetched, Use};
 use super::read::ColdReply;
 use super::{AttachedFile, BlockRange};
-use crate::agent::Node;
+use crate::agent::SharedWorkerState;
 use crate::io_queue::SpanMut;
 use citius_understore::UnderStore;
 use citius_wire::{Failure, MountId, ReadMode, Status};
@@ -33,7 +33,7 @@ impl Shard {
             return None;
         }
         let status = failure.status;
-        self.on_agent(move |node| async move { Ok(node.diagnose(mount, status).await) }).await.ok()?
+        self.on_agent(move |worker_state| async move { Ok(worker_state.diagnose(mount, status).await) }).await.ok()?
     }
 
     /// Fetches through other workers. Returns `None` if none of them can use the under-store either.
@@ -45,10 +45,10 @@ impl Shard {
         purpose: Use,
     ) -> Option<Result<Fetched, Failure>> {
         let mode = if purpose == Use::Cache { ReadMode::RelayToCache } else { ReadMode::Relay };
-        let right = Arc::clone(&file.right);
-        let read = move |node: Arc<Node>, range| {
-            let right = Arc::clone(&right);
-            async move { node.read_relayed(&right, range, mode).await }
+        let claims = Arc::clone(&file.claims);
+        let read = move |worker_state: Arc<SharedWorkerState>, range| {
+            let claims = Arc::clone(&claims);
+            async move { worker_state.read_relayed(&claims, range, mode).await }
         };
         match self.fetch_on_agent(offset, into, read).await {
             Err(failure) if failure.status == Status::Unavailable => None,
@@ -63,14 +63,14 @@ impl Shard {
         wanted: &BlockRange,
         mode: ReadMode,
     ) -> Result<ColdReply, Failure> {
-        if let Some(fault) = self.view().fault(file.right.mount) {
+        if let Some(fault) = self.view().fault(file.claims.mount) {
             return Err(Failure::new(Status::Unavailable, fault));
         }
         let purpose = if mode == ReadMode::RelayToCache { Use::Cache } else { Use::Reply };
         let into = SpanMut::from(vec![0; wanted.range.len()]);
         match self.fetch_from_store(file, wanted.offset(), into, purpose).await {
             Ok(fetched) => Ok(ColdReply::of(wanted, fetched)),
-            Err(failure) => match self.diagnose(file.right.mount, &failure).await {
+            Err(failure) => match self.diagnose(file.claims.mount, &failure).await {
                 Some(fault) => Err(Failure::new(Status::Unavailable, fault)),
                 None => Err(failure),
             },

@@ -7,7 +7,7 @@ use super::Shard;
 
 use crate::cache::{Cache, ScratchRoom};
 use citius_wire::units::human_bytes;
-use citius_wire::{Failure, Right, Status};
+use citius_wire::{Claims, Failure, Status};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -22,29 +22,29 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(5);
 const ATTEMPTS_MAX: usize = 4;
 
 impl Shard {
-    pub(super) fn is_scratch(&self, right: &Right) -> bool {
-        self.view().scratch_bytes(right.mount).is_some()
+    pub(super) fn is_scratch(&self, claims: &Claims) -> bool {
+        self.view().scratch_bytes(claims.mount).is_some()
     }
 
     /// Waits until a new block of a file may begin.
     ///
     /// # Errors
     /// `NoSpace` for a scratch file that has outgrown its directory, or if open ones take all their room.
-    pub(super) async fn admit_block(&self, right: &Right, index: u32) -> Result<(), Failure> {
-        let offset = u64::from(index) * u64::from(right.block_bytes);
-        let exceeded_size = || self.view().scratch_bytes(right.mount).filter(|size| offset >= *size);
+    pub(super) async fn admit_block(&self, claims: &Claims, index: u32) -> Result<(), Failure> {
+        let offset = u64::from(index) * u64::from(claims.block_bytes);
+        let exceeded_size = || self.view().scratch_bytes(claims.mount).filter(|size| offset >= *size);
         // Refresh the view first, because the mount may be new or may have been resized.
-        if self.view().store(right.mount).is_err_and(|failure| failure.status == Status::NotFound)
+        if self.view().store(claims.mount).is_err_and(|failure| failure.status == Status::NotFound)
             || exceeded_size().is_some()
         {
             self.refresh().await?;
         }
         if let Some(size) = exceeded_size().map(human_bytes) {
             let message =
-                format!("{} outgrows the {size} of its scratch directory: see `citius mount set --size`", right.path);
+                format!("{} outgrows the {size} of its scratch directory: see `citius mount set --size`", claims.path);
             return Err(Failure::new(Status::NoSpace, message));
         }
-        if self.is_scratch(right) { self.wait_for_evictions().await } else { Ok(()) }
+        if self.is_scratch(claims) { self.wait_for_evictions().await } else { Ok(()) }
     }
 
     /// Runs `attempt`. If the memory is full, waits for scratch files to be evicted and tries again.
@@ -95,11 +95,11 @@ impl Shard {
 
     /// Counts a sealed block of a scratch file towards the next heartbeat.
     pub(super) fn count_scratch_block(&self, length: u32) {
-        let Ok(node) = self.node() else { return };
+        let Ok(worker_state) = self.worker_state() else { return };
         let bytes_max = HEARTBEAT_BYTES_MAX.min(self.cache.shared.memory_bytes / 64);
-        if node.scratch_written_bytes.fetch_add(length.into(), Relaxed) >= bytes_max {
-            node.scratch_written_bytes.store(0, Relaxed);
-            node.heartbeat_due.notify_one();
+        if worker_state.scratch_written_bytes.fetch_add(length.into(), Relaxed) >= bytes_max {
+            worker_state.scratch_written_bytes.store(0, Relaxed);
+            worker_state.heartbeat_due.notify_one();
         }
     }
 }

@@ -8,12 +8,12 @@
 
 use super::Shard;
 use super::write::{OpenBlock, Storage, stopping, write_aborted};
-use crate::agent::Node;
+use crate::agent::SharedWorkerState;
 use crate::cache::{Event, WriterId};
 use crate::tier::mem::Memory;
 use bytes::Bytes;
 use citius_understore::DiskClaim;
-use citius_wire::{BlockId, Failure, Right, Status};
+use citius_wire::{BlockId, Claims, Failure, Status};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::ops::Range;
@@ -106,7 +106,7 @@ impl Shard {
     /// `Aborted` if its file was aborted meanwhile.
     pub(super) async fn spill_locked(
         &self,
-        right: &Right,
+        claims: &Claims,
         block: BlockId,
         is_new: bool,
     ) -> Result<Option<Arc<SpillFile>>, Failure> {
@@ -117,12 +117,12 @@ impl Shard {
         let file = self.write_spill_file(writer, content).await;
         let mut open = self.writes.open.borrow_mut();
         match (open.get_mut(&block), file.clone().map(Storage::Spilled)) {
-            (None, _) if !is_new => return Err(write_aborted(right)),
+            (None, _) if !is_new => return Err(write_aborted(claims)),
             (_, None) => {}
             (Some(open), Some(storage)) => open.storage = storage,
             (None, Some(storage)) => {
                 open.insert(block, OpenBlock::new(storage));
-                self.writes.record_file(right, self.now_ms());
+                self.writes.record_file(claims, self.now_ms());
             }
         }
         Ok(file)
@@ -131,9 +131,9 @@ impl Shard {
     /// Creates a spill file with the bytes written so far, or an empty file if `content` is `None`. A failure is
     /// reported to the cache.
     async fn write_spill_file(&self, writer: WriterId, content: Option<(&Memory, usize)>) -> Option<Arc<SpillFile>> {
-        let node = self.node().ok()?;
-        let path = node.spill_dir.join(self.cache.shared.next_number().to_string());
-        let file = Arc::new(SpillFile { path, runtime: node.runtime.clone() });
+        let worker_state = self.worker_state().ok()?;
+        let path = worker_state.spill_dir.join(self.cache.shared.next_number().to_string());
+        let file = Arc::new(SpillFile { path, runtime: worker_state.runtime.clone() });
         let lent = content.map(|(memory, length)| {
             self.disk.lent.share(memory.span(0..length), Box::default(), ()).expect("these loans have no limit")
         });
@@ -150,17 +150,17 @@ impl Shard {
     ///
     /// # Errors
     /// `NoSpace`; `Corrupt` if the disk has changed its bytes; `Aborted`.
-    pub(super) async fn restore_spilled(&self, right: &Right, block: BlockId) -> Result<(), Failure> {
+    pub(super) async fn restore_spilled(&self, claims: &Claims, block: BlockId) -> Result<(), Failure> {
         let Some((file, length)) = self.writes.spilled(block) else { return Ok(()) };
         let write = self.cache.begin_write();
-        let memory = self.new_block_memory(right, block, write.purpose(0), length, length).await?;
+        let memory = self.new_block_memory(claims, block, write.purpose(0), length, length).await?;
         let into = memory.span_mut(0..length).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
-        let read = move |_: Arc<Node>, range| Arc::clone(&file).run(move |file| file.read(range));
+        let read = move |_: Arc<SharedWorkerState>, range| Arc::clone(&file).run(move |file| file.read(range));
         let (_, crcs) = self.fetch_on_agent(0, into, read).await?;
         let mut open = self.writes.open.borrow_mut();
-        let open = open.get_mut(&block).ok_or_else(|| write_aborted(right))?;
+        let open = open.get_mut(&block).ok_or_else(|| write_aborted(claims))?;
         if crcs != open.crcs.clone().finish() {
-            let (index, path) = (block.index, &right.path);
+            let (index, path) = (block.index, &claims.path);
             let message = format!("block {index} of {path} was damaged on the worker's disk: write the file again");
             return Err(Failure::new(Status::Corrupt, message));
         }

@@ -29,7 +29,7 @@ use crate::io_queue::SpanMut;
 use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory};
 use citius_slow_log::Timer;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES, is_packed};
-use citius_wire::{BlockId, Closing, Failure, FileKey, Origin, Right, Stage, Status, TRANSFER_BYTES_MAX, WriteType};
+use citius_wire::{BlockId, Claims, Closing, Failure, FileKey, Origin, Stage, Status, TRANSFER_BYTES_MAX, WriteType};
 use std::cell::RefCell;
 use std::collections::hash_map::{Entry, HashMap};
 use std::ops::Range;
@@ -175,23 +175,23 @@ impl BlockWrites {
         self.locked.borrow().contains_key(&block)
     }
 
-    fn lock(&self, right: &Right, index: u32) -> Result<BlockLock, Failure> {
-        let block = BlockId { file: right.file, index };
+    fn lock(&self, claims: &Claims, index: u32) -> Result<BlockLock, Failure> {
+        let block = BlockId { file: claims.file, index };
         if let Entry::Vacant(unlocked) = self.locked.borrow_mut().entry(block) {
             unlocked.insert(false);
             return Ok(BlockLock { locked: Rc::clone(&self.locked), block });
         }
         Err(Failure::new(
             Status::Busy,
-            format!("another request is writing block {index} of {}: try again", right.path),
+            format!("another request is writing block {index} of {}: try again", claims.path),
         ))
     }
 
-    pub(super) fn record_file(&self, right: &Right, now_ms: u64) {
-        self.files.borrow_mut().entry(right.file).or_insert_with(|| FileWrites {
+    pub(super) fn record_file(&self, claims: &Claims, now_ms: u64) {
+        self.files.borrow_mut().entry(claims.file).or_insert_with(|| FileWrites {
             started_ms: now_ms,
-            block_bytes: right.block_bytes,
-            memory_only_name: (!is_write_through(right)).then(|| subject_of(right).into()),
+            block_bytes: claims.block_bytes,
+            memory_only_name: (!is_write_through(claims)).then(|| subject_of(claims).into()),
         });
     }
 
@@ -226,38 +226,38 @@ impl Shard {
         offset: u64,
         length: usize,
     ) -> Result<PendingWrite, Failure> {
-        let right = file.for_writing()?;
+        let claims = file.for_writing()?;
         let refuse = |why: &str| {
             Failure::new(
                 Status::InvalidArgument,
-                format!("a write of {length} bytes at {offset} of {}: {why}", right.path),
+                format!("a write of {length} bytes at {offset} of {}: {why}", claims.path),
             )
         };
-        let block_bytes = right.block_bytes as usize;
+        let block_bytes = claims.block_bytes as usize;
         let index = u32::try_from(offset / block_bytes as u64).map_err(|_| refuse("the offset is too large"))?;
         let start = (offset % block_bytes as u64) as usize;
         let end = start + length;
         if length == 0 || length > TRANSFER_BYTES_MAX as usize || end > block_bytes {
             return Err(refuse("it must have 1 byte to 4 MiB and stay within a block"));
         }
-        let lock = self.writes.lock(right, index)?;
+        let lock = self.writes.lock(claims, index)?;
         let block = lock.block;
         if self.blocks.borrow().stat(block).is_some() {
             return Err(refuse("the block is already sealed"));
         }
         if start == 0 {
-            self.admit_block(right, index).await?;
+            self.admit_block(claims, index).await?;
         }
         let allocate_range = async || {
             let written = self.writes.open.borrow().get(&block).map(|open| open.written);
             if written.is_none() && start > 0 {
-                return Err(write_aborted(right));
+                return Err(write_aborted(claims));
             }
             if start != written.unwrap_or(0) {
                 return Err(refuse("a block must be written in order"));
             }
-            self.charge(right, index, end)?;
-            self.destination(right, block, start..end).await
+            self.charge(claims, index, end)?;
+            self.destination(claims, block, start..end).await
         };
         let destination = self.retry_after_refresh(allocate_range).await?;
         self.writes.handles.borrow_mut().insert(block, Rc::downgrade(file));
@@ -265,16 +265,16 @@ impl Shard {
     }
 
     /// The place for the next bytes of a block: its memory, unless the block is spilled or the cache wants it to be.
-    async fn destination(&self, right: &Right, block: BlockId, next: Range<usize>) -> Result<Destination, Failure> {
+    async fn destination(&self, claims: &Claims, block: BlockId, next: Range<usize>) -> Result<Destination, Failure> {
         let in_file = |file| Ok(Destination::Spilled(file, vec![0; next.len()]));
         if let Some((file, _)) = self.writes.spilled(block) {
             return in_file(file);
         }
-        let memory = match self.open_block_memory(right, block, next.clone()).await {
+        let memory = match self.open_block_memory(claims, block, next.clone()).await {
             Err(refusal) if refusal.status == Status::Conflict => {
-                match self.spill_locked(right, block, next.start == 0).await? {
+                match self.spill_locked(claims, block, next.start == 0).await? {
                     Some(file) => return in_file(file),
-                    None => self.open_block_memory(right, block, next.clone()).await?,
+                    None => self.open_block_memory(claims, block, next.clone()).await?,
                 }
             }
             memory => memory?,
@@ -284,12 +284,12 @@ impl Shard {
     }
 
     /// The memory of an open block, with pages for its next bytes. Waits for its turn.
-    async fn open_block_memory(&self, right: &Right, block: BlockId, next: Range<usize>) -> Result<Memory, Failure> {
+    async fn open_block_memory(&self, claims: &Claims, block: BlockId, next: Range<usize>) -> Result<Memory, Failure> {
         let held = self.writes.open.borrow().get(&block).map(|open| open.storage.clone());
         let short = match held {
             Some(Storage::Memory(memory, write)) if next.end <= memory.length() => {
                 let allocate = async || memory.allocate(next.clone()).await;
-                self.with_pages_for(right, block, write.purpose(memory.length()), allocate).await?;
+                self.with_pages_for(claims, block, write.purpose(memory.length()), allocate).await?;
                 return Ok(memory);
             }
             Some(Storage::Memory(short, _)) => Some(short),
@@ -298,18 +298,18 @@ impl Shard {
         };
         // Most scratch files come in one frame.
         let is_short =
-            short.is_none() && (next.end < SHORT_BLOCK_BYTES_MAX || block.index == 0 && self.is_scratch(right));
-        let (length, write) = (if is_short { next.end } else { right.block_bytes as usize }, self.cache.begin_write());
+            short.is_none() && (next.end < SHORT_BLOCK_BYTES_MAX || block.index == 0 && self.is_scratch(claims));
+        let (length, write) = (if is_short { next.end } else { claims.block_bytes as usize }, self.cache.begin_write());
         let purpose = write.purpose(if is_short { 0 } else { length });
-        let memory = self.new_block_memory(right, block, purpose, length, next.end).await?;
+        let memory = self.new_block_memory(claims, block, purpose, length, next.end).await?;
         let storage = Storage::Memory(memory.clone(), write);
         if let Some(short) = short {
             // The block is longer than its first write suggested. This copies that write, once.
             self.copy_memory(&short, &memory, next.start).await?;
-            self.writes.open.borrow_mut().get_mut(&block).ok_or_else(|| write_aborted(right))?.storage = storage;
+            self.writes.open.borrow_mut().get_mut(&block).ok_or_else(|| write_aborted(claims))?.storage = storage;
         } else {
             self.writes.open.borrow_mut().insert(block, OpenBlock::new(storage));
-            self.writes.record_file(right, self.now_ms());
+            self.writes.record_file(claims, self.now_ms());
         }
         Ok(memory)
     }
@@ -317,7 +317,7 @@ impl Shard {
     /// Memory for a locked block of up to `length` bytes, with pages for those before `end`.
     pub(super) async fn new_block_memory(
         &self,
-        right: &Right,
+        claims: &Claims,
         block: BlockId,
         purpose: Purpose,
         length: usize,
@@ -325,24 +325,24 @@ impl Shard {
     ) -> Result<Memory, Failure> {
         if is_packed(length) {
             let allocate = async || Memory::new(&self.pool, &self.slab, length).await;
-            return self.with_pages_for(right, block, purpose, allocate).await;
+            return self.with_pages_for(claims, block, purpose, allocate).await;
         }
         let memory = self.with_pages(purpose, async || BlockMem::without_pages(&self.pool, length)).await?;
-        self.with_pages_for(right, block, purpose, async || memory.allocate(0..end).await).await?;
+        self.with_pages_for(claims, block, purpose, async || memory.allocate(0..end).await).await?;
         Ok(Memory::Block(memory))
     }
 
     /// As [`Shard::with_pages`], for a locked block. Stops waiting when its file is aborted.
     async fn with_pages_for<T>(
         &self,
-        right: &Right,
+        claims: &Claims,
         block: BlockId,
         purpose: Purpose,
         allocate: impl AsyncFn() -> Result<T, MemError>,
     ) -> Result<T, Failure> {
         let is_aborted = || self.writes.locked.borrow().get(&block) == Some(&true);
         let unless_aborted = async || if is_aborted() { Ok(None) } else { allocate().await.map(Some) };
-        self.with_pages(purpose, unless_aborted).await?.ok_or_else(|| write_aborted(right))
+        self.with_pages(purpose, unless_aborted).await?.ok_or_else(|| write_aborted(claims))
     }
 
     /// Ends the requests of an aborted file that wait for memory. They would keep its pages and their place in the queue.
@@ -375,7 +375,7 @@ impl Shard {
                 self.executor.step(piece.len()).await;
                 let mut open = self.writes.open.borrow_mut();
                 let Some(open) = open.get_mut(&lock.block).filter(|open| open.written == at) else {
-                    return Err(write_aborted(&file.right));
+                    return Err(write_aborted(&file.claims));
                 };
                 open.crcs.push(piece);
                 open.written += piece.len();
@@ -396,14 +396,14 @@ impl Shard {
     /// none were written or the file was aborted; `Unavailable` while a local writer still maps it; as
     /// [`Shard::restore_spilled`].
     pub(crate) async fn seal(&self, file: &AttachedFile, index: u32, length: u32) -> Result<(), Failure> {
-        let right = file.for_writing()?;
-        let lock = self.writes.lock(right, index)?;
+        let claims = file.for_writing()?;
+        let lock = self.writes.lock(claims, index)?;
         let block = lock.block;
         let local = self.writes.local_writes.borrow_mut().remove(&block);
         if let Some(local) = local {
-            return self.seal_local_write(right, block, local, length).await;
+            return self.seal_local_write(claims, block, local, length).await;
         }
-        self.retry_after_refresh(async || self.restore_spilled(right, block).await).await?;
+        self.retry_after_refresh(async || self.restore_spilled(claims, block).await).await?;
         let open = self.writes.open.borrow_mut().remove(&block);
         let Some(open) = open else {
             let sealed = self.blocks.borrow().stat(block);
@@ -411,9 +411,9 @@ impl Shard {
                 Some(stat) if stat.length == length && stat.state != BlockState::Filling => Ok(()),
                 Some(_) => Err(Failure::new(
                     Status::InvalidArgument,
-                    format!("block {index} of {} was sealed with another length", right.path),
+                    format!("block {index} of {} was sealed with another length", claims.path),
                 )),
-                None => Err(write_aborted(right)),
+                None => Err(write_aborted(claims)),
             };
         };
         if open.written != length as usize {
@@ -421,18 +421,18 @@ impl Shard {
             self.writes.open.borrow_mut().insert(block, open);
             return Err(Failure::new(
                 Status::InvalidArgument,
-                format!("block {index} of {} has {written} bytes, but the request says {length}", right.path),
+                format!("block {index} of {} has {written} bytes, but the request says {length}", claims.path),
             ));
         }
         let Storage::Memory(memory, _write) = open.storage else { unreachable!("it was restored, and is locked") };
         let memory = match memory {
             // Scratch files are too many to have a memfd each.
-            Memory::Block(own) if is_packed(length as usize) && self.is_scratch(right) => {
+            Memory::Block(own) if is_packed(length as usize) && self.is_scratch(claims) => {
                 self.shrink(own, length as usize).await?
             }
             memory => memory,
         };
-        self.insert_written(right, block, length, memory, &open.crcs.finish());
+        self.insert_written(claims, block, length, memory, &open.crcs.finish());
         Ok(())
     }
 
@@ -441,41 +441,41 @@ impl Shard {
     /// # Errors
     /// `Unsupported` if there is no memory for a whole block; `InvalidArgument` if the block is already being written.
     pub(crate) async fn map_write(&self, file: &Rc<AttachedFile>, index: u32) -> Result<OwnedFd, Failure> {
-        let right = file.for_writing()?;
-        let lock = self.writes.lock(right, index)?;
+        let claims = file.for_writing()?;
+        let lock = self.writes.lock(claims, index)?;
         let block = lock.block;
         if self.writes.open.borrow().contains_key(&block) || self.blocks.borrow().stat(block).is_some() {
             return Err(Failure::new(
                 Status::InvalidArgument,
-                format!("block {index} of {} is already sealed or being written in frames", right.path),
+                format!("block {index} of {} is already sealed or being written in frames", claims.path),
             ));
         }
         let is_mapped = self.writes.local_writes.borrow().contains_key(&block);
         if !is_mapped {
-            self.admit_block(right, index).await?;
+            self.admit_block(claims, index).await?;
             self.writes.check_limit()?;
             if self.cache.shared.memory_bytes < MAP_WRITE_MEMORY_BYTES_MIN {
                 let words = "the memory tier is too small to map whole blocks for writing: write in frames";
                 return Err(Failure::new(Status::Unsupported, words));
             }
-            self.charge(right, index, right.block_bytes as usize).map_err(unsupported_if_full)?;
+            self.charge(claims, index, claims.block_bytes as usize).map_err(unsupported_if_full)?;
             let write = self.cache.begin_write();
-            let allocate = async || LocalWrite::new(&self.pool, right.block_bytes as usize).await;
-            let local = self.with_pages_for(right, block, Purpose::MapWrite(write.id), allocate).await;
+            let allocate = async || LocalWrite::new(&self.pool, claims.block_bytes as usize).await;
+            let local = self.with_pages_for(claims, block, Purpose::MapWrite(write.id), allocate).await;
             let local = local.map_err(unsupported_if_full)?;
             self.writes.local_writes.borrow_mut().insert(block, (local, write));
-            self.writes.record_file(right, self.now_ms());
+            self.writes.record_file(claims, self.now_ms());
         }
         self.writes.handles.borrow_mut().insert(block, Rc::downgrade(file));
         // A writer that retries, because the reply was lost, gets the same block.
         let local = self.writes.local_writes.borrow();
-        let descriptor = local.get(&block).ok_or_else(|| write_aborted(right))?.0.descriptor();
+        let descriptor = local.get(&block).ok_or_else(|| write_aborted(claims))?.0.descriptor();
         descriptor.map_err(|error| Failure::new(Status::Busy, error.to_string()))
     }
 
     async fn seal_local_write(
         &self,
-        right: &Right,
+        claims: &Claims,
         block: BlockId,
         (local, write): (LocalWrite, Rc<OpenWrite>),
         length: u32,
@@ -488,7 +488,7 @@ impl Shard {
                     MemError::StillMapped => Status::Unavailable,
                     _ => Status::InvalidArgument,
                 };
-                return Err(Failure::new(status, format!("block {} of {}: {error}", block.index, right.path)));
+                return Err(Failure::new(status, format!("block {} of {}: {error}", block.index, claims.path)));
             }
         };
         let mut crcs = SectorCrcs::with_capacity(length as usize);
@@ -499,7 +499,7 @@ impl Shard {
         drop(span);
         add(&self.counters.written_bytes, u64::from(length));
         let memory = self.shrink_to_fit(memory, length as usize).await?;
-        self.insert_written(right, block, length, memory, &crcs.finish());
+        self.insert_written(claims, block, length, memory, &crcs.finish());
         Ok(())
     }
 
@@ -542,7 +542,7 @@ impl Shard {
     }
 
     /// Inserts a completely written block into the index, as complete and dirty.
-    fn insert_written(&self, right: &Right, block: BlockId, length: u32, memory: Memory, crcs: &[u32]) {
+    fn insert_written(&self, claims: &Claims, block: BlockId, length: u32, memory: Memory, crcs: &[u32]) {
         self.writes.handles.borrow_mut().remove(&block);
         self.writes.charges.settle(block, length);
         // Faults cannot be injected into memory that the kernel has sealed.
@@ -552,17 +552,17 @@ impl Shard {
             fault::inject(&mut [run]);
         }
         let is_immutable = matches!(&memory, Memory::Block(memory) if memory.is_exported());
-        let key = self.key_of(right, block.index, length);
+        let key = self.key_of(claims, block.index, length);
         let retention = match key {
             Key::Scratch => {
                 self.count_scratch_block(length);
                 Retention::Clean
             }
-            _ if is_write_through(right) => Retention::Draining,
+            _ if is_write_through(claims) => Retention::Draining,
             _ => Retention::Kept,
         };
         let arrival = Arrival::Written(key, retention);
-        let entry = self.cache.insert(block, right.place, FilePath::new(right.mount, &right.path), &memory, arrival);
+        let entry = self.cache.insert(block, claims.place, FilePath::new(claims.mount, &claims.path), &memory, arrival);
         let mut blocks = self.blocks.borrow_mut();
         let replaced = blocks.remove(block);
         let inserted = blocks.insert(block, length, CachedBlock { memory, entry });
@@ -576,10 +576,10 @@ impl Shard {
         drop(replaced);
         // Recorded again, because the file may have been forgotten meanwhile. Then the master is eventually asked about
         // these blocks.
-        self.writes.record_file(right, self.now_ms());
+        self.writes.record_file(claims, self.now_ms());
         if key == Key::Scratch {
             // Nobody needs to be warned of its loss.
-            self.writes.files.borrow_mut().entry(right.file).and_modify(|file| file.memory_only_name = None);
+            self.writes.files.borrow_mut().entry(claims.file).and_modify(|file| file.memory_only_name = None);
         }
     }
 
@@ -613,8 +613,8 @@ impl Shard {
     /// # Errors
     /// `PermissionDenied` without the right to write the file.
     pub(crate) fn mark_staged_by_peer(self: &Rc<Self>, file: &AttachedFile, index: u32) -> Result<(), Failure> {
-        let right = file.for_writing()?;
-        self.mark_staged(BlockId { file: right.file, index }, keeps_blocks(right));
+        let claims = file.for_writing()?;
+        self.mark_staged(BlockId { file: claims.file, index }, keeps_blocks(claims));
         Ok(())
     }
 
@@ -628,7 +628,7 @@ impl Shard {
             Ok(CopiedRange { offset, source: self.copy_source(&source.capability)?, range })
         };
         let copied = copied.into_iter().map(check).collect::<Result<_, Failure>>()?;
-        let _timer = Timer::start("upload", || format!("{}, block {index}", subject_of(&file.right)));
+        let _timer = Timer::start("upload", || format!("{}, block {index}", subject_of(&file.claims)));
         self.publisher_step(file, |done| Step::Stage { index, length, copied, done }).await
     }
 
@@ -639,17 +639,17 @@ impl Shard {
     /// [`Shard::stage`].
     pub(crate) async fn stage_copy(&self, file: &AttachedFile, capability: &[u8]) -> Result<(), Failure> {
         let source = self.copy_source(capability)?;
-        let _timer = Timer::start("copy", || subject_of(&file.right));
+        let _timer = Timer::start("copy", || subject_of(&file.claims));
         self.publisher_step(file, |done| Step::Copy { source, done }).await
     }
 
     fn copy_source(&self, capability: &[u8]) -> Result<CopySource, Failure> {
         let source = AttachedFile::check(capability, &self.view().keys, self.now_ms())?;
         let Some(token) = source.token else {
-            let words = format!("{} is in no under-store", source.right.path);
+            let words = format!("{} is in no under-store", source.claims.path);
             return Err(Failure::new(Status::Unsupported, words));
         };
-        Ok(CopySource { mount: source.right.mount, path: source.path, token, length: source.right.length })
+        Ok(CopySource { mount: source.claims.mount, path: source.path, token, length: source.claims.length })
     }
 
     /// Makes a written file visible in its under-store, and returns its new key.
@@ -662,10 +662,10 @@ impl Shard {
         length: u64,
         closing: Closing,
     ) -> Result<FileKey, Failure> {
-        let _timer = Timer::start("publish", || subject_of(&file.right));
+        let _timer = Timer::start("publish", || subject_of(&file.claims));
         let key = self.publisher_step(file, |done| Step::Publish { length, closing: closing.into(), done }).await?;
         let block_bytes = citius_wire::units::BLOCK_BYTES_DEFAULT;
-        self.join_in_a_pause(Layout { key, place: file.right.place, length, block_bytes });
+        self.join_in_a_pause(Layout { key, place: file.claims.place, length, block_bytes });
         Ok(key)
     }
 
@@ -675,28 +675,28 @@ impl Shard {
         file: &AttachedFile,
         step: impl FnOnce(oneshot::Sender<Result<T, Failure>>) -> Step,
     ) -> Result<T, Failure> {
-        let right: &Arc<Right> = file.for_writing()?;
-        if !matches!(right.origin, Origin::Writer { .. }) {
-            return Err(Failure::new(Status::PermissionDenied, format!("{} is not being written", right.path)));
+        let claims: &Arc<Claims> = file.for_writing()?;
+        if !matches!(claims.origin, Origin::Writer { .. }) {
+            return Err(Failure::new(Status::PermissionDenied, format!("{} is not being written", claims.path)));
         }
-        let node = self.node()?;
+        let worker_state = self.worker_state()?;
         let (done, answer) = oneshot::channel();
-        node.publisher.step(node, right, step(done));
+        worker_state.publisher.step(worker_state, claims, step(done));
         answer.await.map_err(|_| stopping())?
     }
 }
 
 /// Whether the blocks of a file being written go to an under-store.
-fn is_write_through(right: &Right) -> bool {
+fn is_write_through(claims: &Claims) -> bool {
     matches!(
-        right.origin,
+        claims.origin,
         Origin::Writer { write_type: WriteType::CacheThrough | WriteType::Through | WriteType::AsyncThrough, .. }
     )
 }
 
 /// Whether the blocks of a written file stay cached after they are staged.
-pub(crate) fn keeps_blocks(right: &Right) -> bool {
-    matches!(right.origin, Origin::Writer { write_type: WriteType::CacheThrough | WriteType::MustCache, .. })
+pub(crate) fn keeps_blocks(claims: &Claims) -> bool {
+    matches!(claims.origin, Origin::Writer { write_type: WriteType::CacheThrough | WriteType::MustCache, .. })
 }
 
 /// `Unsupported` tells the writer to send frames instead: these need only page by page what a mapped block needs at
@@ -709,12 +709,12 @@ fn unsupported_if_full(failure: Failure) -> Failure {
 }
 
 /// The failure for a write whose bytes are gone, because the file was deleted or aborted or its writer lease ended.
-pub(super) fn write_aborted(right: &Right) -> Failure {
+pub(super) fn write_aborted(claims: &Claims) -> Failure {
     Failure::new(
         Status::Aborted,
         format!(
             "the write of {} was aborted: the file was deleted or renamed, its writer lease expired, or the connection to the worker broke",
-            right.path
+            claims.path
         ),
     )
 }

@@ -176,9 +176,9 @@ fn memory_costs(shard: i32, work: impl FnOnce()) -> (u64, u64) {
 #[test]
 fn warm_reads_over_tcp_keep_to_their_budget() {
     let cluster = Cluster::start();
-    let right = cluster.put("f", &noise(1 << 20, 1));
+    let claims = cluster.put("f", &noise(1 << 20, 1));
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     let shard = shard_thread();
     peer.read(handle, 0, 1 << 20).unwrap();
     let payload = noise(READ_BYTES as usize, 2);

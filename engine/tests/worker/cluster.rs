@@ -5,9 +5,9 @@ use citius_engine::cache::policy::Eviction;
 use citius_engine::{Worker, WorkerConfig};
 use citius_understore::{FOLDERS, MountSpec, Registry, StorePath};
 use citius_wire::{
-    Access, ClusterView, Counters, CountersRequest, Encoder, Epoch, Failure, FileKey, FrameBuffer, Heartbeat,
+    Access, Claims, ClusterView, Counters, CountersRequest, Encoder, Epoch, Failure, FileKey, FrameBuffer, Heartbeat,
     HeartbeatReply, Incarnation, Kind, MacKey, Member, MountId, MountSecret, Operation, Origin, Outcome, Place,
-    Register, Registered, Right, Ring, ServerHandshake, Status, Task, Token, Welcome, Work, WorkerId, WriteType,
+    Register, Registered, Ring, ServerHandshake, Status, Task, Token, Welcome, Work, WorkerId, WriteType,
 };
 use rustix::time::{ClockId, clock_gettime};
 use std::io::{Read, Write};
@@ -156,24 +156,24 @@ impl Cluster {
     }
 
     /// Creates a file in the folder, and returns the right to read its current version.
-    pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Right {
+    pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Claims {
         std::fs::write(self.folder.path().join("data").join(name), bytes).unwrap();
         // A file that was just changed is not cached. The worker judges that by the coarse clock, which may lag.
         let rested = UNIX_EPOCH.elapsed().unwrap() + Duration::from_millis(21);
         let coarse_now = || Duration::try_from(clock_gettime(ClockId::RealtimeCoarse)).unwrap();
         wait_until("the file has rested", || coarse_now() >= rested);
-        self.right_to(name)
+        self.claims_for(name)
     }
 
     /// The right to read the current version of a file.
-    pub(crate) fn right_to(&self, name: &str) -> Right {
+    pub(crate) fn claims_for(&self, name: &str) -> Claims {
         let store = Registry::new(&[FOLDERS])
             .open(&MountSpec::new(self.folder.path().join("data").display().to_string()))
             .unwrap();
         let stat = self.runtime.block_on(store.stat(&StorePath::parse(name).unwrap())).unwrap();
         let mut file = [0; 16];
         file[..8].copy_from_slice(&crc_of(stat.token.as_bytes()).to_le_bytes());
-        Right {
+        Claims {
             file: FileKey(file),
             place: Place(1),
             mount: MOUNT,
@@ -188,8 +188,8 @@ impl Cluster {
     }
 
     /// The right to write a new file.
-    pub(crate) fn writing(&self, file: u8, write_type: WriteType) -> Right {
-        Right {
+    pub(crate) fn writing(&self, file: u8, write_type: WriteType) -> Claims {
+        Claims {
             file: FileKey([file; 16]),
             place: Place(1),
             mount: MOUNT,

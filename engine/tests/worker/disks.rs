@@ -3,7 +3,9 @@
 use crate::cluster::{Cluster, HOUR_MS, KEY, noise, wait_until};
 use citius_engine::cache::policy::Eviction;
 use citius_engine::tier::disk::{DeviceConfig, Fault, Faults, TierConfig};
-use citius_wire::{Access, Epoch, Free, Load, Origin, Read, ReadMode, Resident, ResidentBlock, Right, Seal, WriteType};
+use citius_wire::{
+    Access, Claims, Epoch, Free, Load, Origin, Read, ReadMode, Resident, ResidentBlock, Seal, WriteType,
+};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -15,7 +17,7 @@ const FILE_BYTES: usize = 2 * MIB - 1000;
 /// A worker with disk tiers, and files to read.
 struct Rig {
     cluster: Cluster,
-    files: Vec<(Right, Vec<u8>)>,
+    files: Vec<(Claims, Vec<u8>)>,
     disks: TempDir,
 }
 
@@ -48,17 +50,17 @@ impl Rig {
 
     fn load(&self, files: std::ops::Range<usize>) {
         let mut peer = self.cluster.tcp();
-        for (right, _) in &self.files[files] {
-            peer.ask(&Load { capability: right.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested })
+        for (claims, _) in &self.files[files] {
+            peer.ask(&Load { capability: claims.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested })
                 .unwrap();
         }
     }
 
     /// Reads and compares, and returns the bytes that came from the under-store.
     fn read_range(&self, file: usize, mode: ReadMode, range: std::ops::Range<usize>) -> u64 {
-        let (mut peer, (right, bytes), before) =
+        let (mut peer, (claims, bytes), before) =
             (self.cluster.tcp(), &self.files[file], self.cluster.worker_counters());
-        let handle = peer.attach(right);
+        let handle = peer.attach(claims);
         assert!(
             peer.read_as(mode, handle, range.start as u64, range.len() as u32).unwrap() == bytes[range],
             "file {file}"
@@ -250,14 +252,14 @@ fn a_device_that_fails_is_reported_and_the_next_tier_takes_over() {
 fn pending_blocks_of_an_unusual_size_stay_off_the_devices() {
     let rig = Rig::new(4, &[64], &[]);
     let (mut peer, bytes, length) = (rig.cluster.tcp(), noise(2 * MIB, 1), 2 * MIB as u32);
-    let writing = Right { block_bytes: length, ..rig.cluster.writing(1, WriteType::AsyncThrough) };
+    let writing = Claims { block_bytes: length, ..rig.cluster.writing(1, WriteType::AsyncThrough) };
     let handle = peer.attach(&writing);
     for index in 0..6 {
         peer.write(handle, (index * length).into(), &bytes).unwrap();
         peer.ask(&Seal { handle, index, length }).unwrap();
     }
     let origin = Origin::Backlog { epoch: Epoch(1) };
-    let handle = peer.attach(&Right { origin, length: (6 * length).into(), access: Access::Read, ..writing });
+    let handle = peer.attach(&Claims { origin, length: (6 * length).into(), access: Access::Read, ..writing });
     assert!((0..6).all(|index| peer.read(handle, (index * length).into(), length).unwrap() == bytes));
     assert_eq!(rig.cluster.devices()[0].written_bytes, 0);
 }

@@ -61,9 +61,9 @@ fn silent_peers_do_not_block_new_connections() {
 #[test]
 fn garbage_closes_only_its_own_connection() {
     let cluster = Cluster::start();
-    let right = cluster.put("f", &noise(4096, 1));
+    let claims = cluster.put("f", &noise(4096, 1));
     let mut good = cluster.tcp();
-    let handle = good.attach(&right);
+    let handle = good.attach(&claims);
     let frame = |kind: Kind, payload_len: usize| {
         let mut bytes = Vec::new();
         Encoder::default().encode(&mut bytes, kind, citius_wire::Flags::default(), 3, &hello(), payload_len);
@@ -118,10 +118,10 @@ fn garbage_closes_only_its_own_connection() {
 #[test]
 fn truncated_frame_leaks_nothing() {
     let cluster = Cluster::start();
-    let right = cluster.put("f", &noise(4096, 3));
+    let claims = cluster.put("f", &noise(4096, 3));
     for cut in [1, PRELUDE_BYTES, PRELUDE_BYTES + 1] {
         let mut peer = cluster.tcp();
-        let handle = peer.attach(&right);
+        let handle = peer.attach(&claims);
         let mut bytes = Vec::new();
         let read = Read { handle, offset: 0, length: 1, mode: ReadMode::Cache };
         Encoder::default().request(&mut bytes, 1, &read, 0);
@@ -136,10 +136,10 @@ fn truncated_frame_leaks_nothing() {
 fn slow_reader_gets_all_replies_at_bounded_cost() {
     let cluster = Cluster::start();
     let bytes = noise(8 << 20, 4);
-    let right = cluster.put("f", &bytes);
+    let claims = cluster.put("f", &bytes);
     for warm in [false, true] {
         let mut peer = cluster.tcp();
-        let handle = peer.attach(&right);
+        let handle = peer.attach(&claims);
         const READS: u64 = 200;
         let before = cluster.counters().read_bytes;
         for i in 0..READS {
@@ -148,7 +148,7 @@ fn slow_reader_gets_all_replies_at_bounded_cost() {
         }
         // The client asks for 800 MiB and receives nothing. Others must be served meanwhile.
         let mut other = cluster.tcp();
-        let other_handle = other.attach(&right);
+        let other_handle = other.attach(&claims);
         for _ in 0..20 {
             assert!(other.read(other_handle, 4096, 4096).unwrap() == bytes[4096..8192]);
         }
@@ -168,10 +168,10 @@ fn slow_reader_gets_all_replies_at_bounded_cost() {
 #[test]
 fn disconnect_with_unread_replies_leaks_nothing() {
     let cluster = Cluster::start();
-    let right = cluster.put("f", &noise(8 << 20, 5));
+    let claims = cluster.put("f", &noise(8 << 20, 5));
     for _ in 0..8 {
         let mut peer = cluster.tcp();
-        let handle = peer.attach(&right);
+        let handle = peer.attach(&claims);
         for i in 0..20 {
             peer.send(&Read { handle, offset: i % 2 * (4 << 20), length: TRANSFER_BYTES_MAX, mode: ReadMode::Cache });
         }

@@ -6,7 +6,7 @@ use crate::cluster::{BLOCK_BYTES, Cluster, HOUR_MS, KEY, MEMORY_BYTES, noise};
 use crate::peer::Peer;
 use citius_engine::index::verify_sectors;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
-use citius_wire::{Free, Handle, Load, Map, MapMode, MapWrite, Resident, Right, Seal, Status, Work, WriteType};
+use citius_wire::{Claims, Free, Handle, Load, Map, MapMode, MapWrite, Resident, Seal, Status, Work, WriteType};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -58,9 +58,9 @@ fn map(peer: &mut Peer, handle: Handle, index: u32, expected: &[u8]) -> (Mapping
 fn blocks_and_small_objects_are_mapped_and_cannot_be_changed() {
     let cluster = Cluster::start();
     let (large, small) = (noise(BLOCK_BYTES as usize + 5000, 1), noise(5000, 2));
-    let (large_right, small_right) = (cluster.put("large", &large), cluster.put("small", &small));
+    let (large_claims, small_claims) = (cluster.put("large", &large), cluster.put("small", &small));
     let mut peer = cluster.unix();
-    let (large_handle, small_handle) = (peer.attach(&large_right), peer.attach(&small_right));
+    let (large_handle, small_handle) = (peer.attach(&large_claims), peer.attach(&small_claims));
     // The object is in the slab first, beside bytes of others.
     assert!(peer.read(small_handle, 0, 5000).unwrap() == small);
     let whole = BLOCK_BYTES as usize;
@@ -86,7 +86,7 @@ fn blocks_and_small_objects_are_mapped_and_cannot_be_changed() {
         Status::InvalidArgument
     );
     let mut remote = cluster.tcp();
-    let handle = remote.attach(&large_right);
+    let handle = remote.attach(&large_claims);
     assert_eq!(
         remote.ask(&Map { handle, index: 0, mode: MapMode::Complete, accepts_offset: true }).unwrap_err().status,
         Status::Unsupported
@@ -140,11 +140,11 @@ fn mapped_block_survives_eviction() {
 fn loads_a_block_of_many_pieces() {
     let cluster = Cluster::start();
     let bytes = noise(48 << 20, 4);
-    let mut right = cluster.put("f", &bytes);
-    right.block_bytes = 64 << 20;
+    let mut claims = cluster.put("f", &bytes);
+    claims.block_bytes = 64 << 20;
     let mut peer = cluster.unix();
-    let handle = peer.attach(&right);
-    peer.ask(&Load { capability: right.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested }).unwrap();
+    let handle = peer.attach(&claims);
+    peer.ask(&Load { capability: claims.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested }).unwrap();
     let resident = peer.ask(&Resident { handle }).unwrap().blocks;
     assert_eq!((resident.len(), resident[0].memory_bytes, resident[0].complete), (1, 48 << 20, true));
     assert_eq!(cluster.counters().fetched_bytes, 48 << 20);
@@ -156,9 +156,9 @@ fn loads_a_block_of_many_pieces() {
 fn resident_map_returns_only_complete_blocks() {
     let cluster = Cluster::start();
     let content = noise(BLOCK_BYTES as usize, 8);
-    let right = cluster.put("far", &content);
+    let claims = cluster.put("far", &content);
     let mut peer = cluster.unix();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     let ask = Map { handle, index: 0, mode: MapMode::Resident, accepts_offset: true };
     for _ in 0..2 {
         let refused = peer.ask(&ask).unwrap_err();
@@ -176,11 +176,11 @@ fn copies_blocks_of_other_workers_only_if_asked() {
     let cluster = Cluster::start_with_heartbeat(20);
     let (block_bytes, count) = (2 << 20, 8);
     let content = noise(block_bytes * count, 9);
-    let right = Right { block_bytes: block_bytes as u32, ..cluster.put("shared", &content) };
+    let claims = Claims { block_bytes: block_bytes as u32, ..cluster.put("shared", &content) };
     let ring = cluster.add_member();
-    let foreign = (0..count as u32).find(|index| ring.owner(right.place, *index).unwrap().member == 1).unwrap();
+    let foreign = (0..count as u32).find(|index| ring.owner(claims.place, *index).unwrap().member == 1).unwrap();
     let mut peer = cluster.unix();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     crate::cluster::wait_until("the worker knows the new ring", || {
         // A block in memory is served by any worker.
         peer.ask(&Free { handle }).unwrap();
@@ -204,15 +204,15 @@ fn copies_blocks_of_other_workers_only_if_asked() {
 fn loads_blocks_one_by_one_if_they_do_not_fit_together() {
     let cluster = Cluster::start();
     let length = MEMORY_BYTES as usize / 5 * 2;
-    let whole = |right| Right { block_bytes: BLOCK_BYTES_DEFAULT, ..right };
-    let rights: Vec<_> = (0..12).map(|i| whole(cluster.put(&format!("f{i}"), &noise(length, i)))).collect();
+    let whole = |claims| Claims { block_bytes: BLOCK_BYTES_DEFAULT, ..claims };
+    let all_claims: Vec<_> = (0..12).map(|i| whole(cluster.put(&format!("f{i}"), &noise(length, i)))).collect();
     std::thread::scope(|scope| {
-        let loads: Vec<_> = rights
+        let loads: Vec<_> = all_claims
             .iter()
-            .map(|right| {
+            .map(|claims| {
                 let (mut peer, warm) = (
                     cluster.unix(),
-                    Load { capability: right.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested },
+                    Load { capability: claims.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested },
                 );
                 scope.spawn(move || peer.ask(&warm))
             })
@@ -228,8 +228,8 @@ fn loads_blocks_one_by_one_if_they_do_not_fit_together() {
 fn seals_a_mapped_block_only_after_the_writer_unmaps_it() {
     let cluster = Cluster::start_with_heartbeat(HOUR_MS);
     let mut peer = cluster.unix();
-    let right = cluster.writing(1, WriteType::MustCache);
-    let handle = peer.attach(&right);
+    let claims = cluster.writing(1, WriteType::MustCache);
+    let handle = peer.attach(&claims);
     let bytes = noise(3_000_001, 5);
     peer.ask(&MapWrite { handle, index: 0 }).unwrap();
     let descriptor = peer.descriptor();
@@ -261,13 +261,13 @@ fn seals_a_mapped_block_only_after_the_writer_unmaps_it() {
 #[test]
 fn dropping_a_file_frees_the_memory_of_its_hung_writer() {
     let cluster = Cluster::start_with_heartbeat(20);
-    let right = cluster.writing(2, WriteType::MustCache);
+    let claims = cluster.writing(2, WriteType::MustCache);
     let mut peer = cluster.unix();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     peer.ask(&MapWrite { handle, index: 0 }).unwrap();
     peer.write(handle, u64::from(BLOCK_BYTES), &noise(9 << 10, 6)).unwrap();
     assert!(cluster.counters().memory_pinned_bytes > u64::from(BLOCK_BYTES));
-    cluster.run_task(Work::Drop { file: right.file });
+    cluster.run_task(Work::Drop { file: claims.file });
     crate::cluster::wait_until("its memory is free", || {
         let counters = cluster.counters();
         (counters.memory_pinned_bytes, counters.memory_used_bytes) == (0, 0)

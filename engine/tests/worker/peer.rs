@@ -3,8 +3,8 @@
 use crate::cluster::{KEY, TOKEN};
 use citius_engine::index::verify_sectors;
 use citius_wire::{
-    Attach, ClientHandshake, ClientId, Credentials, Done, Encoder, Failure, Flags, FrameBuffer, Handle, Head, Prelude,
-    Read, ReadMode, Request, Right, Target, Token, Write,
+    Attach, Claims, ClientHandshake, ClientId, Credentials, Done, Encoder, Failure, Flags, FrameBuffer, Handle, Head,
+    Prelude, Read, ReadMode, Request, Target, Token, Write,
 };
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -144,8 +144,8 @@ impl Peer {
         self.descriptors.remove(0)
     }
 
-    pub(crate) fn attach(&mut self, right: &Right) -> Handle {
-        self.try_attach(&right.sign(&KEY)).unwrap()
+    pub(crate) fn attach(&mut self, claims: &Claims) -> Handle {
+        self.try_attach(&claims.sign(&KEY)).unwrap()
     }
 
     pub(crate) fn try_attach(&mut self, capability: &[u8]) -> Result<Handle, Failure> {

@@ -4,7 +4,7 @@ use crate::cluster::{BLOCK_BYTES, Cluster, KEY, LATE_MOUNT, MEMORY_BYTES, noise,
 use citius_engine::index::verify_sectors;
 use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{
-    Detach, Done, Free, Handle, Load, MacKey, Place, Read, ReadMode, Resident, Right, Status, TRANSFER_BYTES_MAX,
+    Claims, Detach, Done, Free, Handle, Load, MacKey, Place, Read, ReadMode, Resident, Status, TRANSFER_BYTES_MAX,
 };
 use std::io::{Seek, SeekFrom, Write};
 
@@ -14,9 +14,9 @@ const GRAIN: u64 = GRAIN_BYTES as u64;
 fn cold_read_fetches_its_grains_and_warm_read_nothing() {
     let cluster = Cluster::start();
     let bytes = noise(40 << 20, 1);
-    let right = cluster.put("f", &bytes);
+    let claims = cluster.put("f", &bytes);
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     for (offset, length, fetched) in [
         (0, 1, GRAIN),
         (100, 4000, GRAIN),
@@ -37,9 +37,9 @@ fn cold_read_fetches_its_grains_and_warm_read_nothing() {
 fn many_readers_of_one_grain_make_one_fetch() {
     let cluster = Cluster::start();
     let bytes = noise(10 << 20, 2);
-    let right = cluster.put("f", &bytes);
+    let claims = cluster.put("f", &bytes);
     let mut peers: Vec<_> = (0..4).map(|_| cluster.tcp()).collect();
-    let handles: Vec<_> = peers.iter_mut().map(|peer| peer.attach(&right)).collect();
+    let handles: Vec<_> = peers.iter_mut().map(|peer| peer.attach(&claims)).collect();
     for (peer, handle) in peers.iter_mut().zip(&handles) {
         let read = |i: u64| Read { handle: *handle, offset: i * 4096, length: 4096, mode: ReadMode::Cache };
         // Backwards, so that there is no sequential run and no read-ahead.
@@ -59,9 +59,9 @@ fn many_readers_of_one_grain_make_one_fetch() {
 fn no_cache_read_caches_nothing() {
     let cluster = Cluster::start();
     let bytes = noise(5 << 20, 4);
-    let right = cluster.put("f", &bytes);
+    let claims = cluster.put("f", &bytes);
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     for round in 1..=2 {
         let got = peer.read_as(ReadMode::NoCache, handle, 8192, 8192).unwrap();
         assert!(got == bytes[8192..16384]);
@@ -80,9 +80,9 @@ fn no_cache_read_caches_nothing() {
 fn resident_read_fetches_nothing() {
     let cluster = Cluster::start();
     let bytes = noise(3 << 20, 5);
-    let right = cluster.put("f", &bytes);
+    let claims = cluster.put("f", &bytes);
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     let failure = peer.read_as(ReadMode::Resident, handle, 0, 4096).unwrap_err();
     assert_eq!((failure.status, cluster.counters().fetched_bytes), (Status::NotFound, 0));
     peer.read(handle, 0, 4096).unwrap();
@@ -98,9 +98,9 @@ fn resident_read_fetches_nothing() {
 fn refetches_a_corrupt_sector() {
     let cluster = Cluster::start();
     let bytes = unique_noise(9 << 20);
-    let right = cluster.put("f", &bytes);
+    let claims = cluster.put("f", &bytes);
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     peer.read(handle, 0, 4096).unwrap();
     // If the reader is wrong, nothing is fetched.
     assert!(peer.read_as(ReadMode::Refetch, handle, 0, 4096).unwrap() == bytes[..4096]);
@@ -136,15 +136,15 @@ pub(crate) fn flip_first_bit_of_block(start: &[u8]) {
 #[test]
 fn invalid_requests_get_a_specific_failure() {
     let cluster = Cluster::start();
-    let right = cluster.put("f", &noise(8192, 6));
+    let claims = cluster.put("f", &noise(8192, 6));
     let mut peer = cluster.tcp();
-    let forged = peer.try_attach(&right.sign(&MacKey([1; 32]))).unwrap_err();
+    let forged = peer.try_attach(&claims.sign(&MacKey([1; 32]))).unwrap_err();
     assert_eq!(forged.status, Status::CapabilityForged);
-    let mut expired = right.clone();
+    let mut expired = claims.clone();
     expired.expires_ms = 1;
     assert_eq!(peer.try_attach(&expired.sign(&KEY)).unwrap_err().status, Status::CapabilityExpired);
 
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     for (offset, length) in [(0, 0), (8192, 1), (0, TRANSFER_BYTES_MAX + 1), (u64::MAX, 1)] {
         let failure = peer.read(handle, offset, length).unwrap_err();
         assert_eq!(failure.status, Status::InvalidArgument, "{length} bytes at {offset}: {failure}");
@@ -152,7 +152,7 @@ fn invalid_requests_get_a_specific_failure() {
     peer.ask(&Detach { handle }).unwrap();
     assert_eq!(peer.read(handle, 0, 1).unwrap_err().status, Status::InvalidArgument);
     assert_eq!(peer.write(handle, 0, b"x").unwrap_err().status, Status::InvalidArgument, "and its payload is skipped");
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     assert_eq!(peer.write(handle, 0, b"x").unwrap_err().status, Status::PermissionDenied);
     assert_eq!(peer.read(handle, 0, 8192).unwrap(), noise(8192, 6));
 }
@@ -162,20 +162,20 @@ fn invalid_requests_get_a_specific_failure() {
 fn warm_loads_a_block_without_a_handle() {
     let cluster = Cluster::start();
     let bytes = noise(100_000, 9);
-    let right = cluster.put("f", &bytes);
+    let claims = cluster.put("f", &bytes);
     let mut peer = cluster.tcp();
     let mut warm = |capability, index| {
         peer.ask(&Load { capability, index, reason: citius_wire::LoadReason::Requested })
             .map_err(|failure| failure.status)
     };
-    assert_eq!(warm(right.sign(&MacKey([1; 32])), 0), Err(Status::CapabilityForged));
-    let expired = Right { expires_ms: 1, ..right.clone() };
+    assert_eq!(warm(claims.sign(&MacKey([1; 32])), 0), Err(Status::CapabilityForged));
+    let expired = Claims { expires_ms: 1, ..claims.clone() };
     assert_eq!(warm(expired.sign(&KEY), 0), Err(Status::CapabilityExpired));
-    assert_eq!(warm(right.sign(&KEY), 1), Err(Status::InvalidArgument), "the file has one block");
+    assert_eq!(warm(claims.sign(&KEY), 1), Err(Status::InvalidArgument), "the file has one block");
     assert_eq!(cluster.counters().fetched_bytes, 0);
-    assert_eq!(warm(right.sign(&KEY), 0), Ok(Done {}));
+    assert_eq!(warm(claims.sign(&KEY), 0), Ok(Done {}));
     assert_eq!(cluster.counters().fetched_bytes, bytes.len() as u64);
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     assert_eq!(handle, Handle(0), "no handle was taken before");
     assert!(peer.read(handle, 0, 100_000).unwrap() == bytes);
     assert_eq!(cluster.counters().fetched_bytes, bytes.len() as u64, "what was loaded is read from memory");
@@ -184,59 +184,59 @@ fn warm_loads_a_block_without_a_handle() {
 #[test]
 fn never_mixes_versions_of_a_file() {
     let cluster = Cluster::start();
-    let right = cluster.put("f", &noise(1 << 20, 7));
+    let claims = cluster.put("f", &noise(1 << 20, 7));
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     assert!(peer.read(handle, 0, 4096).unwrap() == noise(1 << 20, 7)[..4096]);
     std::fs::write(cluster.folder.path().join("data/new"), noise(1 << 20, 8)).unwrap();
     std::fs::rename(cluster.folder.path().join("data/new"), cluster.folder.path().join("data/f")).unwrap();
     let failure = peer.read(handle, 512 << 10, 4096).unwrap_err();
     assert_eq!(failure.status, Status::VersionChanged, "{failure}");
-    let handle = peer.attach(&cluster.right_to("f"));
+    let handle = peer.attach(&cluster.claims_for("f"));
     assert!(peer.read(handle, 512 << 10, 4096).unwrap() == noise(1 << 20, 8)[512 << 10..][..4096]);
 }
 
 #[test]
 fn refreshes_view_for_an_unknown_mount() {
     let cluster = Cluster::start();
-    let mut right = cluster.put("f", &noise(4096, 9));
-    right.mount = LATE_MOUNT;
+    let mut claims = cluster.put("f", &noise(4096, 9));
+    claims.mount = LATE_MOUNT;
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     assert!(peer.read(handle, 0, 4096).unwrap() == noise(4096, 9), "its mount is newer than the worker's view");
-    right.mount = citius_wire::MountId(77);
-    right.file.0[15] = 1;
-    let handle = peer.attach(&right);
+    claims.mount = citius_wire::MountId(77);
+    claims.file.0[15] = 1;
+    let handle = peer.attach(&claims);
     assert_eq!(peer.read(handle, 0, 4096).unwrap_err().status, Status::NotFound);
 }
 
 #[test]
 fn removed_worker_does_not_report_files_as_missing() {
     let cluster = Cluster::start();
-    let right = Right { mount: LATE_MOUNT, ..cluster.put("f", &noise(4096, 9)) };
+    let claims = Claims { mount: LATE_MOUNT, ..cluster.put("f", &noise(4096, 9)) };
     cluster.remove_worker();
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     assert_eq!(peer.read(handle, 0, 4096).unwrap_err().status, Status::Unavailable);
 }
 
 #[test]
 fn refuses_blocks_of_other_owners_with_the_ring() {
     let cluster = Cluster::start();
-    let right = cluster.put("f", &noise(4096, 10));
+    let claims = cluster.put("f", &noise(4096, 10));
     let ring = cluster.add_member();
     // The worker gets the new ring when it meets an unknown mount.
-    let mut late = right.clone();
+    let mut late = claims.clone();
     late.mount = LATE_MOUNT;
     let mut peer = cluster.tcp();
     let handle = peer.attach(&late);
     peer.read(handle, 0, 1).ok();
     let (mut own, mut foreign) = (0, 0);
     for place in 0..32 {
-        let mut right = right.clone();
-        right.place = Place(place);
-        right.file.0[15] = place as u8 + 1;
-        let handle = peer.attach(&right);
+        let mut claims = claims.clone();
+        claims.place = Place(place);
+        claims.file.0[15] = place as u8 + 1;
+        let handle = peer.attach(&claims);
         match peer.read(handle, 0, 4096) {
             Ok(bytes) => {
                 assert!(bytes == noise(4096, 10));
@@ -260,9 +260,9 @@ fn evicts_blocks_when_memory_is_full() {
     assert!(files.len() as u64 * u64::from(BLOCK_BYTES) > MEMORY_BYTES);
     let mut peer = cluster.tcp();
     for _ in 0..2 {
-        for (i, right) in files.iter().enumerate() {
+        for (i, claims) in files.iter().enumerate() {
             let expected = noise(BLOCK_BYTES as usize, 20 + i as u64);
-            let handle = peer.attach(right);
+            let handle = peer.attach(claims);
             for offset in (0..u64::from(BLOCK_BYTES)).step_by(TRANSFER_BYTES_MAX as usize) {
                 let got = peer.read(handle, offset, TRANSFER_BYTES_MAX).unwrap();
                 assert!(got == expected[offset as usize..][..TRANSFER_BYTES_MAX as usize], "file {i} at {offset}");

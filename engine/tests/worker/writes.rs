@@ -4,7 +4,7 @@ use crate::cluster::{BLOCK_BYTES, Cluster, MEMORY_BYTES, noise, unique_noise};
 use crate::peer::Peer;
 use crate::reads::flip_first_bit_of_block;
 use citius_wire::{
-    Access, Failure, Handle, Origin, ReadMode, Resident, Right, Seal, Status, TRANSFER_BYTES_MAX, Work, Write,
+    Access, Claims, Failure, Handle, Origin, ReadMode, Resident, Seal, Status, TRANSFER_BYTES_MAX, Work, Write,
     WriteType,
 };
 
@@ -50,15 +50,15 @@ fn block_is_written_in_order_and_readable_after_seal() {
 fn refused_write_discards_its_payload() {
     let cluster = Cluster::start();
     let mut peer = cluster.tcp();
-    let right = cluster.writing(2, WriteType::MustCache);
-    let handle = peer.attach(&right);
+    let claims = cluster.writing(2, WriteType::MustCache);
+    let handle = peer.attach(&claims);
     let long = noise(TRANSFER_BYTES_MAX as usize + 1, 2);
     assert_eq!(peer.write(handle, 0, &long).unwrap_err().status, Status::InvalidArgument, "longer than a transfer");
     assert_eq!(peer.write(handle, 0, b"").unwrap_err().status, Status::InvalidArgument);
     let end = u64::from(BLOCK_BYTES) - 1;
     assert_eq!(peer.write(handle, end, b"xx").unwrap_err().status, Status::InvalidArgument, "across two blocks");
     assert_eq!(peer.write(handle, u64::MAX - 1, b"x").unwrap_err().status, Status::InvalidArgument);
-    let mut reader = right.clone();
+    let mut reader = claims.clone();
     reader.access = Access::Read;
     let reading = peer.attach(&reader);
     assert_eq!(peer.write(reading, 0, &long[..MIB]).unwrap_err().status, Status::PermissionDenied);
@@ -70,9 +70,9 @@ fn refused_write_discards_its_payload() {
 #[test]
 fn concurrent_retry_of_a_write_is_refused() {
     let cluster = Cluster::start();
-    let right = cluster.writing(3, WriteType::MustCache);
+    let claims = cluster.writing(3, WriteType::MustCache);
     let (mut first, mut second) = (cluster.tcp(), cluster.tcp());
-    let handles = (first.attach(&right), second.attach(&right));
+    let handles = (first.attach(&claims), second.attach(&claims));
     let bytes = noise(MIB, 3);
     // The first client stops in the middle of its payload.
     let mut frame = Vec::new();
@@ -93,9 +93,9 @@ fn concurrent_retry_of_a_write_is_refused() {
 #[test]
 fn dropping_a_file_aborts_its_write_and_frees_memory() {
     let cluster = Cluster::start_with_heartbeat(20);
-    let right = cluster.writing(4, WriteType::MustCache);
+    let claims = cluster.writing(4, WriteType::MustCache);
     let mut peer = cluster.tcp();
-    let handle = peer.attach(&right);
+    let handle = peer.attach(&claims);
     peer.write(handle, 0, &noise(MIB, 4)).unwrap();
     peer.ask(&Seal { handle, index: 0, length: MIB as u32 }).unwrap();
     // The second block is open for certain, whether the half frame or the task arrives first.
@@ -105,7 +105,7 @@ fn dropping_a_file_aborts_its_write_and_frees_memory() {
     citius_wire::Encoder::default().request(&mut frame, 60, &Write { handle, offset: second + MIB as u64 }, MIB);
     peer.send_bytes(&frame);
     peer.send_bytes(&noise(MIB, 5)[..MIB / 2]);
-    cluster.run_task(Work::Drop { file: right.file });
+    cluster.run_task(Work::Drop { file: claims.file });
     crate::cluster::wait_until("the sealed block is dropped", || cluster.counters().blocks == 0);
     peer.send_bytes(&noise(MIB, 5)[MIB / 2..]);
     let answer = peer.receive().unwrap();
@@ -134,8 +134,8 @@ fn reads_bypass_cache_when_dirty_blocks_fill_it() {
 }
 
 /// Writes a file and seals its blocks until a write fails. Returns the file's handle and the failure.
-fn fill(peer: &mut Peer, right: &Right) -> (Handle, Failure) {
-    let handle = peer.attach(right);
+fn fill(peer: &mut Peer, claims: &Claims) -> (Handle, Failure) {
+    let handle = peer.attach(claims);
     let piece = noise(TRANSFER_BYTES_MAX as usize, 6);
     let mut at = 0;
     loop {
@@ -173,17 +173,17 @@ fn next_write_can_use_memory_of_a_deleted_file() {
 fn reports_lost_and_corrupt_blocks_without_another_copy() {
     let cluster = Cluster::start();
     let mut peer = cluster.tcp();
-    let mut right = cluster.writing(6, WriteType::MustCache);
-    let handle = peer.attach(&right);
+    let mut claims = cluster.writing(6, WriteType::MustCache);
+    let handle = peer.attach(&claims);
     let bytes = unique_noise(9 * MIB);
     for start in (0..9 * MIB).step_by(3 * MIB) {
         peer.write(handle, start as u64, &bytes[start..start + 3 * MIB]).unwrap();
     }
     peer.ask(&Seal { handle, index: 0, length: 9 << 20 }).unwrap();
-    right.origin = Origin::Memory { epoch: citius_wire::Epoch(1) };
-    right.access = Access::Read;
-    right.length = u64::from(BLOCK_BYTES) + 4096;
-    let reading = peer.attach(&right);
+    claims.origin = Origin::Memory { epoch: citius_wire::Epoch(1) };
+    claims.access = Access::Read;
+    claims.length = u64::from(BLOCK_BYTES) + 4096;
+    let reading = peer.attach(&claims);
     assert_eq!(peer.read(reading, u64::from(BLOCK_BYTES), 4096).unwrap_err().status, Status::DataLost);
     flip_first_bit_of_block(&bytes[..16]);
     let failure = peer.read_as(ReadMode::Refetch, handle, 0, 4096).unwrap_err();

@@ -1,7 +1,7 @@
 //! The backlog: complete files that workers persist in the background.
 
 use crate::added::Added;
-use crate::capability::Right;
+use crate::capability::Claims;
 use crate::ids::{FileKey, Incarnation, WorkerId};
 use crate::path::NAME_BYTES_MAX;
 use crate::status::Failure;
@@ -55,7 +55,7 @@ pub struct PersistJob {
     /// for dead cannot publish the unfinished temporary file of its successor.
     pub attempt: FileKey,
     /// The right to read the file. Its path is the target in the under-store.
-    pub source: Right,
+    pub source: Claims,
     /// For a file that was renamed: the path in the under-store and the version token of the object to copy.
     #[rkyv(with = Added<48>)]
     pub copy_of: Option<(String, Vec<u8>)>,

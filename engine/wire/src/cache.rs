@@ -71,7 +71,7 @@ impl FromStr for ReadType {
 pub struct CacheRule {
     /// The mount.
     pub mount: MountId,
-    /// The path in its under-store, as in [`Right::path`](crate::Right::path); empty for the whole mount.
+    /// The path in its under-store, as in [`Claims::path`](crate::Claims::path); empty for the whole mount.
     pub path: String,
     /// Whether the blocks of the covered files never leave the cache.
     pub is_pinned: bool,

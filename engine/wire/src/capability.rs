@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! +----------------------+-----------------------------------------------+
-//! | rkyv archive of Right| MAC: keyed BLAKE3 of the archive, 32 bytes    |
+//! | Claims, rkyv archive | MAC: keyed BLAKE3 of the archive, 32 bytes    |
 //! +----------------------+-----------------------------------------------+
 //! ```
 
@@ -142,7 +142,7 @@ impl core::str::FromStr for WriteType {
 
 /// The signed content of a capability.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Right {
+pub struct Claims {
     /// The file, in one version.
     pub file: FileKey,
     /// The hash that places its blocks on workers.
@@ -165,7 +165,7 @@ pub struct Right {
     pub expires_ms: u64,
 }
 
-impl Right {
+impl Claims {
     /// Signs it with `key` and returns the capability.
     pub fn sign(&self, key: &MacKey) -> Vec<u8> {
         /// Few capabilities are longer.
@@ -196,11 +196,11 @@ impl Right {
         if !keys.iter().any(|key| blake3::keyed_hash(&key.0, archive) == mac) {
             return Err(forged());
         }
-        let right = rkyv::from_bytes::<Self, rkyv::rancor::Error>(archive).map_err(|_| forged())?;
-        if now_ms >= right.expires_ms {
+        let claims = rkyv::from_bytes::<Self, rkyv::rancor::Error>(archive).map_err(|_| forged())?;
+        if now_ms >= claims.expires_ms {
             return Err(Failure::new(Status::CapabilityExpired, "the capability has expired: open the file again"));
         }
-        Ok(right)
+        Ok(claims)
     }
 }
 
@@ -208,8 +208,8 @@ impl Right {
 mod tests {
     use super::*;
 
-    fn right() -> Right {
-        Right {
+    fn claims() -> Claims {
+        Claims {
             file: FileKey([1; 16]),
             place: Place(2),
             mount: MountId(3),
@@ -228,29 +228,29 @@ mod tests {
         let (old, new) = (MacKey([1; 32]), MacKey([2; 32]));
         let keys = [new.clone(), old.clone()];
         for key in [&old, &new] {
-            assert_eq!(Right::check(&right().sign(key), &keys, 999), Ok(right()));
+            assert_eq!(Claims::check(&claims().sign(key), &keys, 999), Ok(claims()));
         }
     }
 
     #[test]
     fn expires_at_the_exact_millisecond() {
         let key = MacKey([1; 32]);
-        let error = Right::check(&right().sign(&key), std::slice::from_ref(&key), 1_000).unwrap_err();
+        let error = Claims::check(&claims().sign(&key), std::slice::from_ref(&key), 1_000).unwrap_err();
         assert_eq!(error.status, Status::CapabilityExpired);
     }
 
     #[test]
     fn rejects_flipped_bits_and_truncation() {
         let key = MacKey([1; 32]);
-        let good = right().sign(&key);
+        let good = claims().sign(&key);
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            let error = Right::check(&bad, std::slice::from_ref(&key), 0).unwrap_err();
+            let error = Claims::check(&bad, std::slice::from_ref(&key), 0).unwrap_err();
             assert_eq!(error.status, Status::CapabilityForged);
         }
         for length in 0..good.len() {
-            assert!(Right::check(&good[..length], std::slice::from_ref(&key), 0).is_err());
+            assert!(Claims::check(&good[..length], std::slice::from_ref(&key), 0).is_err());
         }
     }
 

@@ -113,7 +113,7 @@ pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
     is_at_or_below,
 };
-pub use capability::{Access, CAPABILITY_BYTES_MAX, MAC_BYTES, MacKey, Origin, Right, ShardAddress, WriteType};
+pub use capability::{Access, CAPABILITY_BYTES_MAX, Claims, MAC_BYTES, MacKey, Origin, ShardAddress, WriteType};
 pub use checkup::{CheckedAbility, CheckedStep, MountCheckup, StepResult};
 pub use cluster::{
     ClusterView, Counters, DIRTY_FILES_MAX, Heartbeat, HeartbeatReply, MountSecret, Register, Registered, RenamedFile,

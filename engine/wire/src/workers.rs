@@ -1,6 +1,6 @@
 //! The messages that drain and remove workers, and that copy unpersisted files again when a worker dies or drains.
 
-use crate::capability::{Origin, Right};
+use crate::capability::{Claims, Origin};
 use crate::ids::{Epoch, FileKey, Incarnation, WorkerId};
 use crate::ring::Member;
 use crate::status::Failure;
@@ -145,7 +145,7 @@ pub struct CopyOrders {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CopyJob {
     /// The right to read the file.
-    pub source: Right,
+    pub source: Claims,
     /// The epoch of the ring that places the blocks.
     pub epoch: Epoch,
 }

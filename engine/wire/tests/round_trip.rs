@@ -193,7 +193,7 @@ proptest! {
     #[test]
     fn garbage_never_panics(bytes in vec(any::<u8>(), 0..400)) {
         decode_all(&bytes);
-        let _ = Right::check(&bytes, &[every_message::key()], 0);
+        let _ = Claims::check(&bytes, &[every_message::key()], 0);
     }
 
     #[test]

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use citius_understore::KeptAttributes;
 use citius_wire::{
-    AccessOperation, Account, Attributes, ClientId, Failure, FileKey, JobOperation, JobSpec, LineageOperation,
-    NamespacePath, ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Right, Rule, SEARCH,
-    Status, TtlAction, UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
+    AccessOperation, Account, Attributes, Claims, ClientId, Failure, FileKey, JobOperation, JobSpec, LineageOperation,
+    NamespacePath, ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Rule, SEARCH, Status,
+    TtlAction, UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
 };
 
 use super::Access;
@@ -383,8 +383,8 @@ impl Access {
             let folders = &|id, store_path: &str| Some(Arc::clone(&walks.get(&id)?.get(store_path)?.permissions));
             Rights { state, folders }.check_rights(user, &path, READ)?;
             let Some(walk) = walks.get(&opened.info.mount) else { return Ok(()) };
-            let right = Right::check(&opened.capability, state.keys(), 0)?;
-            match (walk.get(&right.path).and_then(|step| step.inode), right.origin) {
+            let claims = Claims::check(&opened.capability, state.keys(), 0)?;
+            match (walk.get(&claims.path).and_then(|step| step.inode), claims.origin) {
                 // The version token of a folder begins with the inode, and workers serve only that version.
                 (Some(inode), Origin::UnderStore { token }) if token.starts_with(&inode.to_le_bytes()) => Ok(()),
                 _ => Err(Failure::new(Status::Busy, format!("{path} was replaced while it was opened"))),

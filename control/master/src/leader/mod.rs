@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bytes::Bytes;
 use citius_shares::SharedPool;
 use citius_understore::{Fence, Lease, Registry, UnderStore};
-use citius_wire::{Failure, MacKey, MountId, Right, Ring, Status, Work};
+use citius_wire::{Claims, Failure, MacKey, MountId, Ring, Status, Work};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -305,8 +305,8 @@ impl Leader {
     }
 
     /// Signs a capability with the newest key.
-    pub(crate) fn sign(&self, right: &Right) -> Result<Vec<u8>, Failure> {
-        Ok(right.sign(&self.signing_key()?))
+    pub(crate) fn sign(&self, claims: &Claims) -> Result<Vec<u8>, Failure> {
+        Ok(claims.sign(&self.signing_key()?))
     }
 
     pub(crate) fn signing_key(&self) -> Result<MacKey, Failure> {

@@ -8,8 +8,8 @@ use std::cell::RefCell;
 use citius_understore::LocalStat;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin, Outcome,
-    Persistence, READ, Right, Ring, Status, UserRole, WriteType,
+    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin,
+    Outcome, Persistence, READ, Ring, Status, UserRole, WriteType,
 };
 
 use super::Reader;
@@ -295,7 +295,7 @@ impl Reader {
             }
         };
         let expires_ms = now_ms + self.leader.config.capability_ms;
-        let right = Right {
+        let claims = Claims {
             file: key,
             place,
             mount,
@@ -313,7 +313,7 @@ impl Reader {
             info,
             place,
             epoch,
-            capability: self.leader.sign(&right)?,
+            capability: self.leader.sign(&claims)?,
             expires_ms,
             is_in_bucket: (source.is_some() || matches!(resolved.entry, PathEntry::StoredFile(_)))
                 && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),

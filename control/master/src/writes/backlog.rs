@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use citius_understore::KeptAttributes;
 use citius_wire::{
-    Access, Account, BacklogInfo, ExitCode, Failure, FairShare, FileKey, MountId, NamespacePath, Outcome, PersistJob,
-    PersistOrders, PersistReport, Right, SUCCESS_MARKER, SharedLimit, Status, Usage, WorkerId,
+    Access, Account, BacklogInfo, Claims, ExitCode, Failure, FairShare, FileKey, MountId, NamespacePath, Outcome,
+    PersistJob, PersistOrders, PersistReport, SUCCESS_MARKER, SharedLimit, Status, Usage, WorkerId,
 };
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -507,8 +507,8 @@ fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
 }
 
 /// The right of a worker to read a complete file that is in no under-store.
-pub(crate) fn source_of(state: &State, file: WrittenFile, now_ms: u64) -> Option<Right> {
-    Some(Right {
+pub(crate) fn source_of(state: &State, file: WrittenFile, now_ms: u64) -> Option<Claims> {
+    Some(Claims {
         file: file.key,
         place: file.place,
         mount: file.mount,

@@ -3,8 +3,8 @@
 use citius_understore::{Bucket, VersionToken};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
-    ADMIN_USER, Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, ObjectOperation,
-    Operation, Origin, Outcome, Place, Right, SharedLimit, Status, User, WriteTerms, WriteType,
+    ADMIN_USER, Access, Claims, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath,
+    ObjectOperation, Operation, Origin, Outcome, Place, SharedLimit, Status, User, WriteTerms, WriteType,
 };
 
 use super::Writes;
@@ -391,7 +391,7 @@ impl WriteGrantor<'_> {
         let has_all_rights = self.leader.stores.has_folder_permissions()
             && self.user.is_superuser()
             && self.leader.stores.get(mount).is_some_and(|mounted| mounted.folder_permissions.is_some());
-        let right = Right {
+        let claims = Claims {
             file,
             place,
             mount,
@@ -403,7 +403,7 @@ impl WriteGrantor<'_> {
             user: if has_all_rights { ADMIN_USER } else { &self.user.name }.to_owned(),
             expires_ms: self.now_ms + WRITE_MS_MAX,
         };
-        let capability = right.sign(&self.key);
+        let capability = claims.sign(&self.key);
         let lease_ms = self.lease_ms;
         Box::new(Created {
             file,

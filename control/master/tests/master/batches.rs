@@ -4,7 +4,7 @@ use crate::client::{Client, status};
 use crate::http::page;
 use crate::rig::{Rig, register};
 use citius_wire::{
-    Attributes, Batch, Encoder, Failure, FileKey, Operation, Outcome, Place, Right, Serial, Status, WriteType,
+    Attributes, Batch, Claims, Encoder, Failure, FileKey, Operation, Outcome, Place, Serial, Status, WriteType,
 };
 use std::collections::HashSet;
 use std::fs;
@@ -203,8 +203,11 @@ fn creates_in_one_directory_have_the_results_of_single_ones() {
         assert_eq!(statuses(&results), [None, status, None], "{middle}");
         for (result, path) in results.iter().zip(paths) {
             let Ok(Outcome::Created(created)) = result else { continue };
-            let right = Right::check(&created.capability, &keys, 0).unwrap();
-            assert_eq!((right.file, right.place, right.path), (created.file, Place::of_path(right.mount, &path), path));
+            let claims = Claims::check(&created.capability, &keys, 0).unwrap();
+            assert_eq!(
+                (claims.file, claims.place, claims.path),
+                (created.file, Place::of_path(claims.mount, &path), path)
+            );
         }
         batches.push((serial, operations, results));
     }

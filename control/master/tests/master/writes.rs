@@ -4,7 +4,7 @@ use crate::client::{Client, status};
 use crate::rig::{Rig, eventually, register, store_path};
 use citius_understore::{Condition, FileId, StagedRecord, VersionToken};
 use citius_wire::{
-    Access, ClientId, Created, Failure, FileKey, Incarnation, Operation, Origin, Outcome, Persistence, Right, Status,
+    Access, Claims, ClientId, Created, Failure, FileKey, Incarnation, Operation, Origin, Outcome, Persistence, Status,
     WorkerId, WriteType,
 };
 use std::fs;
@@ -166,22 +166,22 @@ fn capabilities_have_all_that_a_worker_checks() {
     fs::create_dir(rig.root().join("d")).unwrap();
     fs::write(rig.root().join("d/f"), "12345").unwrap();
     let opened = client.open("/d/f").unwrap();
-    let right = Right::check(&opened.capability, &keys, opened.expires_ms - 1).unwrap();
-    assert_eq!((right.path.as_str(), right.length, right.access), ("d/f", 5, Access::Read));
-    assert_eq!((right.file, right.place, right.user.as_str()), (opened.info.version, opened.place, "owner"));
-    let Origin::UnderStore { token } = right.origin else { panic!("{:?}", right.origin) };
-    assert_eq!(FileKey::of_version(right.mount, "d/f", &token), right.file);
-    let expired = Right::check(&opened.capability, &keys, opened.expires_ms).unwrap_err();
+    let claims = Claims::check(&opened.capability, &keys, opened.expires_ms - 1).unwrap();
+    assert_eq!((claims.path.as_str(), claims.length, claims.access), ("d/f", 5, Access::Read));
+    assert_eq!((claims.file, claims.place, claims.user.as_str()), (opened.info.version, opened.place, "owner"));
+    let Origin::UnderStore { token } = claims.origin else { panic!("{:?}", claims.origin) };
+    assert_eq!(FileKey::of_version(claims.mount, "d/f", &token), claims.file);
+    let expired = Claims::check(&opened.capability, &keys, opened.expires_ms).unwrap_err();
     assert_eq!(expired.status, Status::CapabilityExpired);
     assert_eq!(status(client.open("/d")), Status::IsADirectory);
     assert_eq!(status(client.open("/nothing")), Status::NotFound);
 
     let created = client.create("/d/new", WriteType::Through).unwrap();
-    let right = Right::check(&created.capability, &keys, 0).unwrap();
-    assert_eq!((right.access, right.path.as_str(), right.file), (Access::Write, "d/new", created.file));
-    assert_eq!(right.origin, Origin::Writer { write_type: WriteType::Through, epoch: created.epoch });
+    let claims = Claims::check(&created.capability, &keys, 0).unwrap();
+    assert_eq!((claims.access, claims.path.as_str(), claims.file), (Access::Write, "d/new", created.file));
+    assert_eq!(claims.origin, Origin::Writer { write_type: WriteType::Through, epoch: created.epoch });
     // Read capabilities expire after an hour and are renewed. Writes that took longer than an hour once failed.
-    assert!(right.expires_ms > opened.expires_ms + 24 * 3_600_000);
+    assert!(claims.expires_ms > opened.expires_ms + 24 * 3_600_000);
 }
 
 /// A retry with the same serials returns the results of the first attempt, also after a restart of the master.

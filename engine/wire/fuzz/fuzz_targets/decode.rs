@@ -9,8 +9,8 @@
 mod every_message;
 
 use citius_wire::{
-    ClientHandshake, ClientId, Credentials, FRAME_BYTES_MAX, FrameBuffer, LeaderHint, NamespacePath, PATH_BYTES_MAX,
-    PRELUDE_BYTES, Prelude, Right, ServerHandshake, Target, Token,
+    Claims, ClientHandshake, ClientId, Credentials, FRAME_BYTES_MAX, FrameBuffer, LeaderHint, NamespacePath,
+    PATH_BYTES_MAX, PRELUDE_BYTES, Prelude, ServerHandshake, Target, Token,
 };
 use every_message::decode;
 use libfuzzer_sys::fuzz_target;
@@ -24,11 +24,11 @@ fuzz_target!(init: seed_corpus(), |bytes: &[u8]| {
     drop(LeaderHint::decode(bytes));
 
     let key = every_message::key();
-    assert!(Right::check(bytes, std::slice::from_ref(&key), 0).is_err(), "a forged capability was accepted");
+    assert!(Claims::check(bytes, std::slice::from_ref(&key), 0).is_err(), "a forged capability was accepted");
     let mac = blake3::keyed_hash(&key.0, bytes);
     let signed = [bytes, mac.as_bytes()].concat();
-    if let Ok(right) = Right::check(&signed, std::slice::from_ref(&key), 0) {
-        assert!(Right::check(&signed, std::slice::from_ref(&key), right.expires_ms).is_err(), "an expired capability was accepted");
+    if let Ok(claims) = Claims::check(&signed, std::slice::from_ref(&key), 0) {
+        assert!(Claims::check(&signed, std::slice::from_ref(&key), claims.expires_ms).is_err(), "an expired capability was accepted");
     }
 
     if let Ok(text) = std::str::from_utf8(bytes) {

@@ -385,13 +385,13 @@ pub(crate) fn key() -> MacKey {
 }
 
 pub(crate) fn capability() -> Vec<u8> {
-    right(Origin::UnderStore { token: b"\"etag-1\"".to_vec() }).sign(&key())
+    claims(Origin::UnderStore { token: b"\"etag-1\"".to_vec() }).sign(&key())
 }
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
-fn right(origin: Origin) -> Right {
-    Right {
+fn claims(origin: Origin) -> Claims {
+    Claims {
         file: FileKey(*b"0123456789abcdef"),
         place: Place(77),
         mount: MountId(1),
@@ -412,7 +412,7 @@ pub(crate) fn capabilities() -> Vec<Vec<u8>> {
         Origin::Memory { epoch: Epoch(3) },
         Origin::Writer { write_type: WriteType::Through, epoch: Epoch(4) },
     ];
-    origins.into_iter().map(|origin| right(origin).sign(&key())).collect()
+    origins.into_iter().map(|origin| claims(origin).sign(&key())).collect()
 }
 
 fn member(worker: u64) -> Member {
@@ -722,7 +722,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         Outcome::PersistOrders(Box::new(PersistOrders {
             start: vec![PersistJob {
                 attempt: FileKey([2; 16]),
-                source: right(Origin::Backlog { epoch: Epoch(9) }),
+                source: claims(Origin::Backlog { epoch: Epoch(9) }),
                 copy_of: None,
             }],
             cancel: vec![FileKey([3; 16])],

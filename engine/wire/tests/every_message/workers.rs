@@ -1,6 +1,6 @@
 //! A sample of every operation on workers, and of every outcome.
 
-use super::{Samples, member, right};
+use super::{Samples, claims, member};
 use citius_wire::*;
 
 const FILE: FileKey = FileKey([3; 16]);
@@ -44,7 +44,7 @@ fn reply() -> BatchReply {
     let status =
         |state| WorkerStatus { member: member(1), state, journal: journal(), holdings: holdings.clone(), writes: 3 };
     let origin = Origin::Backlog { epoch: Epoch(8) };
-    let jobs = vec![CopyJob { source: right(origin.clone()), epoch: Epoch(9) }];
+    let jobs = vec![CopyJob { source: claims(origin.clone()), epoch: Epoch(9) }];
     let outcomes = [
         WorkersOutcome::List(vec![status(WorkerState::Live), status(WorkerState::Down)]),
         WorkersOutcome::Status(status(WorkerState::Draining)),

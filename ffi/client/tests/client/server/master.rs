@@ -55,7 +55,7 @@ impl State {
                 let epoch = if is_persisted { self.ring().epoch } else { stored.epoch };
                 let origin =
                     if is_persisted { Origin::UnderStore { token: vec![1] } } else { Origin::Memory { epoch } };
-                let right = self.right(path, &stored, origin, Access::Read);
+                let claims = self.claims(path, &stored, origin, Access::Read);
                 Ok(Outcome::Opened(Box::new(Opened {
                     may_prefetch: false,
                     is_in_bucket: false,
@@ -63,9 +63,9 @@ impl State {
                     info: info(path, &stored),
                     place: stored.place,
                     epoch,
-                    expires_ms: right.expires_ms,
+                    expires_ms: claims.expires_ms,
                     read_type: citius_wire::ReadType::Cache,
-                    capability: right.sign(&KEY),
+                    capability: claims.sign(&KEY),
                     hold: None,
                 })))
             }
@@ -74,8 +74,8 @@ impl State {
         }
     }
 
-    pub(super) fn right(&self, path: &str, stored: &Stored, origin: Origin, access: Access) -> Right {
-        Right {
+    pub(super) fn claims(&self, path: &str, stored: &Stored, origin: Origin, access: Access) -> Claims {
+        Claims {
             file: stored.key,
             place: stored.place,
             mount: MountId(1),
@@ -107,7 +107,8 @@ impl State {
                     persistence: Persistence::MemoryOnly,
                     epoch,
                 };
-                let right = self.right(path, &stored, Origin::Writer { write_type: *write_type, epoch }, Access::Write);
+                let claims =
+                    self.claims(path, &stored, Origin::Writer { write_type: *write_type, epoch }, Access::Write);
                 let writing =
                     PendingFile { path: path.clone(), block_bytes, write_type: *write_type, ..PendingFile::default() };
                 self.writing.lock().unwrap().insert(file, writing);
@@ -120,7 +121,7 @@ impl State {
                     epoch,
                     block_bytes,
                     write_type: *write_type,
-                    capability: right.sign(&KEY),
+                    capability: claims.sign(&KEY),
                     lease_ms: self.lease_ms.load(Ordering::Relaxed) as u32,
                     is_new_file: false,
                     metadata: None,

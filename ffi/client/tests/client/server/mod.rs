@@ -280,7 +280,7 @@ struct Session<'a> {
     worker: Option<WorkerId>,
     shard: u16,
     client: ClientId,
-    handles: HashMap<u32, Right>,
+    handles: HashMap<u32, Claims>,
     is_unix: bool,
 }
 
@@ -431,9 +431,9 @@ impl Session<'_> {
     }
 
     fn attach(&mut self, attach: &Attach) -> Result<Attached, Failure> {
-        let right = Right::check(&attach.capability, &[KEY], now_ms())?;
+        let claims = Claims::check(&attach.capability, &[KEY], now_ms())?;
         let handle = self.handles.len() as u32 + 7 + (self.handles.keys().max().copied().unwrap_or(0));
-        self.handles.insert(handle, right);
+        self.handles.insert(handle, claims);
         Ok(Attached { handle: Handle(handle) })
     }
 
@@ -446,30 +446,30 @@ impl Session<'_> {
     }
 
     fn load(&self, load: &Load) -> Result<Done, Failure> {
-        let right = Right::check(&load.capability, &[KEY], now_ms())?;
-        self.stored(&right, load.index)?;
-        self.state.warmed.lock().unwrap().push((right.path, load.index));
+        let claims = Claims::check(&load.capability, &[KEY], now_ms())?;
+        self.stored(&claims, load.index)?;
+        self.state.warmed.lock().unwrap().push((claims.path, load.index));
         Ok(Done {})
     }
 
-    fn right(&self, handle: Handle) -> Right {
+    fn claims(&self, handle: Handle) -> Claims {
         self.handles.get(&handle.0).expect("a handle of this connection").clone()
     }
 
     /// The file that a capability names, if this shard owns the block and the file has not been replaced.
-    fn stored(&self, right: &Right, index: u32) -> Result<Stored, Failure> {
-        let ring = match &right.origin {
+    fn stored(&self, claims: &Claims, index: u32) -> Result<Stored, Failure> {
+        let ring = match &claims.origin {
             Origin::Memory { epoch } => self.state.ring_of(*epoch)?,
             _ => self.state.ring(),
         };
-        self.check_owner(&ring, right.place, index)?;
-        self.content(right)
+        self.check_owner(&ring, claims.place, index)?;
+        self.content(claims)
     }
 
-    fn content(&self, right: &Right) -> Result<Stored, Failure> {
+    fn content(&self, claims: &Claims) -> Result<Stored, Failure> {
         let files = self.state.files.lock().unwrap();
-        match files.get(&right.path) {
-            Some(stored) if stored.key == right.file => Ok(stored.clone()),
+        match files.get(&claims.path) {
+            Some(stored) if stored.key == claims.file => Ok(stored.clone()),
             _ => Err(Failure::new(Status::VersionChanged, "the file changed")),
         }
     }
@@ -484,9 +484,9 @@ impl Session<'_> {
 
     fn read(&self, read: &Read, corrupt: bool) -> Result<(ReadReply, Vec<u8>), Failure> {
         assert!(read.length > 0 && read.length <= TRANSFER_BYTES_MAX);
-        let block_bytes = u64::from(self.right(read.handle).block_bytes);
+        let block_bytes = u64::from(self.claims(read.handle).block_bytes);
         let index = (read.offset / block_bytes) as u32;
-        let stored = self.stored(&self.right(read.handle), index)?;
+        let stored = self.stored(&self.claims(read.handle), index)?;
         let sector = SECTOR_BYTES as u64;
         let block_end = ((u64::from(index) + 1) * block_bytes).min(stored.bytes.len() as u64);
         let start = read.offset / sector * sector;
@@ -503,10 +503,10 @@ impl Session<'_> {
 
     fn map(&self, map: &Map, corrupt: bool) -> Result<(Mapped, OwnedFd), Failure> {
         assert!(self.is_unix);
-        let right = self.right(map.handle);
+        let claims = self.claims(map.handle);
         let stored = match map.mode {
-            MapMode::Copy | MapMode::CopyIfRoom => self.content(&right)?,
-            MapMode::Resident | MapMode::Complete => self.stored(&right, map.index)?,
+            MapMode::Copy | MapMode::CopyIfRoom => self.content(&claims)?,
+            MapMode::Resident | MapMode::Complete => self.stored(&claims, map.index)?,
         };
         let mut partial = self.state.partial.lock().unwrap();
         if map.mode != MapMode::Resident {
@@ -530,10 +530,10 @@ impl Session<'_> {
     }
 
     fn resident(&self, resident: &Resident) -> Result<ResidentReply, Failure> {
-        let right = self.right(resident.handle);
+        let claims = self.claims(resident.handle);
         let ring = self.state.ring();
-        let is_owned = |index: &u32| self.check_owner(&ring, right.place, *index).is_ok();
-        let count = block_count(right.length, right.block_bytes) as u32;
+        let is_owned = |index: &u32| self.check_owner(&ring, claims.place, *index).is_ok();
+        let count = block_count(claims.length, claims.block_bytes) as u32;
         let block = |index| ResidentBlock { index, memory_bytes: 1, ..ResidentBlock::default() };
         Ok(ResidentReply { blocks: (0..count).filter(is_owned).map(block).collect() })
     }
@@ -545,12 +545,12 @@ impl Session<'_> {
         index: u32,
         action: impl FnOnce(&mut PendingFile) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let right = self.right(handle);
-        assert_eq!(right.access, Access::Write);
-        let Origin::Writer { epoch, .. } = &right.origin else { panic!("a writer's origin") };
-        self.check_owner(&self.state.ring_of(*epoch)?, right.place, index)?;
+        let claims = self.claims(handle);
+        assert_eq!(claims.access, Access::Write);
+        let Origin::Writer { epoch, .. } = &claims.origin else { panic!("a writer's origin") };
+        self.check_owner(&self.state.ring_of(*epoch)?, claims.place, index)?;
         let mut writing = self.state.writing.lock().unwrap();
-        let file = writing.get_mut(&right.file).expect("a file being written");
+        let file = writing.get_mut(&claims.file).expect("a file being written");
         if file.is_aborted {
             return Err(Failure::new(Status::Aborted, "the file was discarded"));
         }
@@ -558,7 +558,7 @@ impl Session<'_> {
     }
 
     fn write(&self, write: &Write, payload: &[u8]) -> Result<Done, Failure> {
-        let block_bytes = u64::from(self.right(write.handle).block_bytes);
+        let block_bytes = u64::from(self.claims(write.handle).block_bytes);
         let index = (write.offset / block_bytes) as u32;
         self.with_writing(write.handle, index, |file| {
             let block = file.blocks.entry(index).or_default();
@@ -611,9 +611,9 @@ impl Session<'_> {
     }
 
     fn stage_copy(&self, copy: &StageCopy) -> Result<Done, Failure> {
-        let right = Right::check(&copy.capability, &[KEY], now_ms())?;
-        let source = self.state.files.lock().unwrap().get(&right.path).cloned();
-        let source = source.filter(|stored| stored.key == right.file);
+        let claims = Claims::check(&copy.capability, &[KEY], now_ms())?;
+        let source = self.state.files.lock().unwrap().get(&claims.path).cloned();
+        let source = source.filter(|stored| stored.key == claims.file);
         let source = source.ok_or_else(|| Failure::new(Status::VersionChanged, "the file changed"))?;
         self.with_writing(copy.handle, 0, |file| {
             let blocks = source.bytes.chunks(file.block_bytes as usize).zip(0..);
@@ -651,7 +651,7 @@ impl Session<'_> {
 
     fn put(&mut self, put: &Put) -> Result<Published, Failure> {
         let Attached { handle } = self.attach(&Attach { capability: put.capability.clone() })?;
-        let (right, length) = (self.right(handle), put.content.len() as u32);
+        let (claims, length) = (self.claims(handle), put.content.len() as u32);
         self.with_writing(handle, 0, |file| {
             if length > 0 {
                 file.blocks.insert(0, put.content.clone());
@@ -660,11 +660,11 @@ impl Session<'_> {
             }
             Ok(())
         })?;
-        match right.origin {
+        match claims.origin {
             Origin::Writer { write_type, .. } if write_type.is_persisted_at_close() => {
                 self.publish(&Publish { handle, length: length.into(), closing: Default::default() })
             }
-            _ => Ok(Published { file: right.file, has_attributes: false }),
+            _ => Ok(Published { file: claims.file, has_attributes: false }),
         }
     }
 
