@@ -18,6 +18,7 @@ use crate::shard::{self, Fallback, Inboxes, ShardConfig, ShardInbox, ShardMessag
 use crate::tier::disk::TierConfig;
 use crate::tier::mem::{BackingChoice, Grant, Limits};
 use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
+use citius_rpc::boxed;
 use citius_shares::SharedPool;
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
@@ -172,13 +173,8 @@ impl Worker {
     ///
     /// # Errors
     /// If a port is in use, descriptors or memory are not available, or the master refuses the worker.
-    //
-    // Boxed here, so that the tasks that it starts are compiled with this crate's optimisation.
-    pub fn start(config: WorkerConfig) -> BoxFuture<'static, Result<Self>> {
-        Box::pin(Self::start_tasks(config))
-    }
-
-    async fn start_tasks(config: WorkerConfig) -> Result<Self> {
+    #[boxed]
+    pub async fn start(config: WorkerConfig) -> Result<Self> {
         if config.shards == 0 {
             return Err(Error::Config("a worker needs at least one shard".into()));
         }

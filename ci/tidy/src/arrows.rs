@@ -64,7 +64,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-api", &["citius-client", "citius-jobs", "citius-shares", "citius-wire"]),
     ("citius-lineage", &["citius-client", "citius-jobs", "citius-wire"]),
     ("citius-mount", &["citius-client", "citius-rpc", "citius-wire"]),
-    ("citius-csi", &["citius-client", "citius-mount", "citius-keeper"]),
+    ("citius-csi", &["citius-client", "citius-mount", "citius-keeper", "citius-rpc"]),
     ("citius-c", &["citius-client"]),
     ("citius-python", &["citius-client"]),
     ("citius-java", &["citius-client"]),

@@ -29,7 +29,7 @@ impl Cluster {
     pub(crate) async fn client(&self) -> Result<&AsyncClient, Status> {
         let config =
             Config { timeout: CALL_TIMEOUT, cached_names_max: 0, cached_listings: false, ..self.config.clone() };
-        let connected = self.client.get_or_try_init(|| Box::pin(AsyncClient::connect(self.endpoint.clone(), config)));
+        let connected = self.client.get_or_try_init(|| AsyncClient::connect(self.endpoint.clone(), config));
         connected.await.map_err(|error| Status::unavailable(format!("the driver cannot connect: {error}")))
     }
 
@@ -41,7 +41,7 @@ impl Cluster {
             cached_names_max: CACHED_NAMES_MAX,
             ..self.config.clone().for_mount(write_type)
         };
-        match Box::pin(AsyncClient::connect(own.endpoint(), config)).await {
+        match AsyncClient::connect(own.endpoint(), config).await {
             Err(error) if error.status() == Unauthenticated => {}
             client => return client.map_err(to_status),
         }

@@ -4,6 +4,7 @@ use crate::cluster::Cluster;
 use crate::controller;
 use crate::messages::{Capabilities, Capability, Choice, PluginInfo, Registration, RegistrationStatus};
 use crate::node::{Node, NodeConfig};
+use citius_rpc::boxed;
 use core::time::Duration;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -38,6 +39,7 @@ impl Driver {
     ///
     /// # Errors
     /// If another driver runs, or the socket or the node's state cannot be created.
+    #[boxed]
     pub async fn start(
         name: String,
         socket: &Path,
@@ -54,13 +56,14 @@ impl Driver {
     }
 
     /// Accepts connections, and never returns.
-    pub async fn run(self: &Arc<Self>) {
+    #[boxed]
+    pub async fn run(self: Arc<Self>) {
         loop {
             let Ok((stream, _)) = self.listener.accept().await else {
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
                 continue;
             };
-            let driver = Arc::clone(self);
+            let driver = Arc::clone(&self);
             // Each call runs in its own task, so it finishes even if its caller gives up.
             let service = hyper::service::service_fn(move |request| tokio::spawn(Arc::clone(&driver).answer(request)));
             let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
@@ -72,10 +75,11 @@ impl Driver {
     ///
     /// The driver keeps answering calls meanwhile, because these files may be waiting for the node's worker, whose pod
     /// can neither stop nor start without the driver.
-    pub async fn stop(self: &Arc<Self>, timeout: Duration) {
+    #[boxed]
+    pub async fn stop(self: Arc<Self>, timeout: Duration) {
         if let Some(node) = &self.node {
             tokio::select! {
-                () = self.run() => {}
+                () = Arc::clone(&self).run() => {}
                 () = node.mounts.retire(timeout) => {}
             }
         }

@@ -226,7 +226,7 @@ impl Mounts {
         };
         let client = match client {
             Some(client) => client,
-            None => Box::pin(self.reconnect(record)).await?,
+            None => self.reconnect(record).await?,
         };
         let drafts = self.drafts(number);
         let server = match Server::new(client.clone(), self.config(record)?, session, &drafts).await {
@@ -240,7 +240,7 @@ impl Mounts {
             // The driver is stopping. This task never ends, so that the keeper holds the mount for the next driver.
             return core::future::pending().await;
         }
-        server.run().await?;
+        Arc::clone(&server).run().await?;
         self.uploading.lock().insert(number);
         let uploaded = server.wait_for_backlog().await;
         self.uploading.lock().remove(&number);

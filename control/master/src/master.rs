@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use citius_rpc::boxed;
 use citius_shares::{Pacer, SharedPool};
 use citius_understore::{FOLDERS, Registry};
 use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, SCRATCH_URI, Secret, SharedLimit, Status, Token};
-use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -216,14 +216,8 @@ impl Master {
     ///
     /// # Errors
     /// Any [`Error`]. Nothing keeps running in that case.
-    //
-    // Boxed here, so that the tasks that it starts are compiled with this crate's optimisation. The compiler generates the code
-    // of an `async fn` in the crate that awaits it, and the log was a third slower with that of the program.
-    pub fn start(config: MasterConfig) -> BoxFuture<'static, Result<Self, Error>> {
-        Box::pin(Self::start_tasks(config))
-    }
-
-    async fn start_tasks(config: MasterConfig) -> Result<Self, Error> {
+    #[boxed]
+    pub async fn start(config: MasterConfig) -> Result<Self, Error> {
         let raft_dir = config.home.join("raft");
         let listen_file = raft_dir.join(home::LISTEN_FILE);
         let (rpc_listener, rpc_address) = listen_for_rpc(config.rpc_listen, &listen_file)?;

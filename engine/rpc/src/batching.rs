@@ -7,6 +7,7 @@
 //! Only the first attempt of an operation is batched. A call that gets no result from the batch retries alone, with its
 //! own time limit. The operation keeps its serial number, so the master still executes it only once.
 
+use crate::boxed;
 use crate::deadline::Deadline;
 use crate::fault::Fault;
 use crate::masters::Masters;
@@ -114,7 +115,7 @@ impl Masters {
                 if joined.is_empty() {
                     return SharedCall::Alone;
                 }
-                let results = Box::pin(self.send(&Batch { first: serial, operations }, deadline)).await;
+                let results = self.send(&Batch { first: serial, operations }, deadline).await;
                 let mut results = results.unwrap_or_default().into_iter();
                 let own = results.next();
                 joined.into_iter().zip(results).for_each(|(call, result)| drop(call.send(result)));
@@ -124,6 +125,7 @@ impl Masters {
         result.map_or(SharedCall::Unanswered, SharedCall::Answered)
     }
 
+    #[boxed]
     async fn send(&self, batch: &Batch, deadline: Deadline) -> Result<Vec<Result<Outcome, Failure>>, Fault> {
         let mut leader = self.checkout(Usage::Small, deadline).await?;
         let results = deadline.limit(self.call(&mut leader, batch)).await?.results;

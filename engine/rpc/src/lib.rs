@@ -56,3 +56,9 @@ pub use runtime::{Address, Runtime, Socket, race, yield_now};
 pub use spin::Spin;
 pub use system::{STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, unblock};
 pub use tls::{Route, Stream, TlsMode, TlsSession};
+
+/// Makes an `async fn` return a boxed future, at the cost of one allocation for each call.
+///
+/// A plain `async fn` becomes part of each future that awaits it, and every crate that awaits it compiles it again,
+/// with that crate's optimisation level. Use `#[boxed]` on a large function that many futures or other crates await.
+pub use async_recursion::async_recursion as boxed;

@@ -1,6 +1,7 @@
 //! Finds and follows the leader among the masters.
 
 use crate::batching::OpenBatch;
+use crate::boxed;
 use crate::deadline::{Backoff, Deadline};
 use crate::dialer::Dialer;
 use crate::fault::Fault;
@@ -113,10 +114,11 @@ impl Masters {
         let last = self.leader();
         match last.checkout(usage, self.attempt(deadline)).await {
             Ok(leader) => Ok(leader),
-            Err(fault) => Box::pin(self.checkout_successor(&last, fault, usage, deadline)).await,
+            Err(fault) => self.checkout_successor(&last, fault, usage, deadline).await,
         }
     }
 
+    #[boxed]
     async fn checkout_successor(
         &self,
         last: &Arc<Peer>,
@@ -153,7 +155,7 @@ impl Masters {
         let replaced = async {
             loop {
                 self.dialer.runtime.sleep(LEADER_PROBE_INTERVAL).await;
-                let found = Box::pin(self.probe(&peer)).await;
+                let found = self.probe(&peer).await;
                 // Compare the welcome payloads instead of the addresses, because one master may be known by two names.
                 if found.is_some_and(|found| found != connection.welcome.1) {
                     return Err(Fault::Broken(io::Error::other("another master has become the leader")));
@@ -168,6 +170,7 @@ impl Masters {
     }
 
     /// Looks for a leader other than `silent`, and returns its welcome payload.
+    #[boxed]
     async fn probe(&self, silent: &Arc<Peer>) -> Option<Vec<u8>> {
         let (runtime, mut last) = (self.dialer.runtime, self.search.lock().await);
         let is_recent = |probe: &&Probe| runtime.elapsed(probe.ended) < LEADER_PROBE_INTERVAL / 2;
@@ -181,6 +184,7 @@ impl Masters {
     }
 
     /// Asks all masters but `last`, which has failed with `fault`. The caller holds `search`.
+    #[boxed]
     async fn search_others(
         &self,
         last: &Peer,

@@ -23,7 +23,7 @@ use citius_wire::{
     PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Patched, Publish, Put,
     Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
 };
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
@@ -514,10 +514,14 @@ impl Connection {
     ) where
         Work: Future<Output = ()> + 'static,
     {
+        // Boxed, because each future around it would double its size and copy it: an eighth of the time of a read from a disk.
+        self.spawn_boxed(shard, kind, id, Box::pin(work(Rc::clone(self), Rc::clone(shard))));
+    }
+
+    /// The part of `spawn_task` that is not generic, so that it is compiled once and not for each kind of request.
+    fn spawn_boxed(self: &Rc<Self>, shard: &Rc<Shard>, kind: Kind, id: u64, work: LocalBoxFuture<'static, ()>) {
         self.tasks.set(self.tasks.get() + 1);
         let (this, own) = (Rc::clone(self), Rc::clone(shard));
-        // Boxed, because each future around it would double its size and copy it: an eighth of the time of a read from a disk.
-        let work = Box::pin(work(Rc::clone(self), Rc::clone(shard)));
         let queue = match kind {
             Kind::Load | Kind::ReadAhead | Kind::Put | Kind::Patch | Kind::Seal => Queue::Background,
             _ => Queue::Reads,

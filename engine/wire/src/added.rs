@@ -11,18 +11,37 @@
 //! Writer and reader count alike, because rkyv visits a message in the same order in both directions. A default value has no
 //! entry, and a message without entries has no table. So it has the bytes, and the cost, that it had before the field.
 
-use crate::codec::{Encode, Message};
-use rkyv::api::high::HighSerializer;
+use rkyv::api::high::{HighSerializer, HighValidator};
+use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::{self, Strategy};
 use rkyv::ser::allocator::ArenaHandle;
 use rkyv::ser::{Positional, Writer};
 use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
-use rkyv::{Archive, Archived, Place, Serialize};
+use rkyv::{Archive, Archived, Deserialize, Place, Serialize};
 
 /// The error type of rkyv without a trace, so that validating hostile bytes allocates nothing.
 pub(crate) type ArchiveError = rancor::Failure;
 pub(crate) type Serializer<'a> = HighSerializer<Serialized, ArenaHandle<'a>, ArchiveError>;
 pub(crate) type Deserializer<'a> = Strategy<TableReader<'a>, ArchiveError>;
+
+/// A type that can be archived together with its [`Added`] fields. rkyv's derive macros provide this.
+pub trait ToArchive: for<'a> Serialize<Serializer<'a>> {}
+
+impl<T> ToArchive for T where T: for<'a> Serialize<Serializer<'a>> {}
+
+/// A type that can be validated and read from such an archive. rkyv's derive macros provide this.
+pub trait FromArchive:
+    Archive<Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>> + for<'a> Deserialize<Self, Deserializer<'a>>>
+    + Sized
+{
+}
+
+impl<T> FromArchive for T where
+    T: Archive<
+        Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>> + for<'a> Deserialize<T, Deserializer<'a>>,
+    >
+{
+}
 
 /// Marks a field that was added to a struct or a variant: `#[rkyv(with = Added<1>)] pub user: String`.
 ///
@@ -43,7 +62,7 @@ pub enum Layout {
 }
 
 /// Appends the archive of a value with its [`Added`] fields.
-pub fn append_archive<T: Encode>(value: &T, out: &mut Vec<u8>) -> Layout {
+pub fn append_archive<T: ToArchive>(value: &T, out: &mut Vec<u8>) -> Layout {
     let start = out.len();
     let serialized = Serialized { archive: core::mem::take(out), ..Serialized::default() };
     let mut serialized = rkyv::api::high::to_bytes_in::<_, ArchiveError>(value, serialized).expect(INFALLIBLE);
@@ -56,7 +75,7 @@ pub fn append_archive<T: Encode>(value: &T, out: &mut Vec<u8>) -> Layout {
 }
 
 /// Reads what [`append_archive`] has written; `None` if the bytes are no valid `T`.
-pub fn read_archive<T: Message>(bytes: &[u8], layout: Layout) -> Option<T> {
+pub fn read_archive<T: FromArchive>(bytes: &[u8], layout: Layout) -> Option<T> {
     let table = match layout {
         Layout::Plain => TableReader::default(),
         Layout::WithTable => TableReader::at_start_of(bytes).ok()?,
@@ -98,11 +117,11 @@ pub struct Serialized {
 impl Serialized {
     /// Replaces the content with a message.
     #[inline]
-    pub(crate) fn with<T: Encode>(mut self, message: &T) -> Self {
+    pub fn set<T: ToArchive>(&mut self, message: &T) {
         self.archive.clear();
         self.entries.clear();
         self.occurrences.0.clear();
-        rkyv::api::high::to_bytes_in::<_, ArchiveError>(message, self).expect(INFALLIBLE)
+        *self = rkyv::api::high::to_bytes_in::<_, ArchiveError>(message, core::mem::take(self)).expect(INFALLIBLE);
     }
 
     #[inline]
@@ -155,7 +174,7 @@ impl<'a> TableReader<'a> {
 
     /// Deserializes the archive at the end of `bytes`.
     #[inline]
-    pub(crate) fn read<T: Message>(mut self, bytes: &[u8]) -> Result<T, ArchiveError> {
+    pub(crate) fn read<T: FromArchive>(mut self, bytes: &[u8]) -> Result<T, ArchiveError> {
         rkyv::api::deserialize_using(rkyv::access::<T::Archived, ArchiveError>(bytes)?, &mut self)
     }
 
@@ -178,12 +197,13 @@ impl<T, const NUMBER: u16> ArchiveWith<T> for Added<NUMBER> {
     fn resolve_with(_: &T, (): (), _: Place<()>) {}
 }
 
-impl<T: Encode + Default + PartialEq, const NUMBER: u16> SerializeWith<T, Serializer<'_>> for Added<NUMBER> {
+impl<T: ToArchive + Default + PartialEq, const NUMBER: u16> SerializeWith<T, Serializer<'_>> for Added<NUMBER> {
     fn serialize_with(field: &T, serializer: &mut Serializer<'_>) -> Result<(), ArchiveError> {
         let message = &mut serializer.writer;
         let occurrence = message.occurrences.next(NUMBER);
         if *field != T::default() {
-            let mut serialized = Serialized::default().with(field);
+            let mut serialized = Serialized::default();
+            serialized.set(field);
             let value = [serialized.take_table(), serialized.archive].concat();
             message.entries.push(Entry { number: NUMBER, occurrence, value });
         }
@@ -191,7 +211,7 @@ impl<T: Encode + Default + PartialEq, const NUMBER: u16> SerializeWith<T, Serial
     }
 }
 
-impl<T: Message + Default, const NUMBER: u16> DeserializeWith<(), T, Deserializer<'_>> for Added<NUMBER> {
+impl<T: FromArchive + Default, const NUMBER: u16> DeserializeWith<(), T, Deserializer<'_>> for Added<NUMBER> {
     fn deserialize_with((): &(), table: &mut Deserializer<'_>) -> Result<T, ArchiveError> {
         table.next(NUMBER).map_or_else(|| Ok(T::default()), |value| TableReader::at_start_of(value)?.read(value))
     }

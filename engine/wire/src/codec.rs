@@ -4,36 +4,14 @@
 //! Archives consist of unaligned primitives, so a header can be read in place wherever its frame starts in the receive
 //! buffer.
 
-use crate::added::{ArchiveError, Deserializer, Serialized, Serializer, TableReader};
+use crate::added::{ArchiveError, Layout, Serialized};
 use crate::frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
     Prelude, has_valid_checksum, write_checksum,
 };
+use crate::messages::{Encode, Message};
 use crate::stat::SingleStat;
 use crate::status::{Failure, Status};
-use rkyv::api::high::HighValidator;
-use rkyv::bytecheck::CheckBytes;
-use rkyv::{Archive, Deserialize, Serialize};
-
-/// A type that can be sent and received as the header of a frame. Every archivable type implements it.
-pub trait Message:
-    Archive<Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>> + for<'a> Deserialize<Self, Deserializer<'a>>>
-    + Encode
-    + Sized
-{
-}
-
-impl<T> Message for T where
-    T: Archive<
-            Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>> + for<'a> Deserialize<T, Deserializer<'a>>,
-        > + Encode
-{
-}
-
-/// A type that can be sent as the header of a frame. Unlike [`Message`], it may borrow its data.
-pub trait Encode: for<'a> Serialize<Serializer<'a>> {}
-
-impl<T> Encode for T where T: for<'a> Serialize<Serializer<'a>> {}
 
 /// A request message, with its frame kind and its reply message.
 pub trait Request: Message {
@@ -86,10 +64,23 @@ impl Encoder {
         header: &H,
         payload_len: usize,
     ) -> Result<(), FrameError> {
+        header.serialize_into(&mut self.scratch);
+        self.append_serialized(out, kind, flags, request_id, payload_len)
+    }
+
+    /// Appends a frame whose header is the message that was serialized last.
+    fn append_serialized(
+        &mut self,
+        out: &mut Vec<u8>,
+        kind: Kind,
+        flags: Flags,
+        request_id: u64,
+        payload_len: usize,
+    ) -> Result<(), FrameError> {
+        let mut scratch = std::mem::take(&mut self.scratch);
         if payload_len > PAYLOAD_BYTES_MAX {
             return Err(FrameError::PayloadLength(payload_len as u64));
         }
-        let mut scratch = std::mem::take(&mut self.scratch).with(header);
         let (flags, table) =
             if scratch.needs_table() { (flags.with(Flags::ADDED), scratch.take_table()) } else { (flags, Vec::new()) };
         let archive = &scratch.archive;
@@ -193,9 +184,8 @@ impl<'a> Head<'a> {
     /// # Errors
     /// [`FrameError::Archive`] if it is not a valid `T`.
     pub fn read<T: Message>(&self) -> Result<T, FrameError> {
-        let has_table = self.prelude.flags.has(Flags::ADDED);
-        let table = if has_table { TableReader::at_start_of(self.header) } else { Ok(TableReader::default()) };
-        table.and_then(|table| table.read(self.header)).map_err(|_| FrameError::Archive(self.prelude.kind))
+        let layout = if self.prelude.flags.has(Flags::ADDED) { Layout::WithTable } else { Layout::Plain };
+        T::deserialize_from(self.header, layout).ok_or(FrameError::Archive(self.prelude.kind))
     }
 
     /// Deserializes the reply to a request of type `R`.

@@ -9,6 +9,7 @@
 //! | `attributes` | owner, mode and times that users set |
 //! | `hex` | hexadecimal text form of ids and tokens |
 //! | `frame` | the frame around every message: 32-byte prelude, limits, checksum |
+//! | `messages` | the types that can be the header of a frame |
 //! | `codec` | encoder from messages to frames, and decoder from received bytes to frames |
 //! | `added` | fields that messages gain without a new protocol version |
 //! | `status` | error classes and exit codes |
@@ -75,6 +76,7 @@ mod lineage;
 mod listing;
 mod locks;
 mod masters;
+mod messages;
 mod meta;
 mod mounts;
 mod objects;
@@ -103,7 +105,7 @@ pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
 pub use acl::{
     Acl, AclChange, AclEdit, AclEntry, AclTag, Permissions, READ, SEARCH, SETGID, STICKY, WRITE, rights_text,
 };
-pub use added::{Added, Layout, append_archive, read_archive};
+pub use added::{Added, FromArchive, Layout, Serialized, ToArchive, append_archive, read_archive};
 pub use attributes::{
     AttributeChange, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Link, LinkEnd, OwnAttributes, SYMLINK_MODE, Time,
     USER_ATTRIBUTE_PREFIX,
@@ -119,7 +121,7 @@ pub use cluster::{
     ClusterView, Counters, DIRTY_FILES_MAX, Heartbeat, HeartbeatReply, MountSecret, Register, Registered, RenamedFile,
     Task, Work,
 };
-pub use codec::{Encode, Encoder, FrameBuffer, Head, Message, Request};
+pub use codec::{Encoder, FrameBuffer, Head, Request};
 pub use data::{
     Attach, Attached, COPIED_RANGES_MAX, Commit, CopiedRange, CountersRequest, Detach, Done, FindSource, FoundSource,
     Free, Freed, Get, JoinFiles, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped, PATCH_BYTES_MAX,
@@ -157,6 +159,7 @@ pub use masters::{
     ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTERS_MAX, MasterHealth, MasterInfo,
     MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
 };
+pub use messages::{Encode, Message};
 pub use meta::{
     Batch, BatchReply, EntryKind, FileInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation, Outcome, Persistence,
     WRITERS_LISTED_MAX,

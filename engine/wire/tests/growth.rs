@@ -57,6 +57,8 @@ mod newest {
     }
 }
 
+impl_message!(older::Page, newer::Page, newest::Page);
+
 fn frame(message: &impl Encode) -> Vec<u8> {
     let mut frame = Vec::new();
     Encoder::default().encode(&mut frame, Kind::List, Flags::REPLY, 7, message, 0);

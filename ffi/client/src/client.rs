@@ -16,7 +16,7 @@ use crate::read::holds::Holds;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
 use crate::write::lease::LeaseRenewer;
-use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage};
+use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed};
 use citius_wire::{ClientId, KnownMasters, MountId, Serial, Status};
 use core::fmt;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -78,6 +78,7 @@ impl AsyncClient {
     }
 
     /// With the id of a dead client it may only repeat changes of that one, whose serials it does not know.
+    #[boxed]
     pub(crate) async fn connect_as(
         dead: Option<ClientId>,
         mut endpoint: Endpoint,
@@ -115,7 +116,7 @@ impl AsyncClient {
             dialer,
         });
         if shared.renewal.lock().is_some() {
-            let renew = Box::pin(keep_signed_in(Arc::downgrade(&shared), shared.config.clone()));
+            let renew = keep_signed_in(Arc::downgrade(&shared), shared.config.clone());
             shared.config.runtime.spawn(renew).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
         }
         let deadline = shared.deadline();
@@ -143,7 +144,7 @@ impl AsyncClient {
     /// Keeps a connection to the leader, so that this client learns of new masters even while it makes no calls. A
     /// program that can be idle for a long time runs this beside its work. It sends no requests, and never returns.
     pub async fn stay_connected(&self) {
-        Box::pin(self.0.masters.stay_connected()).await;
+        self.0.masters.stay_connected().await;
     }
 
     /// Lets this client also try the masters that `other` knows, whenever it has lost the leader. In a server with a

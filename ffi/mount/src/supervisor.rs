@@ -11,6 +11,7 @@ use crate::drafts_dir::DraftsDir;
 use crate::mount::{MountOptions, Session, device_number, mount, unmount};
 use crate::protocol::{Device, Server, ServerConfig};
 use citius_client::AsyncClient;
+use citius_rpc::boxed;
 use core::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsStr;
@@ -20,6 +21,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
+use std::sync::Arc;
 use std::time::Instant;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -224,6 +226,7 @@ fn spawn(program: &OsStr, template: &Command, [device, nodes]: [&OwnedFd; 2], dr
 ///
 /// # Errors
 /// As [`Server::new`] and [`Server::run`].
+#[boxed]
 pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
     let (mut terminate, mut upgrade) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     let (device, nodes) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
@@ -251,7 +254,7 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
         server.close_when(|| !server.has_drafts()).await;
     };
     tokio::select! {
-        unmounted = server.run() => unmounted?,
+        unmounted = Arc::clone(&server).run() => unmounted?,
         () = retired => return Ok(()),
         () = stopped => {}
     }

@@ -112,7 +112,7 @@ impl Callers {
             {
                 caller
             }
-            known => Box::pin(self.ask_master(key, key_name, known.map(|caller| caller.client.clone()))).await?,
+            known => self.ask_master(key, key_name, known.map(|caller| caller.client.clone())).await?,
         };
         if !connection.is_known() {
             *connection.slot.lock() = Slot::Known(self.connections.try_take(&caller.user, 1)?);

@@ -143,7 +143,7 @@ impl Decoder {
     }
 
     async fn call(&self, request: Request<Body>) -> HttpResponse {
-        match Box::pin(self.service.call(request)).await {
+        match self.service.call(request).await {
             Ok(mut response) if response.status().is_success() => {
                 // Set status 206 for any response with a range. s3s does so only for `GetObject`.
                 if response.headers().contains_key(header::CONTENT_RANGE) {

@@ -193,7 +193,7 @@ impl Endpoint {
         running: Arc<watch::Receiver<()>>,
     ) -> HttpResponse {
         if let Some(path) = request.uri().path().strip_prefix(HUB_PATH).and_then(|path| path.strip_prefix('/')) {
-            let response = Box::pin(hub::answer(&self.calls, &self.access, &connection, &request, path)).await;
+            let response = hub::answer(&self.calls, &self.access, &connection, &request, path).await;
             self.calls.meter.count_request(response.status().is_server_error());
             return response;
         }
@@ -203,7 +203,7 @@ impl Endpoint {
         // misread the next upload's response.
         let must_close = request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
         let has_origin = request.headers().contains_key(header::ORIGIN);
-        let permission = if has_origin { Box::pin(self.permission(&request)).await } else { None };
+        let permission = if has_origin { self.permission(&request).await } else { None };
         let mut response = if request.method() != Method::OPTIONS {
             self.decoder.answer(request, running).await
         } else if !has_origin || !request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
@@ -218,7 +218,7 @@ impl Endpoint {
         };
         if response.status() == StatusCode::FORBIDDEN {
             let body = response.body().bytes().unwrap_or_default();
-            Box::pin(self.access.report_if_wrong_key(&body, address)).await;
+            self.access.report_if_wrong_key(&body, address).await;
         }
         response.headers_mut().extend(permission.unwrap_or_default());
         if must_close {

@@ -7,6 +7,7 @@ use crate::output::eprint_line;
 use crate::signals::StopSignals;
 use citius_client::Config;
 use citius_csi::{Cluster, Driver, NodeConfig};
+use std::sync::Arc;
 
 pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
     if global.act_for.is_some() {
@@ -46,7 +47,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
             eprint_line!("citius csi is ready: {} at {}", args.name, args.socket.display());
         }
         tokio::select! {
-            () = driver.run() => {}
+            () = Arc::clone(&driver).run() => {}
             () = stop.next() => {}
         }
         tokio::select! {

@@ -29,8 +29,7 @@ pub(super) async fn start(path: Option<&Path>, endpoint: Endpoint) -> Result<Opt
         CliError::failure(format!("cannot listen on {}: {error}; choose another --sign-in-socket", path.display()))
     })?);
     // A full client is used because it discovers the other masters, which the worker's flags need not name.
-    let client =
-        Box::pin(AsyncClient::connect(endpoint, Config { interface: "socket", ..Config::without_leases() })).await?;
+    let client = AsyncClient::connect(endpoint, Config { interface: "socket", ..Config::without_leases() }).await?;
     let tasks = (0..SIGN_INS_MAX).map(|_| serve(Arc::clone(&listener), client.clone())).collect();
     Ok(Some(SignInSocket { path: path.to_owned(), _tasks: tasks }))
 }

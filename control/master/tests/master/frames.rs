@@ -125,12 +125,13 @@ fn unsupported_and_too_large_requests_keep_the_connection_open() {
 /// The last of these messages is a `List` of a later release.
 #[test]
 fn requests_of_a_later_release_keep_the_connection_open() {
-    #[derive(rkyv::Archive, rkyv::Serialize)]
+    #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
     struct LaterList {
         list: List,
         #[rkyv(with = Added<60_000>)]
         pattern: String,
     }
+    citius_wire::impl_message!(LaterList);
     let rig = Rig::new();
     let mut client = rig.client();
     let mut encoder = Encoder::default();
@@ -141,7 +142,7 @@ fn requests_of_a_later_release_keep_the_connection_open() {
     batch[0] = 0xff;
     batch[vector_at..].copy_from_slice([-(vector_at as i32), 1].map(i32::to_le_bytes).as_flattened());
     encoder.encode(&mut frames, Kind::Batch, Flags::default(), 1, &batch, 0);
-    encoder.encode(&mut frames, Kind::Unknown(200), Flags::default(), 2, &7_u8, 3);
+    encoder.encode(&mut frames, Kind::Unknown(200), Flags::default(), 2, &citius_wire::Done {}, 3);
     frames.extend_from_slice(b"abc");
     let list = List { path: "/".into(), after: String::new(), limit: 0, may_be_cached: false };
     encoder.encode(&mut frames, Kind::List, Flags::default(), 3, &LaterList { list, pattern: "*".into() }, 0);

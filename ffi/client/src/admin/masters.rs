@@ -2,7 +2,7 @@
 
 use crate::client::AsyncClient;
 use crate::error::Error;
-use citius_rpc::{Address, Fault};
+use citius_rpc::{Address, Fault, boxed};
 use citius_wire::{
     Batch, MasterHealth, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome, Serial, StateDigest, Target,
 };
@@ -88,6 +88,7 @@ impl AsyncClient {
     }
 
     /// Asks one master, whether it leads or not.
+    #[boxed]
     async fn ask_master(&self, address: &str, operation: MastersOperation) -> Result<Outcome, Error> {
         let batch = Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(operation))] };
         let call = async {
@@ -99,6 +100,7 @@ impl AsyncClient {
         call.await.map_err(|fault| Error::from_fault(fault, address))
     }
 
+    #[boxed]
     async fn ask_leader(&self, operation: MastersOperation) -> Result<MastersOutcome, Error> {
         match self.0.execute(Operation::Masters(Box::new(operation)), self.0.deadline()).await? {
             Outcome::Masters(outcome) => Ok(*outcome),

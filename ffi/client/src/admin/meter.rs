@@ -72,7 +72,7 @@ impl TrafficMeter {
             core::mem::replace(&mut *traffic, next)
         };
         if growth != InterfaceTraffic::none(growth.interface) {
-            drop(Box::pin(client.0.execute(Operation::ReportTraffic(Box::new(growth)), client.0.deadline())).await);
+            drop(client.0.execute(Operation::ReportTraffic(Box::new(growth)), client.0.deadline()).await);
         }
     }
 

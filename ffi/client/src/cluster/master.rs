@@ -6,7 +6,7 @@ use crate::cluster::routes::Routes;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::config::MEMBERSHIP_CHECK_INTERVAL;
 use crate::error::Error;
-use citius_rpc::{Deadline, Fault, SharedCall, Usage, race};
+use citius_rpc::{Deadline, Fault, SharedCall, Usage, boxed, race};
 use citius_wire::{Batch, BatchReply, Epoch, Failure, LeaderHint, Operation, Outcome, Owner, Ring, Serial, Status};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ const TERMS_FORMAT: u32 = 2;
 impl ClientInner {
     /// Fails if the master is too old to support write terms. It would ignore them, and a file meant to be private
     /// would be readable by others. The check uses the connection's handshake and sends no request.
+    #[boxed]
     pub(crate) async fn check_master_knows_terms(&self) -> Result<(), Error> {
         let mut retry = Retry::new(self.deadline(), self);
         while !self.master_knows_terms.load(Relaxed) {
-            match Box::pin(self.masters.checkout(Usage::Small, retry.deadline())).await {
+            match self.masters.checkout(Usage::Small, retry.deadline()).await {
                 Ok(leader) if LeaderHint::decode(leader.welcome_payload()).log_format >= TERMS_FORMAT => {
                     self.master_knows_terms.store(true, Relaxed);
                 }
@@ -37,6 +38,7 @@ impl ClientInner {
 
     /// Sends a batch to the master and retries until it answers or the deadline passes. The deadline starts anew while a delete
     /// or rename of the batch makes progress.
+    #[boxed]
     pub(crate) async fn call_master(&self, batch: &Batch, deadline: &mut Deadline) -> Result<BatchReply, FailedCall> {
         let mut retry = Retry::new(*deadline, self);
         let mut is_unanswered = false;
@@ -69,10 +71,11 @@ impl ClientInner {
         // Only mutations use up a serial. Otherwise reads would leave gaps between the serials of mutations, which
         // could then not share a batch.
         let serial = self.reserve_serials(usize::from(operation.is_mutation()));
-        Box::pin(self.execute_retrying(serial, operation, deadline, Status::is_retryable))
+        self.execute_retrying(serial, operation, deadline, Status::is_retryable)
     }
 
     /// As [`ClientInner::execute`], with a given serial. Retries only the failures that `is_retried` accepts.
+    #[boxed]
     pub(crate) async fn execute_retrying(
         &self,
         first: Serial,

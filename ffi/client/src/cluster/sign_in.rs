@@ -9,7 +9,7 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::config::Config;
 use crate::endpoint::{Endpoint, read_text};
 use crate::error::Error;
-use citius_rpc::{Address, Backoff, Deadline, Dialer, Fault, Runtime as _, System, block_on};
+use citius_rpc::{Address, Backoff, Deadline, Dialer, Fault, Runtime as _, System, block_on, boxed};
 use citius_wire::{
     ClientId, FrameBuffer, HELLO_FRAME_BYTES_MAX, KnownMasters, SIGN_IN_TOKEN, SignIn, SignedIn, Status, Target, Token,
 };
@@ -72,6 +72,7 @@ impl Identity {
         Ok(Some(Self::IdToken { file, ca_file }))
     }
 
+    #[boxed]
     async fn sign_in(self, master: &str, config: &Config) -> Result<Endpoint, Error> {
         let started = System.lease_time();
         let signed_in = match &self {
@@ -104,23 +105,25 @@ impl Endpoint {
     /// `Unauthenticated` if the identity is not that of a user, or the server is not trusted; `Unavailable` or `TimedOut` if no leader
     /// answers; as [`Endpoint::token_from_file`] for files.
     pub fn sign_in(master: &str, identity: Identity) -> Result<Self, Error> {
-        block_on(Box::pin(identity.sign_in(master, &Config { interface: "", ..Config::default() })))
+        block_on(identity.sign_in(master, &Config { interface: "", ..Config::default() }))
     }
 
     /// Signs in on behalf of a server's client. This endpoint must have the cluster's token.
     ///
     /// # Errors
     /// As [`Endpoint::sign_in`].
+    #[boxed]
     pub async fn forward_sign_in(&self, request: &SignIn, config: &Config) -> Result<SignedIn, Error> {
         let dialer = config.dialer(self.token.clone(), ClientId([0; 16]));
-        Box::pin(ask_leader(&dialer, &self.master, request, config.timeout)).await
+        ask_leader(&dialer, &self.master, request, config.timeout).await
     }
 
     /// Signs in again if the renewal is due. After a failure the old token is kept, because it may still be valid. If
     /// it has expired, later calls report the error.
+    #[boxed]
     pub(crate) async fn renew(&mut self, config: &Config) {
         if let Some(renewal) = self.renewal.as_mut().filter(|renewal| renewal.due <= System.lease_time()) {
-            match Box::pin(renewal.identity.clone().sign_in(&self.master, config)).await {
+            match renewal.identity.clone().sign_in(&self.master, config).await {
                 Ok(renewed) => *self = renewed,
                 Err(_) => renewal.due = System.lease_time() + RETRY_INTERVAL,
             }
@@ -129,6 +132,7 @@ impl Endpoint {
 }
 
 /// Renews a client's token in the background until the client is dropped.
+#[boxed]
 pub(crate) async fn keep_signed_in(client: Weak<ClientInner>, config: Config) {
     loop {
         config.runtime.sleep(CHECK_INTERVAL).await;
@@ -143,6 +147,7 @@ pub(crate) async fn keep_signed_in(client: Weak<ClientInner>, config: Config) {
 }
 
 /// Sends a sign-in request to each master in turn, and repeats the round while they are electing a leader.
+#[boxed]
 async fn ask_leader(dialer: &Dialer, masters: &str, request: &SignIn, timeout: Duration) -> Result<SignedIn, Error> {
     let (mut known, deadline) = (KnownMasters::new(masters), Deadline::on(dialer.runtime, timeout));
     let mut backoff = Backoff::new(Duration::from_millis(50), CHECK_INTERVAL);

@@ -5,7 +5,7 @@ use crate::cluster::retry::Retry;
 use crate::config::Config;
 use crate::error::Error;
 use crate::namespace::path_of;
-use citius_rpc::{Deadline, Fault, Peer, Usage};
+use citius_rpc::{Deadline, Fault, Peer, Usage, boxed};
 use citius_wire::{Batch, CountersRequest, Operation, Outcome, Request, Serial, Status};
 use core::fmt;
 use core::future::pending;
@@ -164,6 +164,7 @@ impl<'a> MasterWait<'a> {
 
 /// Returns an error that explains the wait if a worker's writers are waiting for memory. Only the worker's first shard
 /// has this information.
+#[boxed]
 pub(crate) async fn lack_of_memory(client: &ClientInner, first_shard: &Arc<Peer>, deadline: Deadline) -> Option<Error> {
     let counters = ask(client, first_shard, &CountersRequest {}, deadline)
         .await

@@ -5,6 +5,7 @@
 
 use crate::read::version::is_same_content;
 use crate::{AsyncClient, AsyncFile, Error, FileKey, Status, none_if_missing};
+use citius_rpc::boxed;
 use citius_wire::{PARTS_PROPERTY, Properties, TagLookup, stable_hash};
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::OnceCell;
@@ -55,8 +56,9 @@ impl FileVersion {
     }
 
     /// Whether a file has this content, perhaps under the key that it got when it was persisted.
+    #[boxed]
     pub async fn is(self, file: &AsyncFile) -> bool {
-        file.len() == self.length && Box::pin(file.has_content_of(self.key)).await
+        file.len() == self.length && file.has_content_of(self.key).await
     }
 
     /// Whether a file is known to begin with this content.
@@ -68,7 +70,7 @@ impl FileVersion {
             Some(Series { id, .. }) if self.series == Some(id) => true,
             // Compare the content if the keys differ, because a version can get a new key when it is persisted.
             Some(Series { root, .. }) => {
-                root == self.key || Box::pin(is_same_content(client, self.key, root, client.deadline())).await
+                root == self.key || is_same_content(client, self.key, root, client.deadline()).await
             }
             None => false,
         }
@@ -95,18 +97,19 @@ impl Base {
         Self { version: FileVersion::of(&file), file: file.into() }
     }
 
+    #[boxed]
     pub(super) async fn file(&self, client: &AsyncClient, path: &str) -> Result<&AsyncFile, Error> {
         let open = async || match open_if_there(client, path).await? {
             Some(file) if self.version.is(&file).await => Ok(file),
             _ => Err(Error::new(Status::VersionChanged, "another client has replaced or removed the open file")),
         };
-        self.file.get_or_try_init(|| Box::pin(open())).await
+        self.file.get_or_try_init(|| open()).await
     }
 }
 
 /// Returns the metadata that carries over from a file to an edited version or a copy.
 pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Error> {
-    let mut metadata = Box::pin(file.metadata(TagLookup::IfCounted)).await?;
+    let mut metadata = file.metadata(TagLookup::IfCounted).await?;
     metadata.retain(|(name, _)| name != SERIES_PROPERTY && name != PARTS_PROPERTY);
     Ok(metadata)
 }
@@ -116,5 +119,5 @@ pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Err
 /// # Errors
 /// As [`AsyncClient::open`], except for a missing file.
 pub async fn open_if_there(client: &AsyncClient, path: &str) -> Result<Option<AsyncFile>, Error> {
-    none_if_missing(Box::pin(client.open(path)).await)
+    none_if_missing(client.open(path).await)
 }

@@ -6,6 +6,7 @@ use super::spool::Need;
 use super::state::{Phase, Step};
 use super::{CHUNK_BYTES, Draft, Owner, SpoolSpace, TrackedFile};
 use crate::{AsyncFile, Attributes, CopyTarget, CreateOptions, Error, FileKey, WriteType};
+use citius_rpc::boxed;
 use citius_wire::ClientId;
 
 impl Draft {
@@ -20,6 +21,7 @@ impl Draft {
     }
 
     /// Creates a file that must not exist. Its name stays reserved until the file is published, even if a writer fails.
+    #[boxed]
     pub async fn create_exclusively(&mut self) -> Result<(), Error> {
         self.take_path(false).await
     }
@@ -87,6 +89,7 @@ impl Draft {
 
     /// Sets attributes at once. Attributes of an unpublished file, and a modification time that the next publication
     /// would overwrite, are kept for that publication instead.
+    #[boxed]
     pub async fn set_attributes(&mut self, mut change: Attributes) -> Result<(), Error> {
         if self.file.version().is_none() || self.state.is_unlinked() {
             self.attributes = change.or(core::mem::take(&mut self.attributes));
@@ -115,6 +118,7 @@ impl Draft {
 
     /// Publishes a new, empty draft as a copy of a file. The under-store copies it if it can. `on_create` gets the key
     /// of the write.
+    #[boxed]
     pub async fn publish_copy(
         &mut self,
         source: &AsyncFile,
@@ -132,11 +136,12 @@ impl Draft {
             self.attributes = Attributes::default();
             Ok(())
         };
-        let result = Box::pin(copy).await;
+        let result = copy.await;
         self.end(result)
     }
 
     /// Copies the base into the spool, so that the file can be read after it is deleted. Can be cancelled.
+    #[boxed]
     pub async fn spool_base(&mut self) -> Result<(), Error> {
         let gaps = self.spool.gaps(0..self.state.kept());
         if !self.state.is_spooled() || !self.spool.has_room(gaps.iter().map(|gap| gap.end - gap.start).sum()) {
@@ -154,6 +159,7 @@ impl Draft {
     }
 
     /// Marks the file as deleted. From now on, its changes stay in the spool and are never published.
+    #[boxed]
     pub async fn unlink(&mut self) {
         self.file.forget_path();
         if let Err(refusal) = self.state.unlink() {

@@ -54,6 +54,7 @@ pub use tracked::TrackedFile;
 
 use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteType};
 use base::Base;
+use citius_rpc::boxed;
 use citius_wire::{ClientId, Properties};
 use spool::{Need, Spool};
 use state::{Phase, Progress, Refusal, Resize, Route, State, Step};
@@ -119,6 +120,7 @@ impl Draft {
     ///
     /// # Errors
     /// As [`AsyncClient::create`] and [`AsyncClient::open`].
+    #[boxed]
     pub async fn open(
         client: &AsyncClient,
         path: &str,
@@ -129,7 +131,7 @@ impl Draft {
         let mut draft = Self::new(TrackedFile::new(client, path), options, space, Owner::Program);
         match mode {
             OpenMode::Create => draft.take_path(options.overwrite).await?,
-            OpenMode::Existing => draft.reset(Some(Base::of(Box::pin(client.open(path)).await?))),
+            OpenMode::Existing => draft.reset(Some(Base::of(client.open(path).await?))),
             OpenMode::ExistingOrCreate => match open_if_there(client, path).await? {
                 Some(file) => draft.reset(Some(Base::of(file))),
                 None => draft.create_unless_there().await?,
@@ -144,6 +146,7 @@ impl Draft {
     ///
     /// # Errors
     /// As [`AsyncClient::create_with`].
+    #[boxed]
     pub async fn create(
         client: &AsyncClient,
         path: &str,
@@ -185,6 +188,7 @@ impl Draft {
     ///
     /// # Errors
     /// `InvalidArgument` for more than 16 TiB; `NoSpace` if it cuts written bytes that the spool had no room for.
+    #[boxed]
     pub async fn set_length(&mut self, length: u64) -> Result<(), Error> {
         self.begin(Step::Changing)?;
         let result = self.resize(length).await;
@@ -208,7 +212,7 @@ impl Draft {
     pub async fn publish_with(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin(Step::Publishing)?;
         let has_appended = self.has_only_appended();
-        let result = if self.is_dirty() { Box::pin(self.write_out_until_done(before_close)).await } else { Ok(()) };
+        let result = if self.is_dirty() { self.write_out_until_done(before_close).await } else { Ok(()) };
         self.end(result)?;
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }
@@ -307,6 +311,7 @@ impl Draft {
         Ok(())
     }
 
+    #[boxed]
     async fn fill(&self, buffer: &mut [u8], offset: u64) -> Result<(), Error> {
         if !self.state.is_spooled() && offset < self.streamed() {
             return Err(self.spool.full());
@@ -376,10 +381,11 @@ impl Draft {
         }
     }
 
+    #[boxed]
     async fn store_attributes(&self, attributes: Attributes) -> Result<(), Error> {
         if attributes.is_empty() {
             return Ok(());
         }
-        Box::pin(self.file.client.set_attributes(&self.file.path, attributes)).await
+        self.file.client.set_attributes(&self.file.path, attributes).await
     }
 }

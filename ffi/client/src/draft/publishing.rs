@@ -7,7 +7,7 @@ use super::state::{Found, Phase, State, Step, Verdict};
 use super::streaming::End;
 use super::{Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
-use citius_rpc::Runtime;
+use citius_rpc::{Runtime, boxed};
 use citius_wire::{ClientId, Expected};
 use std::time::{Duration, Instant};
 
@@ -72,35 +72,39 @@ impl Draft {
     }
 
     /// Ends the writer, and gives the path up.
+    #[boxed]
     pub(super) async fn abort_writer(&mut self) {
         if let Some(writer) = self.writer.take() {
-            Box::pin(writer.abort()).await;
+            writer.abort().await;
         }
     }
 
     /// Ends the writer. A reserved name stays reserved for the next one.
+    #[boxed]
     pub(super) async fn abort_writer_for_restart(&mut self) {
         if self.holder().is_some()
             && let Some(writer) = self.writer.take()
         {
-            Box::pin(writer.abort_for_restart()).await;
+            writer.abort_for_restart().await;
         }
         self.abort_writer().await;
     }
 
+    #[boxed]
     pub(super) async fn create_writer(&self, overwrite: bool, terms: &WriteTerms) -> Result<Box<AsyncWriter>, Error> {
         let client = &self.file.client;
-        let is_held_back = self.may_hold_back && Box::pin(client.can_hold_back(&self.file.path)).await?;
+        let is_held_back = self.may_hold_back && client.can_hold_back(&self.file.path).await?;
         let write_type = if is_held_back { WriteType::AsyncThrough } else { self.write_type() };
         let options = CreateOptions { overwrite, write_type, ..self.options };
         let created = match self.holder() {
-            Some(holder) => Box::pin(client.create_reserved(&self.file.path, options.write_type, holder)).await,
-            None => Box::pin(client.create_with(&self.file.path, options, terms)).await,
+            Some(holder) => client.create_reserved(&self.file.path, options.write_type, holder).await,
+            None => client.create_with(&self.file.path, options, terms).await,
         };
         created.map(Box::new)
     }
 
     /// Streams `bytes` and all content before them to the writer, with retries. Returns the offset of `bytes`.
+    #[boxed]
     pub(super) async fn stream_until_done(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<u64, Error> {
         let mut retries = self.retries();
         loop {
@@ -113,7 +117,7 @@ impl Draft {
 
     pub(super) async fn write_out_until_done(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         let mut retries = self.retries();
-        while let Err(error) = Box::pin(self.write_out(&before_close, &retries)).await {
+        while let Err(error) = self.write_out(&before_close, &retries).await {
             self.start_over(error, &mut retries).await?;
         }
         Ok(())
@@ -132,9 +136,9 @@ impl Draft {
         if is_weaker {
             self.abort_writer_for_restart().await;
         }
-        let mut result = Box::pin(self.write_out(&before_close, &self.retries())).await;
+        let mut result = self.write_out(&before_close, &self.retries()).await;
         if result.is_err() && self.can_start_over() && self.restart_if_reusing().await {
-            result = Box::pin(self.write_out(&before_close, &self.retries())).await;
+            result = self.write_out(&before_close, &self.retries()).await;
         }
         if result.is_err() && self.can_start_over() {
             self.abort_writer_for_restart().await;
@@ -223,6 +227,7 @@ impl Draft {
     }
 
     /// Aborts the writer and pauses before a retry, or returns `error` if a retry cannot succeed.
+    #[boxed]
     async fn start_over(&mut self, error: Error, retries: &mut Retries) -> Result<(), Error> {
         if !self.can_start_over() {
             return Err(error);
@@ -240,13 +245,14 @@ impl Draft {
     pub(super) async fn writer(&mut self) -> Result<&mut AsyncWriter, Error> {
         let writer = match self.writer.take() {
             Some(writer) => writer,
-            None => Box::pin(self.start_writer()).await?,
+            None => self.start_writer().await?,
         };
         Ok(self.writer.insert(writer))
     }
 
     /// Starts a writer, following the file if it has moved. The master checks the write terms when it grants the path.
     /// After that, another file can take the path only by aborting the writer.
+    #[boxed]
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
         while self.file.path().is_some() {
             let terms = self.terms();
@@ -280,6 +286,7 @@ impl Draft {
 
     /// Updates the draft after the master has refused its write terms: the file may have been renamed, or its content
     /// may have a new key. Returns `Ok` if a retry is worthwhile.
+    #[boxed]
     async fn catch_up(&mut self, refused: &WriteTerms, refusal: Error) -> Result<(), Error> {
         if !matches!(refusal.status(), Status::NotFound | Status::VersionChanged) {
             return Err(refusal);
@@ -364,7 +371,7 @@ impl Draft {
         self.writer().await?;
         let start = offset.unwrap_or(self.length());
         self.stream_until(End::Before(start)).await?;
-        Box::pin(self.writer().await?.append(bytes)).await.map(|()| start)
+        self.writer().await?.append(bytes).await.map(|()| start)
     }
 
     pub(super) async fn write_out(
@@ -377,7 +384,7 @@ impl Draft {
         if self.is_dirty() {
             self.stream_until(End::OfFile).await?;
             let write = self.writer().await?.key();
-            Box::pin(self.name_series(write)).await;
+            self.name_series(write).await;
             before_close(write, self.length());
             let key = self.close_writer(write, retries).await?;
             self.reset(Some(self.published_as(write, key, self.length())));
@@ -391,6 +398,7 @@ impl Draft {
     }
 
     /// Marks the write as an append, so that readers of the base can follow it. If that fails, they see a replacement.
+    #[boxed]
     async fn name_series(&mut self, write: FileKey) {
         let Some(base) = self.extended_version() else { return };
         let Ok(Some(file)) = self.file.content().await else { return };
@@ -402,6 +410,7 @@ impl Draft {
 
     /// Closes the writer and returns the key of the new version. After a transient error it asks the master for the
     /// outcome, because a worker may have published the file just before it died.
+    #[boxed]
     async fn close_writer(&mut self, write: FileKey, retries: &Retries) -> Result<FileKey, Error> {
         let rights = if self.writer().await?.is_new_file() { self.rights.clone() } else { Attributes::default() };
         let attributes = self.attributes.clone().or(rights);

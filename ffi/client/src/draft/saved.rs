@@ -5,6 +5,7 @@ use super::spool::Spool;
 use super::state::State;
 use super::{Draft, SpoolSpace};
 use crate::{Attributes, Error, FileKey, WriteTerms};
+use citius_rpc::boxed;
 use citius_wire::{Layout, append_archive, read_archive};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -103,6 +104,7 @@ impl Draft {
     ///
     /// # Errors
     /// As [`Draft::prepare_appends`]. The content is safe.
+    #[boxed]
     pub async fn finish_publication(&mut self, write: FileKey, key: FileKey, length: u64) -> Result<(), Error> {
         let has_appended = self.has_only_appended();
         self.attributes = Attributes::default();
@@ -116,6 +118,7 @@ impl Draft {
     ///
     /// # Errors
     /// As [`AsyncClient::create`](crate::AsyncClient::create). The draft goes on.
+    #[boxed]
     pub async fn take_path_again(&mut self) -> Result<(), Error> {
         if self.file.version().is_none() && self.is_dirty() && self.file.path().is_some() {
             self.writer = Some(self.create_writer(false, &WriteTerms::default()).await?);

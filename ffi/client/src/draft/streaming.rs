@@ -2,6 +2,7 @@
 
 use super::{CHUNK_BYTES, Draft};
 use crate::{AsyncFile, Error};
+use citius_rpc::boxed;
 use citius_wire::{PATCH_BYTES_MAX, PATCH_RANGES_MAX};
 use core::ops::Range;
 
@@ -20,17 +21,18 @@ pub(super) enum End {
 }
 
 impl Draft {
+    #[boxed]
     pub(super) async fn stream_until(&mut self, end: End) -> Result<(), Error> {
         let mut chunk = Vec::new();
         while self.streamed() < self.offset_of(end) {
             let start = self.streamed();
-            if self.may_reuse && start < self.state.kept() && Box::pin(self.reuse_base(end)).await? {
+            if self.may_reuse && start < self.state.kept() && self.reuse_base(end).await? {
                 continue;
             }
             let chunk_end = (start + 1).next_multiple_of(CHUNK_BYTES).min(self.offset_of(end));
             chunk.resize((chunk_end - start) as usize, 0);
             self.fill(&mut chunk, start).await?;
-            Box::pin(self.writer().await?.append(&chunk)).await?;
+            self.writer().await?.append(&chunk).await?;
         }
         self.writer().await?.flush_patches().await
     }
@@ -59,6 +61,7 @@ impl Draft {
 
     /// Tries to patch or copy the next bytes from the base instead of sending them. Returns whether the writer has
     /// advanced.
+    #[boxed]
     async fn reuse_base(&mut self, end: End) -> Result<bool, Error> {
         let Some(base) = self.file.content().await?.filter(|_| self.can_start_over()).cloned() else {
             return Ok(false);

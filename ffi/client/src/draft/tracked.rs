@@ -2,6 +2,7 @@
 
 use super::base::{Base, FileVersion, open_if_there};
 use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, none_if_missing};
+use citius_rpc::boxed;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {
@@ -76,6 +77,7 @@ impl TrackedFile {
     }
 
     /// Returns the tracked version open for reading, or `None` if the file has not been published yet.
+    #[boxed]
     pub async fn content(&self) -> Result<Option<&AsyncFile>, Error> {
         let Some(base) = &self.base else { return Ok(None) };
         base.file(&self.client, &self.path).await.map(Some)
@@ -103,11 +105,12 @@ impl TrackedFile {
 
     /// Gets a stable id, so that the file can be followed when another client renames it, as in log rotation. A file
     /// that has already left its path gets no id.
+    #[boxed]
     pub async fn identify(&mut self) -> Result<(), Error> {
         if self.may_be_evicted {
             // Open the file for reading, which protects it from eviction. If that fails, the next read or write reports
             // it.
-            drop(Box::pin(self.content()).await);
+            drop(self.content().await);
         }
         if self.stable_id.is_none() && self.base.is_some() && self.presence == Presence::AtPath {
             self.stable_id = self.id_at_path().await?;
@@ -116,12 +119,13 @@ impl TrackedFile {
     }
 
     /// Looks up the file's current path by its stable id. Returns whether the file was moved or deleted.
+    #[boxed]
     pub async fn follow_stable_id(&mut self) -> Result<bool, Error> {
         let Some(id) = self.stable_id.filter(|_| self.presence == Presence::AtPath) else { return Ok(false) };
-        match Box::pin(self.client.locate(id)).await? {
+        match self.client.locate(id).await? {
             Some(path) if NamespacePath::parse(&self.path)?.as_str() == path => return Ok(false),
             Some(path) => self.path = path,
-            None if Box::pin(self.renew_stable_id(id)).await? => return Ok(false),
+            None if self.renew_stable_id(id).await? => return Ok(false),
             None => self.presence = Presence::Gone,
         }
         self.has_moved = true;
@@ -131,6 +135,7 @@ impl TrackedFile {
     /// Updates the path after the caller has renamed the file. A version's key depends on the path, so the file is
     /// reopened if the tracked version `was_current`. If it is not reopened, reads that miss the cache report the file
     /// as changed.
+    #[boxed]
     pub async fn follow_rename(&mut self, path: String, was_current: bool) {
         self.path = path;
         if was_current
@@ -143,9 +148,10 @@ impl TrackedFile {
 
     /// Opens the version at the path if its content differs from the tracked version. Fails with `NotFound` if the file
     /// was published but the path no longer exists.
+    #[boxed]
     pub async fn newer_version(&mut self) -> Result<Option<AsyncFile>, Error> {
         let Some(version) = self.version() else { return open_if_there(&self.client, &self.path).await };
-        let file = Box::pin(self.client.open(&self.path)).await?;
+        let file = self.client.open(&self.path).await?;
         if !version.is(&file).await {
             return Ok(Some(file));
         }
@@ -156,10 +162,11 @@ impl TrackedFile {
     }
 
     async fn id_at_path(&self) -> Result<Option<StableId>, Error> {
-        none_if_missing(Box::pin(self.client.identify(&self.path)).await)
+        none_if_missing(self.client.identify(&self.path).await)
     }
 
     /// Gets a new stable id if the old id, `ended`, may simply have expired and the path still has the same version.
+    #[boxed]
     async fn renew_stable_id(&mut self, ended: StableId) -> Result<bool, Error> {
         let newer = self.id_at_path().await?.filter(|newer| ended.may_have_expired_by(*newer));
         if let (Some(_), Some(version)) = (newer, self.version())

@@ -42,7 +42,7 @@ impl Draft {
             self.stream_until(End::OfFile).await?;
             self.writer().await?.prepare_close().await
         };
-        if Box::pin(prepare).await.is_err() {
+        if prepare.await.is_err() {
             self.abort_writer_for_restart().await;
         }
     }
@@ -59,7 +59,7 @@ impl Draft {
     /// was lost and the master has since forgotten the attempt.
     pub async fn try_to_publish(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         if let Some(write) = self.unanswered {
-            match Box::pin(self.file.client.outcome_of_write(write)).await {
+            match self.file.client.outcome_of_write(write).await {
                 Ok(Some(key)) => return self.finish_publication(write, key, self.length()).await,
                 Err(error) if error.status() != Status::NotFound => return Err(error),
                 Ok(None) | Err(_) => self.unanswered = None,
@@ -71,7 +71,7 @@ impl Draft {
             *sent.lock() = Some(write);
             before_close(write, length);
         };
-        let result = Box::pin(self.write_out(note, &self.retries())).await;
+        let result = self.write_out(note, &self.retries()).await;
         if result.is_err() {
             self.unanswered = sent.into_inner();
             self.abort_writer_for_restart().await;

@@ -20,7 +20,7 @@ use crate::read::file::{AsyncFile, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
 use crate::read::version::Version;
 use crate::stats::add;
-use citius_rpc::unblock;
+use citius_rpc::{boxed, unblock};
 use citius_wire::{FileKey, MapMode, Mapped, ReadMode, Status};
 use core::fmt;
 use core::ops::Deref;
@@ -92,6 +92,7 @@ impl AsyncFile {
     /// # Errors
     /// `Unsupported` if no worker runs on this host, or mapping is turned off in the configuration; `NoSpace` if the file does
     /// not fit into the worker's memory; otherwise as [`AsyncFile::read_at`].
+    #[boxed]
     pub async fn map(&self) -> Result<FileMap, Error> {
         let file = &self.0;
         file.with_version(file.client.transfer_deadline(), |version| file.map_all(version), |_| true).await

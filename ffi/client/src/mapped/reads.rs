@@ -14,7 +14,7 @@ use crate::read::file::{BlockSpan, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
 use crate::read::version::Version;
 use crate::stats::add;
-use citius_rpc::{Deadline, Fault};
+use citius_rpc::{Deadline, Fault, boxed};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{MapMode, Mapped, ReadMode, ReadType, Status};
 use core::fmt;
@@ -249,6 +249,7 @@ impl FileState {
     }
 
     /// See [`crate::AsyncFile::view_if_cached`].
+    #[boxed]
     pub(crate) async fn map_if_cached(&self, version: &Version, offset: u64, length: u64) -> Option<Arc<MappedBlock>> {
         let index = version.block_index(offset);
         let deadline = self.client.deadline_after(PROBE_TIMEOUT);
@@ -264,6 +265,7 @@ impl FileState {
     }
 
     /// Has the worker fetch a corrupt sector again, so that its block is intact when it is mapped next.
+    #[boxed]
     pub(crate) async fn refetch(
         &self,
         version: &Version,
@@ -378,6 +380,7 @@ impl FileState {
     }
 
     /// Asks a worker for the memory of a block, which has the length that the file's metadata says.
+    #[boxed]
     pub(crate) async fn request_memory(
         &self,
         version: &Version,

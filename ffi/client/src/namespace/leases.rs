@@ -7,7 +7,7 @@ use super::cache::{Answer, Lookup, MetadataCache, Query, Ticket};
 use crate::client::ClientInner;
 use crate::error::Error;
 use crate::stats::add;
-use citius_rpc::{Backoff, Deadline, Masters, Runtime, Usage};
+use citius_rpc::{Backoff, Deadline, Masters, Runtime, Usage, boxed};
 use citius_wire::{
     Batch, Failure, LeaseGrant, NamespacePath, Operation, Outcome, RECALL_POLL_INTERVAL, SESSION_TERM, Serial, Status,
 };
@@ -61,11 +61,12 @@ impl ClientInner {
             Lookup::Hit(Answer::Opened(opened)) if query == Query::Stat => Ok(Outcome::Info(opened.info.clone())),
             Lookup::Hit(Answer::Opened(opened)) => Ok(Outcome::Opened(Box::new((*opened).clone()))),
             Lookup::Hit(Answer::Listing(_)) => unreachable!("listings have a key of their own"),
-            Lookup::Miss(ticket) => Box::pin(self.read_under_lease(query, path, operation(), ticket)).await,
+            Lookup::Miss(ticket) => self.read_under_lease(query, path, operation(), ticket).await,
             Lookup::Uncacheable => self.execute(operation(), self.deadline()).await,
         }
     }
 
+    #[boxed]
     async fn read_under_lease(
         &self,
         query: Query,

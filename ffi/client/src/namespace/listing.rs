@@ -5,7 +5,7 @@ use crate::cluster::retry::Retry;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::error::Error;
 use crate::namespace::cache::{Answer, Lookup, Query, Ticket};
-use citius_rpc::{Checkout, Deadline, Fault, Usage, race};
+use citius_rpc::{Checkout, Deadline, Fault, Usage, boxed, race};
 use citius_wire::{FileInfo, Flags, LeaseGrant, List, ListPage, NamespacePath};
 use futures::{Stream, stream};
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl AsyncListing {
                 return None;
             }
             // A page may be empty although more follow: all its names may be unrepresentable.
-            if let Err(error) = Box::pin(self.fetch_page()).await {
+            if let Err(error) = self.fetch_page().await {
                 self.stream = PageStream::Ended;
                 return Some(Err(error.with_path(&self.path)));
             }
@@ -103,6 +103,7 @@ impl AsyncListing {
     }
 
     /// Receives the next page, with retries.
+    #[boxed]
     async fn fetch_page(&mut self) -> Result<(), Error> {
         let (client, path) = (Arc::clone(&self.client), self.path.clone());
         let deadline = client.deadline();

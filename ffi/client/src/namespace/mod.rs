@@ -13,6 +13,7 @@ use crate::cluster::retry::Retry;
 use crate::error::Error;
 use crate::namespace::cache::Query;
 use crate::namespace::listing::AsyncListing;
+use citius_rpc::boxed;
 use citius_wire::{
     Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
     OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status, WriterInfo,
@@ -232,6 +233,7 @@ impl AsyncClient {
     /// Each operation succeeds or fails independently. One that fails with a retryable status is repeated, after the
     /// others of its request were executed. The master executes each change only once. Waits for at most
     /// [`Config::timeout`](crate::Config::timeout) for each request.
+    #[boxed]
     pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Outcome, Error>> {
         let mut results = Vec::with_capacity(operations.len());
         let mut rest = operations.into_iter().peekable();
@@ -363,7 +365,7 @@ impl ClientInner {
             let range = start..start + count;
             let batch =
                 Batch { first: Serial(first_serial.0 + start as u64), operations: operations[range.clone()].to_vec() };
-            let reply = Box::pin(self.call_master(&batch, deadline)).await?;
+            let reply = self.call_master(&batch, deadline).await?;
             if reply.results.len() != count {
                 let error = self.protocol_error("its reply to a batch has another number of results");
                 return Err(FailedCall { error, is_unanswered: true });

@@ -133,7 +133,7 @@ impl AsyncClient {
     }
 
     async fn on_objects(&self, operation: ObjectOperation) -> Result<Option<ObjectOutcome>, Error> {
-        match Box::pin(self.0.execute(Operation::Object(Box::new(operation)), self.0.deadline())).await? {
+        match self.0.execute(Operation::Object(Box::new(operation)), self.0.deadline()).await? {
             Outcome::Done => Ok(None),
             Outcome::Object(outcome) => Ok(Some(*outcome)),
             _ => Err(self.unexpected_outcome()),

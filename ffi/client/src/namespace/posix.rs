@@ -5,6 +5,7 @@ use super::parse_path;
 use crate::client::{AsyncClient, connect_patiently};
 use crate::config::Config;
 use crate::error::Error;
+use citius_rpc::boxed;
 use citius_wire::{
     Attributes, CLOSE_NOTICE, ClientId, DeferrableChange, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks,
     LOCKS_MAX, LeaseStanding, LockChange, LockedFile, NamespacePath, Operation, Outcome, Serial, StableId, Status,
@@ -159,9 +160,8 @@ impl AsyncClient {
         write_type: WriteType,
     ) -> Result<(), Error> {
         let change = self.operation_of(change).await?;
-        let sender = if client == self.id() { self.clone() } else { Box::pin(self.stand_in_for(client)).await? };
-        let send =
-            |change| Box::pin(sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable));
+        let sender = if client == self.id() { self.clone() } else { self.stand_in_for(client).await? };
+        let send = |change| sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable);
         let outcome = match DeferrableChange::of(&change).filter(|_| write_type == WriteType::AsyncThrough) {
             Some(deferrable) => match send(Operation::Deferrable(Box::new(deferrable))).await {
                 // Older masters do not support deferred changes, so send the ordinary change instead.
@@ -198,6 +198,7 @@ impl AsyncClient {
         self.execute_expecting_done(delete, &parse_path(path)?).await
     }
 
+    #[boxed]
     async fn stand_in_for(&self, dead: ClientId) -> Result<Self, Error> {
         let config = Config { cached_names_max: 0, cached_listings: false, ..self.config().clone() };
         let connect = || Self::connect_as(Some(dead), self.endpoint(), config.clone());

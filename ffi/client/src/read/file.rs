@@ -24,7 +24,7 @@ use crate::read::dispatch::{ShardRequest, Tracked, dispatch, no_worker_running};
 use crate::read::shard_requests::{FreeRequest, LoadRequest, ReadRequest, ResidentRequest};
 use crate::read::version::{Version, is_same_content, version_changed};
 use crate::stats::add;
-use citius_rpc::{Deadline, yield_now};
+use citius_rpc::{Deadline, boxed, yield_now};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{FileInfo, FileKey, LoadReason, NamespacePath, ReadMode, ReadType, ResidentBlock, Status, WorkerId};
 use core::fmt;
@@ -260,6 +260,7 @@ impl AsyncFile {
     ///
     /// # Errors
     /// `NoSpace` if the blocks do not fit; otherwise as [`AsyncFile::read_at`].
+    #[boxed]
     pub async fn load(&self) -> Result<(), Error> {
         let client = &self.0.client;
         let deadline = client.transfer_deadline();
@@ -277,6 +278,7 @@ impl AsyncFile {
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].
+    #[boxed]
     pub async fn free(&self) -> Result<u64, Error> {
         self.0.client.blocks.unmap_file(self.0.current().key());
         let requests = self.0.ask_shards(|(worker, shard)| FreeRequest { worker, shard, freed_bytes: 0 }).await?;
@@ -287,6 +289,7 @@ impl AsyncFile {
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].
+    #[boxed]
     pub async fn resident(&self) -> Result<Vec<BlockResidence>, Error> {
         let requests =
             self.0.ask_shards(|(worker, shard)| ResidentRequest { worker, shard, blocks: Vec::new() }).await?;
@@ -668,6 +671,7 @@ fn split_by_blocks<'a>(
 }
 
 /// Has the owners load blocks into their memory.
+#[boxed]
 pub(crate) async fn load_blocks(client: &ClientInner, version: &Version, indexes: Vec<u32>) -> Result<(), Error> {
     for part in indexes.chunks(LOAD_BLOCKS_MAX) {
         let requests =

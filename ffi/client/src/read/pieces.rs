@@ -9,6 +9,7 @@ use crate::read::dispatch::{Tracked, dispatch};
 use crate::read::file::AsyncFile;
 use crate::read::shard_requests::ReadRequest;
 use crate::read::version::Version;
+use citius_rpc::boxed;
 use citius_wire::units::SECTOR_BYTES;
 use core::ops::Range;
 
@@ -21,7 +22,7 @@ impl AsyncFile {
         if let Some((view, _)) = self.view_without_read_ahead(offset, length) {
             return Some(view);
         }
-        Box::pin(self.0.map_if_cached(version, offset, length as u64)).await?;
+        self.0.map_if_cached(version, offset, length as u64).await?;
         self.0.record_read(version.info.length as usize, self.0.client.config.runtime.now());
         self.view_without_read_ahead(offset, length).map(|(view, _)| view)
     }
@@ -31,6 +32,7 @@ impl AsyncFile {
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].
+    #[boxed]
     pub async fn read_piece(&self, range: Range<u64>, length: usize) -> Result<Vec<u8>, Error> {
         let offset = range.start;
         let length = range.end.saturating_sub(offset).min(length as u64) as usize;
@@ -46,7 +48,7 @@ impl AsyncFile {
             Ok(piece)
         };
         let began = client.config.runtime.now();
-        let piece = Box::pin(self.0.with_version(client.deadline(), read, |_| true)).await?;
+        let piece = self.0.with_version(client.deadline(), read, |_| true).await?;
         self.0.record_read(piece.len(), began);
         Ok(piece)
     }

@@ -6,7 +6,7 @@ use crate::mapped::mapping::Touch;
 use crate::mapped::view::View;
 use crate::read::dispatch::{ShardRequest, Target, Tracked, dispatch};
 use crate::read::file::AsyncFile;
-use citius_rpc::{Channel, Fault, Usage};
+use citius_rpc::{Channel, Fault, Usage, boxed};
 use citius_wire::{Epoch, Handle, JoinFiles, MapFile, Owner, Status};
 use rustix::fd::OwnedFd;
 use rustix::fs::{SealFlags, fcntl_get_seals, fstat};
@@ -17,6 +17,7 @@ impl AsyncClient {
     ///
     /// # Errors
     /// If the master or that worker does not answer within [`Config::timeout`](crate::Config::timeout).
+    #[boxed]
     pub async fn join_local_files(&self) -> Result<(), Error> {
         let deadline = self.0.deadline();
         let routes = self.0.routes_since(Epoch(0), deadline).await?;
@@ -37,6 +38,7 @@ impl AsyncFile {
     /// `NotFound` unless that worker has [joined](AsyncClient::join_local_files) the file; if the worker has all
     /// blocks, this call starts the join. `NoSpace` if writers would have no room. `Unsupported` without such a worker,
     /// or if it uses the hugepage pool. Read the file then.
+    #[boxed]
     pub async fn descriptor(&self) -> Result<OwnedFd, Error> {
         let (client, version) = (&*self.0.client, self.0.pinned());
         let routes = version.routes(client, client.deadline()).await?;

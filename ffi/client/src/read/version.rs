@@ -9,7 +9,7 @@ use crate::read::ahead::method::wastes_memory;
 use crate::read::holds::Hold;
 use crate::read::route::Route;
 use crate::stats::add;
-use citius_rpc::Deadline;
+use citius_rpc::{Deadline, boxed};
 use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed};
 use citius_wire::{
     EntryKind, Epoch, FileInfo, FileKey, NamespacePath, OpenVersion, Opened, Operation, Outcome, Persistence, Place,
@@ -63,11 +63,13 @@ impl Version {
     }
 
     /// Opens the version that the master has at a path now.
+    #[boxed]
     pub(crate) async fn open(client: &ClientInner, path: &NamespacePath, deadline: Deadline) -> Result<Self, Error> {
         Self::from_opened(client, path, open_at_master(client, path, deadline).await?)
     }
 
     /// Opens many paths with one call to the master. Returns the results in their order.
+    #[boxed]
     pub(crate) async fn open_all(
         client: &ClientInner,
         paths: Vec<Result<NamespacePath, Error>>,
@@ -227,6 +229,7 @@ impl Version {
     ///
     /// # Errors
     /// `VersionChanged` if the file was replaced, or any error of opening it.
+    #[boxed]
     pub(crate) async fn renew(&self, client: &ClientInner, used: &ReadAccess, deadline: Deadline) -> Result<(), Error> {
         if self.access.lock().generation != used.generation {
             return Ok(());
@@ -243,6 +246,7 @@ impl Version {
 }
 
 /// Whether the master confirms that `later` is the persisted or recomputed form of `earlier`.
+#[boxed]
 pub(crate) async fn is_same_content(
     client: &ClientInner,
     earlier: FileKey,

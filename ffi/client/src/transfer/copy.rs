@@ -118,7 +118,7 @@ impl AsyncClient {
     pub async fn sources_of_copy(&self, from: &AsyncFile) -> Result<Vec<Permissions>, Error> {
         let info = &from.0.current().info;
         let permissions = match info.attributes.as_deref().cloned() {
-            _ if info.has_acl => Box::pin(self.permissions(from.path().as_str())).await?,
+            _ if info.has_acl => self.permissions(from.path().as_str()).await?,
             Some(Attributes { owner, group, mode: Some(mode), .. }) => {
                 Permissions { owner, group, access: Acl::of_mode(mode), ..Permissions::closed() }
             }
@@ -136,10 +136,10 @@ impl AsyncClient {
 
     pub(crate) async fn create_target(&self, target: CopyTarget<'_>) -> Result<AsyncWriter, Error> {
         let CopyTarget { path, options, terms, acl, on_create } = target;
-        let writer = Box::pin(self.create_with(path, options, terms)).await?;
+        let writer = self.create_with(path, options, terms).await?;
         on_create(writer.key());
         if let Some(acl) = acl
-            && let Err(error) = Box::pin(self.change_acl(path, acl.clone())).await
+            && let Err(error) = self.change_acl(path, acl.clone()).await
         {
             writer.abort().await;
             return Err(error);

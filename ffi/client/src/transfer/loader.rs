@@ -15,6 +15,7 @@ use crate::read::dispatch::{Target, Tracked, dispatch, dispatch_retrying};
 use crate::read::file::AsyncFile;
 use crate::read::shard_requests::LoadRequest;
 use crate::read::version::Version;
+use citius_rpc::boxed;
 use citius_wire::{LoadReason, Persistence, Status};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
@@ -142,6 +143,7 @@ impl Loader {
     }
 
     /// Has every host copy the blocks of a file that its owners have loaded.
+    #[boxed]
     async fn spread(&self, version: &Version) -> Result<(), Error> {
         let client = &self.client;
         if version.info.persistence != Persistence::Persisted {

@@ -3,6 +3,7 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::namespace::parse_path;
+use citius_rpc::boxed;
 use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, is_at_or_below, is_temporary_path};
 use std::time::Duration;
 
@@ -90,11 +91,12 @@ impl AsyncClient {
     ///
     /// # Errors
     /// Any status that the master returns.
+    #[boxed]
     pub async fn can_hold_back(&self, path: &str) -> Result<bool, Error> {
         if !is_temporary_path(path) {
             return Ok(false);
         }
-        let mounts = Box::pin(self.mounts()).await?;
+        let mounts = self.mounts().await?;
         let above = mounts.iter().filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')));
         let mount = above.max_by_key(|mount| mount.path.len());
         Ok(mount.is_some_and(|mount| mount.holds_back && is_temporary_path(&path[mount.path.len()..])))

@@ -7,7 +7,7 @@ use crate::read::dispatch::{Tracked, dispatch};
 use crate::read::file::load_blocks;
 use crate::read::shard_requests::ResidentRequest;
 use crate::read::version::Version;
-use citius_rpc::Usage;
+use citius_rpc::{Usage, boxed};
 use citius_wire::{CountersRequest, Epoch, ExitCode};
 use futures::{StreamExt as _, stream};
 use std::collections::BTreeSet;
@@ -80,6 +80,7 @@ impl AsyncClient {
     ///
     /// # Errors
     /// As [`AsyncClient::open`] and [`AsyncFile::load`](crate::File::load).
+    #[boxed]
     pub async fn load_missing(&self, path: &str) -> Result<(), Error> {
         let version = self.open_version(path).await?;
         let cached = (0..).zip(cached_by_block(&self.0, &version).await?);
@@ -88,12 +89,14 @@ impl AsyncClient {
         load_blocks(&self.0, &version, missing).await
     }
 
+    #[boxed]
     async fn open_version(&self, path: &str) -> Result<Version, Error> {
         Version::open(&self.0, &parse_path(path)?, self.0.deadline()).await
     }
 }
 
 /// The cached bytes of each block at its owner.
+#[boxed]
 async fn cached_by_block(client: &ClientInner, version: &Version) -> Result<Vec<u64>, Error> {
     let deadline = client.deadline();
     let routes = version.routes(client, deadline).await?;

@@ -5,6 +5,7 @@ use crate::error::Error;
 use crate::namespace::parse_path;
 use crate::read::file::AsyncFile;
 use crate::read::version::Version;
+use citius_rpc::boxed;
 use futures::future::join_all;
 use std::sync::Arc;
 
@@ -41,6 +42,7 @@ impl AsyncClient {
     }
 }
 
+#[boxed]
 async fn read_whole(client: &Arc<ClientInner>, opened: Result<Version, Error>) -> Result<Vec<u8>, Error> {
     let version = opened?;
     // Ask for one byte more than expected, so that a short read proves the end of the file.

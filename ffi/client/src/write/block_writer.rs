@@ -12,7 +12,7 @@ use crate::config::{ABORT_TIMEOUT, WRITE_WINDOW};
 use crate::error::Error;
 use crate::mapped::mapping::{MapError, WritableBlock};
 use crate::stats::add;
-use citius_rpc::{Checkout, Deadline, Fault, Peer, Usage, race};
+use citius_rpc::{Checkout, Deadline, Fault, Peer, Usage, boxed, race};
 use citius_wire::{Access, Created, Failure, Handle, MapWrite, Owner, Request, Seal, Status, Write};
 use core::future::pending;
 use core::time::Duration;
@@ -183,7 +183,7 @@ impl BlockWriter {
             assert_eq!(count, bytes.len(), "the writer ends a write at the end of its block");
             add(&client.stats.mapped_write_bytes, bytes.len() as u64);
         } else {
-            Box::pin(self.send(client, bytes, deadline)).await.map_err(|fault| self.error(fault))?;
+            self.send(client, bytes, deadline).await.map_err(|fault| self.error(fault))?;
             add(&client.stats.frame_write_bytes, bytes.len() as u64);
         }
         self.filled += bytes.len() as u32;
@@ -192,7 +192,7 @@ impl BlockWriter {
 
     /// Waits until the worker has taken all bytes so far.
     pub(super) async fn flush(&mut self, client: &ClientInner, deadline: Deadline) -> Result<(), Error> {
-        Box::pin(self.receive_replies(client, 0, deadline)).await.map_err(|fault| self.error(fault))
+        self.receive_replies(client, 0, deadline).await.map_err(|fault| self.error(fault))
     }
 
     /// Seals the block and returns its length.
@@ -223,6 +223,7 @@ impl BlockWriter {
     }
 
     /// Receives replies until at most `outstanding_max` write requests are left without one.
+    #[boxed]
     async fn receive_replies(
         &mut self,
         client: &ClientInner,
@@ -273,7 +274,7 @@ pub(super) async fn watch_memory<T>(
         let waited = config.runtime.elapsed(since);
         if waited >= ask_after && deadline.remaining().is_some() {
             ask_after = waited + QUESTION_INTERVAL;
-            reason = Box::pin(lack_of_memory(client, first_shard, deadline)).await;
+            reason = lack_of_memory(client, first_shard, deadline).await;
         }
         let is_late = config.wait_timeout.is_some_and(|timeout| waited >= timeout)
             || deadline.remaining().is_none_or(|left| left <= 2 * STALL_CHECK_INTERVAL);

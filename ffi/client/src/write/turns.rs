@@ -4,7 +4,7 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::write::writer::AsyncWriter;
-use citius_rpc::Backoff;
+use citius_rpc::{Backoff, boxed};
 use citius_wire::{Persistence, Status};
 use core::time::Duration;
 
@@ -35,6 +35,7 @@ impl AsyncClient {
     }
 
     /// Aborts a new writer, and waits until the pending version at its path is persisted. A timeout is not an error.
+    #[boxed]
     pub(super) async fn give_way_to_upload(&self, writer: AsyncWriter) {
         let (path, mut backoff) = (writer.path().clone(), BACKOFF);
         let deadline = self.0.deadline_after(UPLOAD_TIMEOUT.min(self.config().timeout / 2));

@@ -6,6 +6,7 @@
 use crate::client::ClientInner;
 use crate::config::ABORT_TIMEOUT;
 use crate::error::Error;
+use citius_rpc::boxed;
 use citius_wire::{FileKey, Operation, Outcome, Serial, Status};
 use futures::channel::oneshot;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ impl Unfinished {
     }
 
     /// As `discard`, but sends the operation that `abort` returns.
+    #[boxed]
     pub(super) async fn discard_by(&mut self, abort: fn(FileKey) -> Operation) {
         if let Some(done) = self.start_discarding(abort) {
             let _ = self.client.deadline_after(ABORT_TIMEOUT).timeout(done).await;
@@ -61,7 +63,7 @@ pub(super) async fn create(
 ) -> Result<Outcome, Error> {
     let serial = client.reserve_serials(1);
     let mut unanswered = UnansweredCreate { client, serial, operation: Some(operation.clone()) };
-    let outcome = Box::pin(client.execute_retrying(serial, operation, client.deadline(), is_retried)).await;
+    let outcome = client.execute_retrying(serial, operation, client.deadline(), is_retried).await;
     unanswered.operation = None;
     outcome
 }

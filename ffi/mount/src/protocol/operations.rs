@@ -257,7 +257,7 @@ impl Server {
         let from = (request.node, arguments.name()?);
         let to = (NodeId(directory), arguments.name()?);
         match RenameFlags::from_bits_retain(flags) {
-            RenameFlags::EXCHANGE => Box::pin(vfs.exchange([from, to], request.call())).await?,
+            RenameFlags::EXCHANGE => vfs.exchange([from, to], request.call()).await?,
             flags if RenameFlags::NOREPLACE.contains(flags) => {
                 vfs.rename(from, to, flags.is_empty(), request.call()).await?
             }
@@ -469,7 +469,7 @@ impl Server {
     /// reply if a notification overtakes it, and would then end a read early.
     pub(super) async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
         let refresh = async {
-            if let Some((offset, byte)) = Box::pin(self.vfs.last_locked_byte(node)).await {
+            if let Some((offset, byte)) = self.vfs.last_locked_byte(node).await {
                 let server = Arc::clone(self);
                 drop(tokio::task::spawn_blocking(move || server.device.store(node, offset, byte)).await);
             }

@@ -16,7 +16,7 @@ use crate::accounts::{CommonAccount, HostAccounts};
 use crate::mount::{Callers, Session};
 use crate::tree::{Accounts, NodeId, Vfs};
 use citius_client::{AsyncClient, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
-use citius_rpc::{Spin, Watched};
+use citius_rpc::{Spin, Watched, boxed};
 use citius_wire::{BacklogInfo, Interface};
 use core::panic::AssertUnwindSafe;
 use core::time::Duration;
@@ -145,6 +145,7 @@ impl Server {
     ///
     /// # Errors
     /// If the mount cannot be taken over.
+    #[boxed]
     pub async fn new(
         client: AsyncClient,
         config: ServerConfig,
@@ -230,7 +231,8 @@ impl Server {
     ///
     /// # Errors
     /// If /dev/fuse cannot be read.
-    pub async fn run(self: &Arc<Self>) -> io::Result<()> {
+    #[boxed]
+    pub async fn run(self: Arc<Self>) -> io::Result<()> {
         let serve = async {
             self.read_until_unmounted().await?;
             self.vfs.end_write_back();
@@ -264,6 +266,7 @@ impl Server {
     ///
     /// # Errors
     /// If a store refuses them, or takes none for the client's time limit. The cluster keeps them, and goes on trying.
+    #[boxed]
     pub async fn wait_for_backlog(&self) -> io::Result<()> {
         let mut reported = Instant::now();
         let report = |left: &BacklogInfo| {
@@ -292,6 +295,7 @@ impl Server {
     ///
     /// # Errors
     /// If a draft is lost. Its writer gets `EIO`.
+    #[boxed]
     pub async fn sync_and_retire(&self) -> io::Result<()> {
         self.calls.lock().is_draining = true;
         self.close_when(|| true).await;

@@ -208,7 +208,7 @@ impl Vfs {
         let Some(path) = self.path((id, None)).filter(|_| !known.as_ref().is_some_and(is_recent)) else {
             return Ok(known.map(|(permissions, _)| permissions));
         };
-        let permissions = match Box::pin(self.client().permissions(&path)).await {
+        let permissions = match self.client().permissions(&path).await {
             Err(error) if error.status() == Status::NotFound => return Ok(None),
             permissions => Arc::new(permissions?),
         };

@@ -167,7 +167,7 @@ impl Vfs {
             change.modified_ns.get_or_insert_with(now_ns);
         }
         if must_publish || is_foreign && !attributes.is_empty() {
-            Box::pin(file.publish()).await?;
+            file.publish().await?;
         }
         let path = match &*file.open {
             Some(open) if !is_foreign => open.tracked().path().map(str::to_owned),
@@ -230,7 +230,7 @@ impl Vfs {
         };
         let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
         if own == "location" {
-            return Ok(format!("{} {path}", Box::pin(self.client().cluster()).await?.cluster).into_bytes());
+            return Ok(format!("{} {path}", self.client().cluster().await?.cluster).into_bytes());
         }
         let record = self.nodes.lock().get(id)?.record.clone();
         let number = match own {
@@ -243,7 +243,7 @@ impl Vfs {
             "passthrough" => record.backing.is_some().into(),
             _ if record.metadata.kind() != FileType::RegularFile => return Err(Errno::NODATA.into()),
             "cached_bytes" | "persisted" if record.is_private => 0,
-            "cached_bytes" => Box::pin(self.client().cached([path].into_iter())).await?.bytes,
+            "cached_bytes" => self.client().cached([path].into_iter()).await?.bytes,
             "persisted" => (self.client().stat(&path).await?.persistence == Persistence::Persisted).into(),
             _ => return Err(Errno::NODATA.into()),
         };
@@ -260,7 +260,7 @@ impl Vfs {
         flags: XattrFlags,
     ) -> Result<()> {
         if let Some(kind) = AclKind::named(name) {
-            return Box::pin(self.set_acl(id, kind, value)).await;
+            return self.set_acl(id, kind, value).await;
         }
         if !name.starts_with(USER_PREFIX) {
             return Err(Errno::OPNOTSUPP.into());
@@ -272,8 +272,8 @@ impl Vfs {
             file.publish().await?;
         }
         match (name.strip_prefix(OWN_PREFIX), value) {
-            (Some("pinned"), Some(b"1")) => return Ok(Box::pin(self.client().pin(&path)).await?),
-            (Some("pinned"), Some(b"0") | None) => return Ok(Box::pin(self.client().unpin(&path)).await?),
+            (Some("pinned"), Some(b"1")) => return Ok(self.client().pin(&path).await?),
+            (Some("pinned"), Some(b"0") | None) => return Ok(self.client().unpin(&path).await?),
             (Some("pinned"), _) => return Err(Errno::INVAL.into()),
             (Some(_), _) => return Err(Errno::PERM.into()),
             (None, _) => {}
@@ -288,7 +288,7 @@ impl Vfs {
 
     pub(super) async fn stat_if_there(&self, path: &str) -> Result<Option<FileInfo>> {
         self.wait_for_path(path).await?;
-        let info = none_if_missing(Box::pin(self.client().stat(path)).await)?;
+        let info = none_if_missing(self.client().stat(path).await)?;
         Ok(if path == self.config.root.as_str() { info } else { info.map(without_following) })
     }
 }

@@ -58,7 +58,7 @@ impl Vfs {
     pub(super) async fn upload_renamed(&self, [old, new]: [&str; 2]) -> Result<()> {
         // The renamed entry may be a file or a directory, so test the path in both forms.
         let is_temporary = |path: &str| is_temporary_path(path) || is_temporary_path(&format!("{path}/"));
-        if !self.holds_back() || !is_temporary(old) || Box::pin(self.client().can_hold_back(new)).await? {
+        if !self.holds_back() || !is_temporary(old) || self.client().can_hold_back(new).await? {
             return Ok(());
         }
         let fail_if_refused = |left: &BacklogInfo| match &left.failure {
@@ -95,7 +95,7 @@ async fn wait_for_uploads(
         is_failing = left.failure.is_some();
         on_progress(left)
     };
-    match Box::pin(client.wait_for_uploads(path, uploads, watch)).await {
+    match client.wait_for_uploads(path, uploads, watch).await {
         Err(conflict) if conflict.status() == Status::Conflict && !is_failing => {
             tracing::warn!("{conflict}");
             Ok(())

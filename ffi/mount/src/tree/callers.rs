@@ -74,7 +74,7 @@ impl Vfs {
     pub async fn for_user(&self, uid: u32) -> Result<Self> {
         let caller = match self.connected(uid)? {
             Some(caller) => caller,
-            None => self.add_caller(Caller::new(uid, Box::pin(self.connect(uid)).await?))?,
+            None => self.add_caller(Caller::new(uid, self.connect(uid).await?))?,
         };
         Ok(Self { caller, shared: Arc::clone(&self.shared) })
     }
@@ -143,7 +143,7 @@ impl Vfs {
         let known = self.caller.user.lock().clone().filter(|(_, asked)| self.age(*asked) < ANSWER_AGE_MAX);
         let (user, _) = match known {
             Some(known) => known,
-            None => match Box::pin(self.client().whoami()).await {
+            None => match self.client().whoami().await {
                 Err(error) if error.status() == Status::Unsupported => return Ok(None),
                 user => self.caller.user.lock().insert((Arc::new(user?), self.now())).clone(),
             },
@@ -158,7 +158,7 @@ impl Vfs {
         if is_checked || self.restricted_user().await?.is_none() {
             return Ok(());
         }
-        match Box::pin(self.client().set_attributes(path, Attributes::default())).await {
+        match self.client().set_attributes(path, Attributes::default()).await {
             Err(error) if error.status() != Status::NotFound => Err(Error::Failed(error)),
             _ => Ok(()),
         }
@@ -232,9 +232,9 @@ impl Editor<'_> {
     pub(super) async fn announce_permissions(&mut self) -> Result<()> {
         if self.is_of_another_user()?
             && let Some(draft) = self.draft_if_any()
-            && !Box::pin(draft.announce_attributes()).await?
+            && !draft.announce_attributes().await?
         {
-            Box::pin(self.publish()).await?;
+            self.publish().await?;
         }
         Ok(())
     }
@@ -262,7 +262,7 @@ impl Editor<'_> {
         if is_foreign || record.is_private || flags.is_retry() {
             let file = open_if_there(vfs.client(), &path).await?;
             if is_foreign && record.version.is_some() {
-                Box::pin(self.share(file)).await?;
+                self.share(file).await?;
             }
         }
         self.adopt()
@@ -310,7 +310,7 @@ impl Editor<'_> {
     async fn identify_for_own_user(&mut self) -> Result<Standing> {
         let standing = self.revalidate(Occasion::Open).await?;
         let Some(open) = self.open.as_mut().filter(|_| standing == Standing::Current) else { return Ok(standing) };
-        Box::pin(open.tracked_mut().identify()).await?;
+        open.tracked_mut().identify().await?;
         self.update_node();
         // Check again, because another file may have taken the path before the id was assigned.
         self.revalidate(Occasion::Open).await

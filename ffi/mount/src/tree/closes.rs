@@ -217,7 +217,7 @@ impl Editor<'_> {
                 announce(&client, &path, true).await;
             }
         };
-        let published = Box::pin(race(self.publish_draft(Publication::Requested), keep_announcing)).await;
+        let published = race(self.publish_draft(Publication::Requested), keep_announcing).await;
         announce(&client, &path, false).await;
         published
     }
@@ -260,15 +260,15 @@ impl Editor<'_> {
                 return Err(if let Publication::Requested = publication { self.fail_draft(error) } else { error });
             }
             self.tracked()?.path().into_iter().for_each(|path| vfs.note_change(path));
-            Box::pin(self.confirm_locks()).await?;
-            Box::pin(self.keep_rights()).await?;
+            self.confirm_locks().await?;
+            self.keep_rights().await?;
         }
         let Some(draft) = self.draft_if_any() else { return Ok(()) };
         let note = |write, length| vfs.note_publication(id, write, length);
         let published = match publication {
             Publication::Requested => draft.publish_with(note).await,
-            Publication::Interim => Box::pin(draft.publish_interim(note)).await,
-            Publication::OfOutput => Box::pin(draft.publish_output(note)).await,
+            Publication::Interim => draft.publish_interim(note).await,
+            Publication::OfOutput => draft.publish_output(note).await,
         };
         if is_dirty {
             // Save the outcome now, before the caller releases any locks. Otherwise the next server could retry a
@@ -281,7 +281,7 @@ impl Editor<'_> {
 
 /// Tells the master that a close begins or ends. A failure loses no data, so it is only logged.
 async fn announce(client: &AsyncClient, path: &str, is_closing: bool) {
-    if let Err(error) = Box::pin(client.announce_close(path, is_closing)).await {
+    if let Err(error) = client.announce_close(path, is_closing).await {
         tracing::warn!(path, %error, "other hosts do not wait for a file that is being closed");
     }
 }

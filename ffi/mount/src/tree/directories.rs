@@ -156,7 +156,7 @@ impl Vfs {
     pub async fn open_directory(&self, id: NodeId) -> Result<(u64, ListingCache)> {
         let known = self.listings.leased.lock().get(&id).cloned();
         let leased = match known.filter(|known| self.is_listing_current(id, known)) {
-            None if !self.config.acts_for_callers => Box::pin(self.lease_listing(id)).await?,
+            None if !self.config.acts_for_callers => self.lease_listing(id).await?,
             known => known,
         };
         let mut handles = self.listings.by_handle.lock();
@@ -193,7 +193,7 @@ impl Vfs {
         let kept = || leased.as_ref().filter(|leased| self.is_listing_current(id, leased))?.listing.get().cloned();
         let listing = match listing.filter(|_| offset > 0).or_else(kept) {
             Some(listing) if listing.continues(offset) => listing,
-            earlier => self.keep_listing(leased.as_deref(), Box::pin(self.list(id, &path, offset, earlier)).await?),
+            earlier => self.keep_listing(leased.as_deref(), self.list(id, &path, offset, earlier).await?),
         };
         let open = OpenDirectory { node: id, leased: leased.clone(), listing: Some(Arc::clone(&listing)) };
         self.listings.by_handle.lock().insert(handle, open);

@@ -42,7 +42,7 @@ impl Vfs {
                 return Ok(file);
             }
             drop(file);
-            Box::pin(self.wait_for_queue()).await?;
+            self.wait_for_queue().await?;
         }
     }
 

@@ -44,7 +44,7 @@ impl Vfs {
         if flags.truncates && !flags.can_write && !self.nodes.lock().get(id)?.executions.is_empty() {
             return Err(Errno::TXTBSY.into());
         }
-        Box::pin(file.authorize(flags)).await?;
+        file.authorize(flags).await?;
         if let Err(error) = file.prepare_open(flags).await {
             if flags.can_write {
                 // Keep readers from starting passthrough before the kernel retries this open, because that would lock
@@ -59,7 +59,7 @@ impl Vfs {
                 if file.record()?.metadata.mode & WRITE_RIGHTS == 0 {
                     return Err(Errno::ACCESS.into());
                 }
-                Box::pin(self.authorize_write(&path)).await?;
+                self.authorize_write(&path).await?;
             }
         }
         file.choose_backing(flags).await?;
@@ -71,9 +71,9 @@ impl Vfs {
     pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Opened)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         if call.is_resent {
-            Box::pin(self.undo_create(&new, call)).await?;
+            self.undo_create(&new, call).await?;
         }
-        let (metadata, attributes) = Box::pin(self.describe_new(&path, FileType::RegularFile, &new)).await?;
+        let (metadata, attributes) = self.describe_new(&path, FileType::RegularFile, &new).await?;
         let mut draft = self.new_file(&path);
         // Do not use write-back for an appender: a log stays open for long, and other hosts may append to it too.
         let claim = if flags.appends { None } else { self.claim_name(new.parent, &path).await? };
@@ -81,7 +81,7 @@ impl Vfs {
         match claim {
             Some(_) if flags.is_exclusive => draft.create_unannounced(),
             Some(_) => {}
-            None => Box::pin(self.create_in_cluster(&mut draft, &path, flags)).await?,
+            None => self.create_in_cluster(&mut draft, &path, flags).await?,
         }
         if draft.file().version().is_none() {
             draft.set_attributes(attributes).await?;
@@ -189,7 +189,7 @@ pub(super) fn exists_if_busy(error: citius_client::Error) -> Error {
 impl Editor<'_> {
     pub(super) async fn truncate(&mut self, handle: Option<Handle>, length: u64) -> Result<()> {
         if handle.is_none() {
-            Box::pin(self.authorize(OpenFlags { truncates: true, ..OpenFlags::default() })).await?;
+            self.authorize(OpenFlags { truncates: true, ..OpenFlags::default() }).await?;
         }
         self.adopt()?;
         match handle {

@@ -75,7 +75,7 @@ impl Vfs {
         file.tracked()?.identify().await?;
         file.has_left().await?;
         file.set_locks(with(&before, wanted)).await?;
-        let revalidated = match Box::pin(file.catch_up(&before, wanted)).await {
+        let revalidated = match file.catch_up(&before, wanted).await {
             // Fail, because a lock promises the newest version, and a passthrough handle cannot switch to it.
             Ok(Standing::Replaced) => Err(Errno::STALE.into()),
             revalidated => revalidated,
@@ -128,7 +128,7 @@ impl Vfs {
     async fn own_locks<'a>(&self, id: NodeId, state: &'a mut LockState) -> core::result::Result<&'a [Lock], Error> {
         if state.locks.is_none() && self.nodes.lock().get(id).is_ok_and(|node| node.record.uses_locks) {
             let client = self.client_of_locks(id, true).await?;
-            state.locks = Some(Box::pin(client.locks(self.locked_file(id))).await?.own);
+            state.locks = Some(client.locks(self.locked_file(id)).await?.own);
         }
         Ok(state.locks.get_or_insert_default())
     }
@@ -143,7 +143,7 @@ impl Vfs {
         let is_held = had_locks || state.locks.as_ref().is_some_and(|locks| !locks.is_empty());
         let asked = self.client().config().runtime.lease_time();
         let client = self.client_of_locks(id, is_held).await?;
-        Box::pin(client.set_locks(LockChange { file: self.locked_file(id), locks: locks.clone(), is_held })).await?;
+        client.set_locks(LockChange { file: self.locked_file(id), locks: locks.clone(), is_held }).await?;
         drop(self.nodes.lock().update(id, |node| node.record.has_locks = !locks.is_empty()));
         *state = LockState { locks: Some(locks), confirmed: Some(asked) };
         Ok(())
@@ -173,7 +173,7 @@ impl Editor<'_> {
         }
         let mut rest = self.locks().await?;
         rest.retain(|lock| !ends(lock));
-        Box::pin(self.give_up_all_but(rest)).await
+        self.give_up_all_but(rest).await
     }
 
     /// Makes sure that the locks still hold, before a publication.

@@ -294,7 +294,7 @@ impl Vfs {
     /// removed.
     async fn store_mount(&self, mount: MountId) -> Result<Option<StoreMount>> {
         if !self.store_mounts.lock().contains_key(&mount) {
-            let mounts = Box::pin(self.client().mounts()).await?.into_iter().map(|info| {
+            let mounts = self.client().mounts().await?.into_iter().map(|info| {
                 (info.mount, StoreMount { sync_interval_ms: info.sync_interval_ms, is_read_only: info.read_only })
             });
             *self.store_mounts.lock() = mounts.collect();
@@ -304,7 +304,7 @@ impl Vfs {
 
     /// The paths of all scratch directories; none if the master does not answer.
     async fn scratch_mounts(&self) -> Vec<String> {
-        let mounts = Box::pin(self.client().mounts()).await.unwrap_or_default();
+        let mounts = self.client().mounts().await.unwrap_or_default();
         mounts.into_iter().filter(|mount| mount.scratch.is_some()).map(|mount| mount.path).collect()
     }
 

@@ -37,7 +37,7 @@ impl Vfs {
     /// Creates a directory.
     pub async fn mkdir(&self, new: NewNode<'_>, call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let (metadata, attributes) = Box::pin(self.describe_new(&path, FileType::Directory, &new)).await?;
+        let (metadata, attributes) = self.describe_new(&path, FileType::Directory, &new).await?;
         let change = self.name_change(new.parent, call);
         if self.queue_mkdir((new.parent, &path), &attributes, &change).await? {
             let id = self.insert_new(&new, metadata)?;
@@ -61,8 +61,7 @@ impl Vfs {
     /// becomes a real symbolic link.
     pub async fn symlink(&self, new: NewNode<'_>, target: &[u8], call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let (_, attributes) =
-            Box::pin(self.describe_new(&path, FileType::Symlink, &NewNode { mode: 0o777, ..new })).await?;
+        let (_, attributes) = self.describe_new(&path, FileType::Symlink, &NewNode { mode: 0o777, ..new }).await?;
         self.begin_change(&[&path]).await?;
         self.write_link(&path, target, attributes, &self.name_change(new.parent, call)).await?;
         self.finish_new((new.parent, new.name), &path).await
@@ -123,7 +122,7 @@ impl Vfs {
         let found = self.stat_if_there(&from).await?.ok_or(Errno::NOENT)?;
         if found.own.link.is_some() {
             let target = self.client().link_target(&from).await?.ok_or(Errno::STALE)?;
-            let (attributes, _) = Box::pin(self.permissions_of_copy(found, parent)).await?;
+            let (attributes, _) = self.permissions_of_copy(found, parent).await?;
             self.write_link(&to, target.as_bytes(), attributes, &change).await?;
             return self.finish_new((parent, name), &to).await;
         }
@@ -134,9 +133,9 @@ impl Vfs {
             self.client().stat(&from).await?.version
         } else {
             let source = self.client().open(&from).await?;
-            Box::pin(self.copy_as_link((id, &source), (parent, &to), &change)).await?;
+            self.copy_as_link((id, &source), (parent, &to), &change).await?;
             // Only warn on failure: the link exists by now, and a program that uses it as a lock must see success.
-            if let Err(error) = Box::pin(self.client().copy_extended_attributes(&from, &to)).await {
+            if let Err(error) = self.client().copy_extended_attributes(&from, &to).await {
                 tracing::warn!(%error, "a link lacks extended attributes of its file");
             }
             source.info().version
@@ -168,7 +167,7 @@ impl Vfs {
         (parent, to): (NodeId, &str),
         change: &NameChange<'_>,
     ) -> Result<()> {
-        let (attributes, acl) = Box::pin(self.permissions_of_copy(source.info(), parent)).await?;
+        let (attributes, acl) = self.permissions_of_copy(source.info(), parent).await?;
         if change.is_written().await? {
             return Ok(());
         }
@@ -181,9 +180,9 @@ impl Vfs {
         // which only a server-side copy keeps.
         let is_written_here = self.nodes.lock().get(id)?.written_by != 0;
         let copied = if is_written_here && source.is_in_bucket() && source.len() <= QUICK_COPY_BYTES_MAX {
-            Box::pin(self.client().copy_from_cache(source, target)).await
+            self.client().copy_from_cache(source, target).await
         } else {
-            Box::pin(self.client().copy_to(source, target, |_| true)).await
+            self.client().copy_to(source, target, |_| true).await
         };
         copied.map(drop).map_err(exists_if_busy)
     }
@@ -235,7 +234,7 @@ impl Vfs {
         let change = self.name_change(from.0, call);
         let moved = self.prepare_move([old, new], &change).await?;
         let victim = self.prepare_removal(to, new, &change).await?;
-        Box::pin(self.rename_in_cluster(&change, [old, new], source.metadata.kind(), overwrite)).await?;
+        self.rename_in_cluster(&change, [old, new], source.metadata.kind(), overwrite).await?;
         self.finish_removal(to, victim).await?;
         self.follow_move(moved).await;
         self.move_node(source.node, [from, to], call)
@@ -354,7 +353,7 @@ impl Vfs {
 
     async fn finish_new(&self, (parent, name): Name<'_>, path: &str) -> Result<Entry> {
         self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())?;
-        Box::pin(self.look_up_locked(parent, name, path)).await
+        self.look_up_locked(parent, name, path).await
     }
 
     /// Returns the open files at or below a path, including nodes that still read an older version.
@@ -386,7 +385,7 @@ impl Vfs {
             // Ignore a failed copy, because a full spool must not prevent deletes. Later reads report the missing
             // bytes.
             let record = file.record()?;
-            if Box::pin(file.keep_content(path)).await.is_err() && record.writers == 0 && !record.is_private {
+            if file.keep_content(path).await.is_err() && record.writers == 0 && !record.is_private {
                 // Drop the partial copy. It cannot be saved for the next server, so an upgrade would have to wait for
                 // the file's close.
                 file.drop_draft();

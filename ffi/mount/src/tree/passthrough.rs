@@ -104,7 +104,7 @@ impl Editor<'_> {
         if FileVersion::of(file).series.is_some() && age_ms < LOG_AGE_MS_MAX {
             return Ok(());
         }
-        let Ok(descriptor) = Box::pin(file.descriptor()).await else { return Ok(()) };
+        let Ok(descriptor) = file.descriptor().await else { return Ok(()) };
         let mut header = [0; HEADER_BYTES];
         rustix::io::pread(&descriptor, &mut header, 0)?;
         if DATABASE_MARKS.iter().any(|(offset, mark)| header[*offset..].starts_with(mark)) {

@@ -88,7 +88,7 @@ impl Vfs {
             // The open version is no longer cached or stored. Retry with the newest version, which has the same bytes
             // if another host only appended.
             Err(error) if error.errno() == Errno::STALE => {
-                Box::pin(file.revalidate(Occasion::Stat)).await?;
+                file.revalidate(Occasion::Stat).await?;
                 file.opened()?.read(offset, length).await
             }
             read => read,

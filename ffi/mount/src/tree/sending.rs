@@ -60,7 +60,7 @@ impl Vfs {
                 self.hold_lease().await;
             }
         };
-        join(Box::pin(self.keep_sending()), Box::pin(keep_leases)).await;
+        join(self.keep_sending(), keep_leases).await;
     }
 
     /// Gives the write lease back at shutdown. [`Vfs::write_back`] must have sent the whole queue, and its future must
@@ -102,7 +102,7 @@ impl Vfs {
             };
             join_all(unannounced.map(announce)).await;
         };
-        race(Box::pin(settle), Box::pin(self.keep_renewing(number))).await;
+        race(settle, self.keep_renewing(number)).await;
         // Ignore errors: if the request is lost, the lease expires by itself.
         drop(self.ask_for_lease(number, WriteLeaseStep::Return).await);
         self.queue().end_lease();
@@ -150,7 +150,7 @@ impl Vfs {
         };
         join_all(run.iter().map(prepare)).await;
         for (index, queued) in run.iter().enumerate() {
-            Box::pin(self.send_until_done(queued, &run[index + 1..])).await;
+            self.send_until_done(queued, &run[index + 1..]).await;
             let slot = self.queue().finish_first();
             self.nodes.lock().saved().free(slot);
             self.write_back.changed.notify_waiters();
@@ -163,7 +163,7 @@ impl Vfs {
         let mut attempt = if self.queue().may_have_sent(queued.number) { Attempt::Repeated } else { Attempt::First };
         let mut failing_since = None;
         let mut busy_since = None;
-        while let Err(error) = Box::pin(self.send(queued, attempt)).await {
+        while let Err(error) = self.send(queued, attempt).await {
             let now = self.lease_time();
             if failing_since.is_none() {
                 tracing::warn!(path = queued.path, %error, "cannot send a change yet; it is kept, and later ones wait");
@@ -237,7 +237,7 @@ impl Vfs {
         let client = self.client();
         let mkdir = |parents| {
             let change = PathChange::Mkdir { path, parents, attributes };
-            Box::pin(client.change_once(client.new_change_id(), change, self.config.write_type))
+            client.change_once(client.new_change_id(), change, self.config.write_type)
         };
         match mkdir(false).await {
             Err(error) if error.status() == Status::NotFound => mkdir(true).await,

@@ -171,7 +171,7 @@ impl Vfs {
         };
         futures::future::join_all(saved.into_iter().map(resume)).await;
         if self.is_taken_over() {
-            Box::pin(self.reopen_scratch_files()).await;
+            self.reopen_scratch_files().await;
         }
     }
 
@@ -220,7 +220,7 @@ impl Editor<'_> {
         let vfs = self.vfs;
         let record = self.record()?;
         if record.saved_as.is_some() {
-            return Box::pin(self.resume_changes(&record)).await;
+            return self.resume_changes(&record).await;
         }
         if record.handles == 0 || record.version.is_none() {
             return Ok(());
@@ -290,7 +290,7 @@ impl Editor<'_> {
 
     async fn find_last_path(&self, user: &Vfs, record: &Record) -> Result<()> {
         let Some(stable_id) = record.stable_id.filter(|_| self.vfs.last_path(self.id).is_none()) else { return Ok(()) };
-        let path = Box::pin(user.client().locate(stable_id)).await?;
+        let path = user.client().locate(stable_id).await?;
         self.vfs.nodes.lock().update(self.id, |node| node.moved_to = path)
     }
 }

@@ -123,7 +123,7 @@ impl Vfs {
         let is_due = !is_recent(self.nodes.lock().get(id)?.compared_at, self.config.attribute_timeout);
         if let Some(path) = self.last_path(id).filter(|_| is_due) {
             let deadline = Deadline::on(self.client().config().runtime, NEWS_TIMEOUT);
-            let standing = deadline.timeout(Box::pin(self.compare_with_newest(id, &path))).await;
+            let standing = deadline.timeout(self.compare_with_newest(id, &path)).await;
             let mut nodes = self.nodes.lock();
             let node = nodes.get(id)?;
             if !matches!(standing, Some(Ok(Standing::Replaced))) {
@@ -156,7 +156,7 @@ impl Editor<'_> {
     /// Returns true if another host has just moved or deleted the open file. The node has no name then.
     pub(super) async fn has_left(&mut self) -> Result<bool> {
         let Some(open) = &mut *self.open else { return Ok(false) };
-        Box::pin(open.tracked_mut().follow_stable_id()).await?;
+        open.tracked_mut().follow_stable_id().await?;
         Ok(detach_if_moved(open.tracked_mut(), &mut self.vfs.nodes.lock(), self.id))
     }
 
@@ -167,11 +167,11 @@ impl Editor<'_> {
         if standing != Standing::Current || known.handles > 0 || flags.truncates {
             return Ok(standing);
         }
-        if self.tracked()?.version() != known.version && Box::pin(self.is_replaced_in_store()).await? {
+        if self.tracked()?.version() != known.version && self.is_replaced_in_store().await? {
             *self.open = None;
             // Invalidate the kernel's cache, which has the modification time of the old version.
             self.vfs.nodes.lock().update(self.id, |node| node.record.has_stale_pages = true)?;
-            return Box::pin(self.switch_to_newest(Occasion::Open)).await;
+            return self.switch_to_newest(Occasion::Open).await;
         }
         Ok(standing)
     }
@@ -190,7 +190,7 @@ impl Editor<'_> {
         }
         let newer = match &mut *self.open {
             Some(open) => open.newer_version().await,
-            None => Box::pin(vfs.client().open(&path)).await.map(Some),
+            None => vfs.client().open(&path).await.map(Some),
         };
         let newer = match newer {
             Ok(None) => return Ok(Standing::Current),

@@ -143,7 +143,7 @@ impl Vfs {
     pub(super) async fn wait_until_sent(&self, number: u64) -> Result<()> {
         while !self.queue().has_sent(number) {
             let config = self.client().config();
-            let sent = Deadline::on(config.runtime, config.timeout).timeout(Box::pin(self.until_sent(number))).await;
+            let sent = Deadline::on(config.runtime, config.timeout).timeout(self.until_sent(number)).await;
             if let Some((failure, _)) = self.write_back.failure.lock().as_ref().filter(|_| sent.is_none()) {
                 let text = format!("an earlier change is still in the queue of the mount: {failure}");
                 return Err(citius_client::Error::new(Status::TimedOut, text).into());
@@ -169,7 +169,7 @@ impl Vfs {
     }
 
     pub(super) async fn ask_for_lease(&self, number: u64, step: WriteLeaseStep) -> Result<LeaseStanding> {
-        Ok(Box::pin(self.root.client.write_lease(WriteLeaseId { holder: self.holder, number }, step)).await?)
+        Ok(self.root.client.write_lease(WriteLeaseId { holder: self.holder, number }, step).await?)
     }
 
     /// Returns a guard if the creation of `path` can be queued. The write lease is kept for as long as the guard
@@ -320,11 +320,11 @@ impl Vfs {
         if let Need::Lease(..) = need() {
             let _turn = self.write_back.asking.lock().await;
             if let Need::Lease(number, step) = need() {
-                Box::pin(self.ask_for_tree(number, step)).await?;
+                self.ask_for_tree(number, step).await?;
             }
         }
         if need() == Need::Listing {
-            Box::pin(self.learn_names(id, &path)).await?;
+            self.learn_names(id, &path).await?;
         }
         Ok(need() == Need::Nothing)
     }
@@ -408,7 +408,7 @@ impl Editor<'_> {
         if has_room && draft.write_to_spool(bytes, offset) {
             return Ok(true);
         }
-        let announced = Box::pin(self.announce()).await;
+        let announced = self.announce().await;
         announced.map(|()| false).map_err(|error| self.fail_draft(error))
     }
 
@@ -418,7 +418,7 @@ impl Editor<'_> {
         if !vfs.config.writes_back || vfs.config.spool.has_spare_room(bytes) {
             return Ok(());
         }
-        Box::pin(vfs.wait_for_queue()).await.map_err(|error| self.fail_draft(error))
+        vfs.wait_for_queue().await.map_err(|error| self.fail_draft(error))
     }
 
     /// Fails the draft permanently with an error from the queue, and returns that error.
@@ -437,7 +437,7 @@ impl Editor<'_> {
         }
         self.vfs.wait_for_queue().await?;
         if let Some(draft) = self.draft_if_any() {
-            match Box::pin(draft.take_path_again()).await {
+            match draft.take_path_again().await {
                 Err(error) if !is_refusal(error.status()) => return Err(error.into()),
                 _ => {}
             }

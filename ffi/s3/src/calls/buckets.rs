@@ -15,7 +15,7 @@ const BUCKETS_MAX: i32 = 10_000;
 
 impl Calls {
     pub(super) async fn find_bucket(&self, name: &str) -> Result<FileInfo> {
-        match Box::pin(self.client.stat(bucket_path(name)?.as_str())).await.map_err(Error::from) {
+        match self.client.stat(bucket_path(name)?.as_str()).await.map_err(Error::from) {
             Ok(info) if info.kind == EntryKind::Directory => Ok(info),
             Err(error) if !error.is_absent() => Err(error),
             _ => Err(refusal!(

@@ -61,7 +61,7 @@ impl Calls {
         let mut directories: Vec<_> = objects.extract_if(.., |(_, object)| object.key.ends_with('/')).collect();
         directories.sort_by(|one, other| other.1.key.cmp(&one.1.key));
         let files = stream::iter(objects).map(delete).buffer_unordered(DELETES_IN_FLIGHT_MAX);
-        let mut results: Vec<_> = Box::pin(files.chain(stream::iter(directories).then(delete)).collect()).await;
+        let mut results: Vec<_> = files.chain(stream::iter(directories).then(delete)).collect().await;
         results.sort_by_key(|(index, ..)| *index);
         let (mut deleted, mut errors, mut emptied) = (Vec::new(), Vec::new(), BTreeSet::new());
         for (_, result, ObjectIdentifier { key, version_id, .. }) in results {
@@ -89,9 +89,9 @@ impl Calls {
         check_version(object.version_id.as_deref())?;
         let key = Key::parse(bucket, &object.key)?;
         let deleted = if key.is_directory {
-            Box::pin(self.delete_marker(&key, object)).await
+            self.delete_marker(&key, object).await
         } else {
-            Box::pin(self.delete_file(&key, object)).await
+            self.delete_file(&key, object).await
         };
         match deleted {
             // An invalid name does not count as deleted, because the under-store may have an object with that name.

@@ -83,7 +83,7 @@ impl Calls {
         {
             return Some((writer, parts.len()));
         }
-        Box::pin(writer.abort()).await;
+        writer.abort().await;
         None
     }
 
@@ -99,14 +99,14 @@ impl Calls {
 
     async fn follow(self, upload: Upload, mut events: mpsc::UnboundedReceiver<Event>) {
         let mut head_start = None;
-        match Box::pin(self.pass_parts_on(&upload, &mut events, &mut head_start)).await {
+        match self.pass_parts_on(&upload, &mut events, &mut head_start).await {
             Some(completion) => head_start = head_start.and_then(|begun| completion.send(begun).err()),
             None => self.end_head_start(upload.name.id),
         }
         drop(events);
         if let Some(HeadStart { writer, .. }) = head_start {
             let directory = writer.path().parent();
-            Box::pin(writer.abort()).await;
+            writer.abort().await;
             // Prune the directory now, because the open write may have kept it from being removed with its last key.
             self.prune(directory).await;
         }
@@ -157,6 +157,6 @@ impl Calls {
             ..WriteTerms::default()
         };
         let options = CreateOptions { overwrite: true, ..CreateOptions::default() };
-        Ok(Box::pin(self.client.create_with(&upload.name.path, options, &terms)).await?)
+        Ok(self.client.create_with(&upload.name.path, options, &terms).await?)
     }
 }

@@ -119,7 +119,7 @@ impl Object {
         if let (Some(ETagCondition::ETag(etag)), Some(file)) = (conditions.if_match, &self.file)
             && *etag != self.etag
             && let Some(earlier) = version_of(etag)
-            && Box::pin(file.has_content_of(earlier)).await
+            && file.has_content_of(earlier).await
         {
             self.etag = etag.clone();
         }
@@ -139,8 +139,7 @@ impl Object {
     /// Adds the object's current metadata and tags from its bucket.
     pub(super) async fn with_stored_metadata(mut self) -> Result<Self> {
         if let Some(file) = &self.file {
-            self.properties =
-                Box::pin(file.metadata(TagLookup::Always)).await.map_err(|error| retry_if_changed(error.into()))?;
+            self.properties = file.metadata(TagLookup::Always).await.map_err(|error| retry_if_changed(error.into()))?;
         }
         Ok(self)
     }
@@ -185,7 +184,7 @@ impl Object {
 
 impl Calls {
     pub(super) async fn open(&self, bucket: &str, key: &str) -> Result<Object> {
-        match Box::pin(async { self.open_key(&Key::parse(bucket, key)?).await }).await {
+        match async { self.open_key(&Key::parse(bucket, key)?).await }.await {
             Err(error) if error.is_absent() => {
                 self.find_bucket(bucket).await.and(Err(refusal!(NoSuchKey, "there is no object {key:?}")))
             }
@@ -195,7 +194,7 @@ impl Calls {
 
     pub(super) async fn open_key(&self, key: &Key) -> Result<Object> {
         let (info, properties, file) = if key.is_directory {
-            let info = Box::pin(self.client.stat(key.path.as_str())).await?;
+            let info = self.client.stat(key.path.as_str()).await?;
             if info.kind != EntryKind::Directory {
                 return Err(Failure::new(Status::NotADirectory, format!("{} is a file", key.path)).into());
             }

@@ -68,7 +68,7 @@ impl Calls {
             let part = Part { length: payload.length, digest: crc.finalize(), checksum, ..part };
             self.add_part(&upload, part.clone()).await.inspect(|_| self.pass_on(&upload, part))
         };
-        let etag = Box::pin(stored).await;
+        let etag = stored.await;
         payload.discard_rest().await;
         Ok(S3Response::with_headers(
             dto::UploadPartOutput { e_tag: Some(etag?), ..Default::default() },
@@ -101,7 +101,7 @@ impl Calls {
             self.client.change_objects(change).await.map_err(unless_ended)?;
         }
         Exchange::of(&request.extensions).allow_padding();
-        let part = match Box::pin(self.copy_part_in_store(&upload, input.part_number, &file, range.clone())).await {
+        let part = match self.copy_part_in_store(&upload, input.part_number, &file, range.clone()).await {
             Some(part) => part,
             None => {
                 let (part, mut writer) = self.begin_part(&upload, input.part_number, WriteType::AsyncThrough).await?;
@@ -143,7 +143,7 @@ impl Calls {
         };
         let attempt = new_id()?;
         let options = CreateOptions { write_type, ..CreateOptions::default() };
-        let writer = Box::pin(self.parts.create(&upload.path_of_part(attempt), options)).await?;
+        let writer = self.parts.create(&upload.path_of_part(attempt), options).await?;
         Ok((Part { number, attempt, length: 0, digest: [0; 8], modified_ms: now_ms(), checksum: Vec::new() }, writer))
     }
 
@@ -164,10 +164,10 @@ impl Calls {
             request.input.multipart_upload.take().and_then(|upload| upload.parts).filter(|parts| !parts.is_empty());
         let chosen = chosen.ok_or_else(|| refusal!(MalformedXML, "an upload needs at least one part"))?;
         let name = name_of(&request.input.bucket, &request.input.key, &request.input.upload_id)?;
-        let etag = match Box::pin(self.complete(name.clone(), &chosen, &request)).await {
+        let etag = match self.complete(name.clone(), &chosen, &request).await {
             Ok(etag) => etag,
             // An earlier attempt may have succeeded, even while this one was waiting for the path.
-            Err(error) => match Box::pin(self.phase_after(name, &error)).await? {
+            Err(error) => match self.phase_after(name, &error).await? {
                 UploadPhase::Open => return Err(error),
                 UploadPhase::Completed(version, digest) if digest == digest_of(&chosen) => etag(version),
                 _ => return Err(no_such_upload()),
@@ -215,7 +215,7 @@ impl Calls {
         target.terms.properties.extend(encode_parts(&lengths).map(|text| (PARTS.to_owned(), text)));
         target.terms.sources.clone_from(&upload.sources);
         target.terms.completes = Some((upload.name.id, digest_of(chosen)));
-        let joined = Box::pin(self.join_parts(&upload, &used, &target, request)).await;
+        let joined = self.join_parts(&upload, &used, &target, request).await;
         let etag = self.conclude(&target, joined).await?;
         self.delete_parts(&upload, parts).await;
         Ok(etag)
@@ -243,7 +243,7 @@ impl Calls {
                 }
                 Ok(())
             };
-            let filled = Box::pin(filled).await;
+            let filled = filled.await;
             let took_shortcut = passed_on > 0 || writer.has_reused();
             match close(filled, writer).await {
                 Err(error) if took_shortcut && error.status() != Some(Status::TimedOut) => shortcuts = Shortcuts::None,
@@ -355,7 +355,7 @@ impl Calls {
     pub(crate) async fn keep_expiring_uploads(&self, timeout: Duration) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL.min(timeout)).await;
-            if let Err(Error::Cluster(error)) = Box::pin(self.expire_uploads(timeout)).await {
+            if let Err(Error::Cluster(error)) = self.expire_uploads(timeout).await {
                 tracing::warn!(%error, "cannot delete expired multipart uploads yet; retrying");
             }
         }

@@ -86,8 +86,7 @@ impl Calls {
     /// Creates the writer, after waiting for any other writer of the path. An exclusive write waits too, because the
     /// other write may fail and leave the key free.
     pub(super) async fn create(&self, Target { key, terms, options }: &Target) -> Result<AsyncWriter> {
-        let created =
-            Box::pin(self.client.in_turn(|| self.client.create_with(key.path.as_str(), *options, terms))).await;
+        let created = self.client.in_turn(|| self.client.create_with(key.path.as_str(), *options, terms)).await;
         // `NotFound` is a valid answer only for a write that expects an existing object. Other writes should be
         // retried.
         created.map_err(|error| if options.parents { retry_if_missing(error.into()) } else { error.into() })
@@ -125,7 +124,7 @@ impl Calls {
         mut request: S3Request<PutObjectInput>,
     ) -> Result<S3Response<PutObjectOutput>> {
         let mut payload = Payload::receive(request.input.body.take(), &request).await?;
-        let etag = Box::pin(self.put(request, &mut payload)).await;
+        let etag = self.put(request, &mut payload).await;
         payload.discard_rest().await;
         Ok(S3Response::with_headers(PutObjectOutput { e_tag: Some(etag?), ..Default::default() }, payload.verified.0))
     }
@@ -135,10 +134,10 @@ impl Calls {
         let properties = properties_of!(request.input)?;
         let target = self.target(&request.input.bucket, &request.input.key, &request.headers, properties).await?;
         if target.key.is_directory {
-            return Box::pin(self.put_directory(target, payload.length)).await;
+            return self.put_directory(target, payload.length).await;
         }
         let written = async { self.receive(self.create(&target).await?, payload, |_| ()).await };
-        self.conclude(&target, Box::pin(written).await).await
+        self.conclude(&target, written.await).await
     }
 
     pub(super) async fn receive(
@@ -155,7 +154,7 @@ impl Calls {
             }
             Ok(())
         };
-        close(Box::pin(filled).await, writer).await
+        close(filled.await, writer).await
     }
 
     async fn put_directory(&self, Target { key, mut terms, options }: Target, length: u64) -> Result<ETag> {
@@ -215,7 +214,7 @@ impl Calls {
         let is_in_folder = source.info.persistence == Persistence::Persisted
             && !source.file.as_ref().is_some_and(AsyncFile::is_in_bucket);
         let etag = if target.key.is_directory {
-            Box::pin(self.put_directory(target, source.info.length)).await?
+            self.put_directory(target, source.info.length).await?
         } else if is_onto_itself && !has_new_metadata && !has_new_tags {
             return Err(refusal!(InvalidRequest, "a copy of an object onto itself must replace its metadata"));
         } else if is_onto_itself && !target.has_condition() && is_in_folder {
@@ -224,7 +223,7 @@ impl Calls {
                 .await
                 .map(|()| etag)?
         } else {
-            let copied = Box::pin(self.copy(source.file, &target, &Exchange::of(&request.extensions))).await;
+            let copied = self.copy(source.file, &target, &Exchange::of(&request.extensions)).await;
             self.conclude(&target, copied).await?
         };
         let result =
@@ -241,7 +240,7 @@ impl Calls {
                 exchange.allow_padding();
                 true
             };
-            let copy = || Box::pin(client.copy_in_store_with(file, key.path.as_str(), *options, terms, on_progress));
+            let copy = || client.copy_in_store_with(file, key.path.as_str(), *options, terms, on_progress);
             match client.in_turn(copy).await {
                 Err(error) if error.status() == Status::Unsupported => {}
                 Err(error) if error.status() == Status::VersionChanged => return Err(retry_if_changed(error.into())),
@@ -270,7 +269,7 @@ impl Calls {
 
 pub(super) async fn append_file(writer: &mut AsyncWriter, file: AsyncFile, shortcuts: Shortcuts) -> Result<()> {
     if shortcuts == Shortcuts::Allowed && writer.can_copy(&file, file.len()) {
-        return Ok(Box::pin(writer.append_copy(&file, 0..file.len())).await?);
+        return Ok(writer.append_copy(&file, 0..file.len()).await?);
     }
     append(writer, RangeReader::new(file, 0..u64::MAX), |_| ()).await
 }
@@ -284,7 +283,7 @@ pub(super) async fn append(
         // Read copies instead of views, because a mapped block could pin the memory that the writer is waiting for.
         let bytes = reader.next(false, PIECE_BYTES).await.map_err(|error| retry_if_changed(error.into()))?;
         inspect(bytes.as_ref());
-        Box::pin(writer.append(bytes.as_ref())).await?;
+        writer.append(bytes.as_ref()).await?;
     }
     Ok(())
 }
@@ -292,9 +291,9 @@ pub(super) async fn append(
 /// Publishes the file if `filled` is `Ok`. Otherwise aborts the write, which frees its path.
 pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<FileKey> {
     let closed = match filled {
-        Ok(()) => Box::pin(writer.close()).await.map_err(Error::from),
+        Ok(()) => writer.close().await.map_err(Error::from),
         Err(error) => {
-            Box::pin(writer.abort()).await;
+            writer.abort().await;
             Err(error)
         }
     };

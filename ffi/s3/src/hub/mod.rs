@@ -71,7 +71,7 @@ async fn authenticate(access: &Access, connection: &Connection, request: &Reques
         Err(Error::Refused(error)) if *error.code() == S3ErrorCode::InvalidAccessKeyId => {}
         Err(error) => return Err(error.into()),
     }
-    Box::pin(access.report_wrong_key(connection.address)).await;
+    access.report_wrong_key(connection.address).await;
     Err(Refusal::WrongToken)
 }
 
@@ -97,7 +97,7 @@ async fn execute(calls: &Calls, caller: &Caller, request: &Request<Incoming>, pa
             let is_recursive = query.any(|parameter| parameter.eq_ignore_ascii_case("recursive=true"));
             Ok(json_response(&json!(snapshot.tree(&path, if is_recursive { Depth::All } else { Depth::One }).await?)))
         }
-        Call::Download => Box::pin(download::answer(calls, &snapshot, &path, request)).await,
+        Call::Download => download::answer(calls, &snapshot, &path, request).await,
     }
 }
 

@@ -38,7 +38,7 @@ impl<'a> Snapshot<'a> {
         let mut first_refusal = None;
         for mount in &mounts {
             let Some(top) = mount.uri.strip_prefix(URI_PREFIX).and_then(Place::parse) else { continue };
-            match Box::pin(Self::find_in(client, &mount.path, &top, repository)).await {
+            match Self::find_in(client, &mount.path, &top, repository).await {
                 Ok(snapshot) => return Ok(snapshot),
                 Err(Refusal::NotMounted(_)) => {}
                 Err(outage @ Refusal::Failed(_)) => return Err(outage),

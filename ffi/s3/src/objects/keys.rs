@@ -94,7 +94,7 @@ impl KeyListing {
                 None => {
                     let is_needed = (key.starts_with(prefix) || prefix.starts_with(&key))
                         && (key > *after || after.starts_with(&key));
-                    if !is_needed || !Box::pin(self.enter(&key)).await? {
+                    if !is_needed || !self.enter(&key).await? {
                         continue;
                     }
                     Listed { key, info: Some(info) }
@@ -112,12 +112,12 @@ impl KeyListing {
     async fn next_name(&mut self) -> Result<Option<(String, FileInfo)>, Error> {
         if !core::mem::replace(&mut self.is_started, true) {
             let key = self.query.prefix.trim_end_matches(|character| character != '/');
-            let info = Box::pin(self.find(key)).await?.filter(|info| info.kind == EntryKind::Directory);
+            let info = self.find(key).await?.filter(|info| info.kind == EntryKind::Directory);
             return Ok(info.map(|info| (key.to_owned(), info)));
         }
         while let Some(mut directory) = self.stack.pop() {
             if directory.page.is_empty() {
-                Box::pin(self.read_page(&mut directory)).await?;
+                self.read_page(&mut directory).await?;
             }
             let found = directory.take_next();
             if found.is_some() || directory.more_after.is_some() {

@@ -86,7 +86,7 @@ impl MetadataCache {
                 return Ok(kept.metadata.clone());
             }
         }
-        let metadata = Box::pin(file.metadata(TagLookup::IfCounted)).await?;
+        let metadata = file.metadata(TagLookup::IfCounted).await?;
         lock(&self.outages).remove(&info.mount);
         if metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= METADATA_BYTES_MAX {
             lock(&self.kept).put(info.version, Kept { seen_with: Some(seen_with), metadata: metadata.clone() });

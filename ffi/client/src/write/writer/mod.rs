@@ -30,7 +30,7 @@ use crate::write::publisher::Publisher;
 use crate::write::put::put;
 use crate::write::replication;
 use crate::write::unfinished::{self, Unfinished};
-use citius_rpc::{Deadline, yield_now};
+use citius_rpc::{Deadline, boxed, yield_now};
 use citius_wire::units::is_block_bytes;
 use citius_wire::{
     Attributes, ClientId, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation, Outcome,
@@ -139,11 +139,12 @@ impl AsyncClient {
             if !writer.created.is_upload_overdue || !core::mem::take(&mut may_give_way) {
                 return Ok(writer);
             }
-            Box::pin(self.give_way_to_upload(writer)).await;
+            self.give_way_to_upload(writer).await;
         }
     }
 
     /// Creates a file that must not exist, and reserves its name for `holder`; see [`ReservedCreate`].
+    #[boxed]
     pub(crate) async fn create_reserved(
         &self,
         path: &str,
@@ -155,6 +156,7 @@ impl AsyncClient {
         self.begin_write(path, write_type, Operation::CreateReserved(Box::new(create))).await
     }
 
+    #[boxed]
     async fn begin_write(
         &self,
         path: NamespacePath,
@@ -297,7 +299,7 @@ impl AsyncClient {
         let dir = to.parent().filter(|_| is_stored && *refused.lock() != Some(source.key())).ok_or_else(unsupported)?;
         // If the directory is unusable, return `Unsupported`. The caller then creates the file itself and gets the real
         // error.
-        let mounts = [info.mount, Box::pin(self.mount_around(dir, options.parents)).await.ok_or_else(unsupported)?];
+        let mounts = [info.mount, self.mount_around(dir, options.parents).await.ok_or_else(unsupported)?];
         if self.0.mounts_without_copy.lock().contains(&mounts) || !self.share_a_store(mounts).await? {
             self.0.mounts_without_copy.lock().insert(mounts);
             return Err(unsupported());
@@ -306,7 +308,7 @@ impl AsyncClient {
             Status::VersionChanged => Error::new(Status::Conflict, error.message()).with_path(to),
             _ => error,
         })?;
-        Box::pin(writer.copy(source, should_continue)).await;
+        writer.copy(source, should_continue).await;
         let copied = writer.close().await;
         match copied.as_ref().map_err(Error::status) {
             Err(Status::Unsupported) => drop(self.0.mounts_without_copy.lock().insert(mounts)),
@@ -318,6 +320,7 @@ impl AsyncClient {
     }
 
     /// The mount of a directory, which need not exist yet if it `is_created` by the copy.
+    #[boxed]
     async fn mount_around(&self, mut directory: NamespacePath, is_created: bool) -> Option<MountId> {
         loop {
             match self.stat(directory.as_str()).await {
@@ -367,7 +370,7 @@ impl AsyncWriter {
             let (part, rest) = bytes.split_at(bytes.len().min(room));
             self.is_interrupted = true;
             if self.reused.has_unread() {
-                let result = Box::pin(self.send_unread()).await;
+                let result = self.send_unread().await;
                 self.record_failure(result).await?;
                 self.is_interrupted = true;
             }
@@ -433,10 +436,11 @@ impl AsyncWriter {
 
     /// As [`AsyncWriter::close`], with further attributes. It is left to the caller to discard the file after a
     /// failure.
+    #[boxed]
     pub(crate) async fn complete(&mut self, attributes: Attributes) -> Result<Written, Error> {
         self.check_failure()?;
         self.is_interrupted = true;
-        let result = Box::pin(self.finish(attributes)).await;
+        let result = self.finish(attributes).await;
         let version = self.record_failure(result).await?;
         self.unfinished.keep();
         Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
@@ -446,7 +450,7 @@ impl AsyncWriter {
     pub(crate) async fn prepare_close(&mut self) -> Result<(), Error> {
         self.check_failure()?;
         self.is_interrupted = true;
-        let result = Box::pin(self.leave_with_workers()).await;
+        let result = self.leave_with_workers().await;
         self.record_failure(result).await
     }
 
@@ -456,6 +460,7 @@ impl AsyncWriter {
     }
 
     /// Discards the file, unless it is complete.
+    #[boxed]
     pub(crate) async fn discard(&mut self) {
         self.copies.clear();
         self.unfinished.discard().await;
@@ -517,7 +522,7 @@ impl AsyncWriter {
             }
         }
         if self.block_filled == self.created.block_bytes {
-            Box::pin(self.end_block()).await?;
+            self.end_block().await?;
         }
         Ok(())
     }
@@ -528,6 +533,7 @@ impl AsyncWriter {
     }
 
     /// Sends bytes to all copies of the block, opened if needed. `use_map` tells whether the block is worth mapping.
+    #[boxed]
     async fn send(&mut self, bytes: &[u8], use_map: bool, deadline: Deadline) -> Result<(), Error> {
         let Self { client, routes, created, copies, index, block_filled, .. } = self;
         if !copies.is_empty() {
@@ -546,7 +552,7 @@ impl AsyncWriter {
                 previous.flush(client, deadline).await?;
             }
             let target = Target { client, routes, created };
-            let mut copy = Box::pin(BlockWriter::open(target, holder, *index, use_map, deadline)).await?;
+            let mut copy = BlockWriter::open(target, holder, *index, use_map, deadline).await?;
             copy.append(client, bytes, deadline).await?;
             copies.push(copy);
         }
@@ -565,6 +571,7 @@ impl AsyncWriter {
     }
 
     /// Seals the current block and has it staged. The next write starts a new block.
+    #[boxed]
     async fn end_block(&mut self) -> Result<(), Error> {
         // Use the long deadline, because the last writes of a block may have to wait for memory too.
         let deadline = self.client.transfer_deadline();
@@ -587,6 +594,7 @@ impl AsyncWriter {
         Ok(())
     }
 
+    #[boxed]
     async fn finish(&mut self, attributes: Attributes) -> Result<FileKey, Error> {
         if !attributes.is_empty() {
             self.client.check_master_knows_terms().await?;
@@ -633,11 +641,12 @@ impl AsyncWriter {
         Ok(published.file)
     }
 
+    #[boxed]
     async fn leave_with_workers(&mut self) -> Result<(), Error> {
         if core::mem::replace(&mut self.is_with_workers, true) {
             return Ok(());
         }
-        Box::pin(self.send_patches()).await?;
+        self.send_patches().await?;
         let content = self.end_content().await?;
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
         match content {
@@ -677,6 +686,7 @@ impl AsyncWriter {
 }
 
 /// Asks the master whether it has aborted a write.
+#[boxed]
 async fn abort_reason(client: &ClientInner, file: FileKey) -> Option<Error> {
     let renewed = client.execute(Operation::Renew { file }, client.deadline_after(ABORT_TIMEOUT)).await;
     renewed.err().filter(|error| error.status() == Status::Aborted)

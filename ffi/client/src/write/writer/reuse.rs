@@ -13,6 +13,7 @@ use crate::error::Error;
 use crate::read::file::AsyncFile;
 use crate::write::block_writer::Target;
 use crate::write::replication::{self, BlockPatch};
+use citius_rpc::boxed;
 use citius_wire::{
     Attach, COPIED_RANGES_MAX, CopiedRange, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PUT_BYTES_MAX, PatchedBlock,
     Persistence, Status, WriteType,
@@ -77,7 +78,7 @@ impl AsyncWriter {
     pub async fn append_copy(&mut self, source: &AsyncFile, range: Range<u64>) -> Result<(), Error> {
         self.check_failure()?;
         self.is_interrupted = true;
-        let result = Box::pin(self.copy_range(source, range)).await;
+        let result = self.copy_range(source, range).await;
         self.record_failure(result).await
     }
 
@@ -124,7 +125,7 @@ impl AsyncWriter {
         self.length = end;
         self.index += 1;
         let is_due = self.reused.patches.len() >= PATCHES_IN_FLIGHT_MAX;
-        let result = if is_due { Box::pin(self.send_patches()).await } else { Ok(()) };
+        let result = if is_due { self.send_patches().await } else { Ok(()) };
         self.record_failure(result).await
     }
 
@@ -135,15 +136,17 @@ impl AsyncWriter {
         }
         self.check_failure()?;
         self.is_interrupted = true;
-        let result = Box::pin(self.send_patches()).await;
+        let result = self.send_patches().await;
         self.record_failure(result).await
     }
 
+    #[boxed]
     pub(super) async fn send_patches(&mut self) -> Result<(), Error> {
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
         replication::patch(target, &core::mem::take(&mut self.reused.patches)).await
     }
 
+    #[boxed]
     async fn copy_range(&mut self, source: &AsyncFile, mut rest: Range<u64>) -> Result<(), Error> {
         if rest.is_empty() || rest.end > source.len() || !self.can_copy(source, rest.end - rest.start) {
             return Err(cannot_reuse());
@@ -177,6 +180,7 @@ impl AsyncWriter {
 
     /// Reads and sends the copied start of the current block, which is needed now because new bytes follow in the same
     /// block.
+    #[boxed]
     pub(super) async fn send_unread(&mut self) -> Result<(), Error> {
         let unread = core::mem::take(&mut self.reused.unread);
         if !unread.is_empty() {
