@@ -52,7 +52,9 @@ fn frame(c: &mut Criterion) {
 
 fn read(c: &mut Criterion) {
     let read = Read { handle: Handle(1), length: 4096, offset: 8192, mode: ReadMode::Cache };
-    let (mut encoder, mut out, mut buffer) = (Encoder::default(), Vec::new(), FrameBuffer::new(64 << 10));
+    let mut encoder = Encoder::default();
+    let mut out = Vec::new();
+    let mut buffer = FrameBuffer::new(64 << 10);
     let mut group = c.benchmark_group("read");
     group.bench_function("request/encode", |b| {
         b.iter(|| {
@@ -111,7 +113,9 @@ fn stat_batch(c: &mut Criterion) {
     };
     let reply: Result<BatchReply, _> =
         Ok(BatchReply { results: (0..STATS).map(|i| Ok(Outcome::Info(info(i)))).collect() });
-    let (mut encoder, mut out, mut buffer) = (Encoder::default(), Vec::new(), FrameBuffer::new(64 << 10));
+    let mut encoder = Encoder::default();
+    let mut out = Vec::new();
+    let mut buffer = FrameBuffer::new(64 << 10);
 
     let mut group = c.benchmark_group("stat_batch_64");
     group.throughput(Throughput::Elements(STATS));

@@ -94,7 +94,8 @@ pub(crate) fn wait_for_failure(client: &Client) -> String {
 
 #[test]
 fn backlog_is_reported_retried_and_persisted_unasked() {
-    let (store, source) = (Store::refusing(), Store::accepting());
+    let store = Store::refusing();
+    let source = Store::accepting();
     let local = Process::local(&[&store.mount()]);
     let bytes = noise(LENGTH, 1);
     let files: [(&str, &[u8]); 3] = [("d/large", &bytes), ("d/e/small", b"small"), ("d/empty", b"")];
@@ -124,7 +125,8 @@ fn file_larger_than_memory_survives_a_kill_of_everything() {
     let store = Store::refusing();
     let flags = ["--listen", "127.0.0.1:0", "--memory", "32MiB", "--shards", "1", &store.mount()];
     let mut local = Process::start(&[&["local"], &flags[..]].concat());
-    let (client, bytes) = (local.client(), noise(5 * LENGTH, 2));
+    let client = local.client();
+    let bytes = noise(5 * LENGTH, 2);
     write(&client, "/data/deleted", b"deleted");
     let mut unfinished = client.create("/data/unfinished", options(WriteType::AsyncThrough)).unwrap();
     unfinished.append(&bytes[..LENGTH]).unwrap();
@@ -164,7 +166,8 @@ fn survivors_serve_and_persist_after_a_worker_dies_with_its_disk() {
 
 #[test]
 fn backlog_waits_for_stopped_workers_and_a_killed_master() {
-    let (store, ports) = (Store::refusing(), Ports::<1>::take().unwrap());
+    let store = Store::refusing();
+    let ports = Ports::<1>::take().unwrap();
     let listen = format!("--listen=127.0.0.1:{}", ports[0]);
     let mut master = Process::start(&["master", &listen, "--http-listen=127.0.0.1:0", &store.mount()]);
     let mut workers = [worker(&master), worker(&master)];
@@ -216,11 +219,14 @@ fn only_last_names_and_versions_reach_the_under_store() {
 
 /// Changes the files of a directory at random until `is_done`. No change may fail. Returns what must be there.
 fn change_at_random(client: &Client, mut seed: u64, is_done: impl Fn() -> bool) -> Vec<(String, Vec<u8>)> {
-    let (mut dir, mut files) = (format!("/data/{seed}"), BTreeMap::new());
+    let mut dir = format!("/data/{seed}");
+    let mut files = BTreeMap::new();
     client.mkdir(&dir, false).unwrap();
     while !is_done() {
-        let (one, other) = (random(&mut seed) % 6, random(&mut seed) % 6);
-        let (path, bytes) = (format!("{dir}/{one}"), noise((random(&mut seed) % 100_000) as usize, seed));
+        let one = random(&mut seed) % 6;
+        let other = random(&mut seed) % 6;
+        let path = format!("{dir}/{one}");
+        let bytes = noise((random(&mut seed) % 100_000) as usize, seed);
         match (random(&mut seed) % 10, files.contains_key(&one)) {
             (0, true) => {
                 client.delete(&path, false).unwrap();
@@ -249,7 +255,8 @@ fn change_at_random(client: &Client, mut seed: u64, is_done: impl Fn() -> bool) 
 fn changes_that_race_with_persisting_match_a_model() {
     let store = Store::accepting();
     let local = Process::local(&[&store.mount()]);
-    let (client, start) = (&local.client(), std::time::Instant::now());
+    let client = &local.client();
+    let start = std::time::Instant::now();
     let expected = std::thread::scope(|scope| {
         let is_done = move || start.elapsed() > Duration::from_secs(5);
         let threads = [1, 2, 3, 4].map(|seed| scope.spawn(move || change_at_random(client, seed, is_done)));
@@ -266,7 +273,8 @@ fn long_listings_miss_no_file_while_it_is_persisted() {
     const FILES: usize = 1500;
     let local = Process::local(&[]);
     let client = local.client();
-    let (write_type, paths) = (WriteType::MustCache, (0..FILES).map(|i| format!("/d/{i:04}")));
+    let write_type = WriteType::MustCache;
+    let paths = (0..FILES).map(|i| format!("/d/{i:04}"));
     let create =
         |path| Operation::Create { path, overwrite: false, parents: true, write_type, block_bytes: 0, terms: None };
     let complete = |created| match created {
@@ -288,7 +296,8 @@ fn open_readers_and_writers_go_on_after_a_file_is_persisted() {
         let store = Store::refusing();
         let master = store.master();
         let workers = [worker(&master), worker(&master)];
-        let (client, bytes) = (master.client(), noise(LENGTH, 5));
+        let client = master.client();
+        let bytes = noise(LENGTH, 5);
         write_as(write_type, &client, "/data/d/e/f", &bytes).unwrap();
         write_as(WriteType::MustCache, &client, "/data/beside", b"stays in memory").unwrap();
         let readers = [Local::Auto, Local::Never].map(|local| {
@@ -315,7 +324,8 @@ fn open_readers_and_writers_go_on_after_a_file_is_persisted() {
 
 #[test]
 fn writers_wait_while_the_backlog_is_full() {
-    let (store, journal) = (Store::refusing(), tempfile::tempdir().unwrap());
+    let store = Store::refusing();
+    let journal = tempfile::tempdir().unwrap();
     let local = Process::local(&[&store.mount(), "--backlog-limit=5", "--journal", journal.path().to_str().unwrap()]);
     let client = local.client();
     write(&client, "/data/first", b"first");
@@ -336,7 +346,8 @@ fn writers_wait_while_the_backlog_is_full() {
 #[test]
 fn full_journal_fails_the_write_and_leaves_nothing() {
     let local = Process::local_limited();
-    let (client, bytes) = (local.client(), noise(20 << 20, 6));
+    let client = local.client();
+    let bytes = noise(20 << 20, 6);
     // Enough for the bytes of a block, in memory too, but not for their checksums.
     limit_files(&local, &bytes.len().to_string());
     let one_block = CreateOptions { block_bytes: bytes.len() as u32, ..options(WriteType::AsyncThrough) };
@@ -387,7 +398,8 @@ fn ephemeral_cluster_persists_its_backlog_before_it_exits() {
 fn files_become_plain_objects_and_stay_cached() {
     let prefix = Prefix::new("async/plain");
     let local = prefix.local();
-    let (client, bytes) = (local.client(), noise(5 * LENGTH, 7));
+    let client = local.client();
+    let bytes = noise(5 * LENGTH, 7);
     let mut writer =
         client.create("/data/f", CreateOptions { block_bytes: 0, ..options(WriteType::AsyncThrough) }).unwrap();
     writer.append(&bytes).unwrap();
@@ -426,7 +438,8 @@ fn a_patched_file_survives_a_lost_worker_and_a_crash_of_the_others() {
     let store = Store::refusing();
     let master = store.master();
     let mut workers = vec![worker(&master), worker(&master), worker(&master)];
-    let (client, mut bytes) = (master.client(), noise(LENGTH, 5));
+    let client = master.client();
+    let mut bytes = noise(LENGTH, 5);
     write(&client, "/data/f", &bytes);
     let block = BLOCK_BYTES as usize;
     // Within a sector, up to the end of a block, into a new one, across an end, and across one in the middle.

@@ -180,8 +180,8 @@ fn connect(address: &str) -> TcpStream {
     stream
 }
 
-/// Sends bytes and returns the response. `closed_by` decides whether the client's side stays open, so that the server has to
-/// close the connection.
+/// Sends bytes and returns the response. `closed_by` decides whether the client's side stays open, so that the server
+/// has to close the connection.
 fn send_on(mut stream: TcpStream, closed_by: ClosedBy, bytes: &[u8]) -> Vec<u8> {
     // The server may have closed the connection already.
     let _ = stream.write_all(bytes);
@@ -206,7 +206,8 @@ fn invalid_frames_close_only_their_connection() {
     endless[16..24].copy_from_slice(&u64::MAX.to_le_bytes());
     let mut flipped = batch.clone();
     *flipped.last_mut().unwrap() ^= 1;
-    let (cluster, client) = (local.json(&["cluster"]), ClientId([1; 16]));
+    let cluster = local.json(&["cluster"]);
+    let client = ClientId([1; 16]);
     let worker = cluster["workers"][0]["data"].as_str().unwrap().to_owned();
     for (address, target) in [(local.endpoint(), Target::Master), (worker, Target::Shard(0))] {
         let greet = |token: &Token| {
@@ -261,7 +262,8 @@ fn missing_forged_and_unreadable_tokens_are_denied() {
         put(dir.path().join(name), text.as_bytes());
         dir.path().join(name).to_str().unwrap().to_owned()
     };
-    let (forged, damaged) = (file("forged", &"0".repeat(64)), file("damaged", "abc"));
+    let forged = file("forged", &"0".repeat(64));
+    let damaged = file("damaged", "abc");
     let said = local.fails(4, &["--token-file", &forged, "ls", "/"]);
     assert!(said.contains("token"), "{said}");
     let said = local.fails(4, &["--token-file", &damaged, "ls", "/"]);

@@ -83,7 +83,8 @@ impl Prefix {
 
     /// Sets a document of the whole bucket.
     pub(crate) fn configure(&self, name: &str, xml: &'static str) {
-        let (SharedServer { server, runtime }, query) = (&*self.shared, format!("?{name}="));
+        let SharedServer { server, runtime } = &*self.shared;
+        let query = format!("?{name}=");
         let answer = runtime.block_on(server.s3().send("PUT".parse().unwrap(), &query, &[], xml.into())).unwrap();
         assert!(answer.status().is_success(), "{answer:?}");
     }
@@ -112,7 +113,8 @@ impl Prefix {
 
     /// Mounts this prefix through another address of the server, with additional arguments.
     pub(crate) fn mount_through(&self, endpoint: &str, master: &Process, path: &str, flags: &[&str]) {
-        let (uri, options) = (self.uri(), self.options_at(endpoint));
+        let uri = self.uri();
+        let options = self.options_at(endpoint);
         let mut arguments = vec!["mount", "add", path, &uri];
         arguments.extend(flags.iter().copied().chain(options.iter().map(String::as_str)));
         master.run(&arguments);

@@ -87,7 +87,9 @@ fn wait_until<T: std::fmt::Debug>(read: impl Fn() -> T, holds: impl Fn(&T) -> bo
 #[test]
 fn pinned_files_stay_in_memory_until_they_are_unpinned() {
     let cache = Cache::in_memory();
-    let (citius, pinned, others) = (&cache.citius, cache.files("/data/hot", 3), cache.files("/data/hotter", 12));
+    let citius = &cache.citius;
+    let pinned = cache.files("/data/hot", 3);
+    let others = cache.files("/data/hotter", 12);
     assert_eq!(citius.json(&["pin", "/data/hot", "/data/hot/"])["bytes"], 3 * FILE_BYTES);
     cache.read(&others, &[]);
     assert_eq!(citius.client().open(&pinned[0]).unwrap().free().unwrap(), 0);
@@ -105,7 +107,9 @@ fn pinned_files_stay_in_memory_until_they_are_unpinned() {
 #[test]
 fn a_pin_that_does_not_fit_is_not_added() {
     let cache = Cache::in_memory();
-    let (citius, first, second) = (&cache.citius, cache.files("/data/a", 5), cache.files("/data/b", 5));
+    let citius = &cache.citius;
+    let first = cache.files("/data/a", 5);
+    let second = cache.files("/data/b", 5);
     assert!(citius.fails(FAILURE, &["pin", "/data"]).contains("do not fit into the cache of 128"));
     assert_eq!(cache.cached(&first), 0);
     citius.run(&["pin", "/data/a"]);
@@ -120,7 +124,8 @@ fn a_pin_that_does_not_fit_is_not_added() {
 #[test]
 fn a_pin_keeps_new_files_and_lets_go_of_deleted_and_replaced_ones() {
     let cache = Cache::in_memory();
-    let (citius, files) = (&cache.citius, cache.files("/data/a", 3));
+    let citius = &cache.citius;
+    let files = cache.files("/data/a", 3);
     citius.run(&["pin", "/data/a"]);
     citius.run(&["cp", "--write-type", "cache-through", &files[0], "/data/a/new"]);
     cache.wait_for_pin("/data/a", 4 * FILE_BYTES);
@@ -142,7 +147,8 @@ fn a_pin_keeps_new_files_and_lets_go_of_deleted_and_replaced_ones() {
 #[test]
 fn pins_leave_room_for_writers_and_let_go_of_files_that_others_delete() {
     let cache = Cache::in_memory();
-    let (citius, first) = (&cache.citius, cache.files("/data/hot/first", 1));
+    let citius = &cache.citius;
+    let first = cache.files("/data/hot/first", 1);
     citius.run(&["pin", "/data/hot"]);
     cache.read(&cache.files("/data/hot/many", 9), &[]);
     let mut writer = citius.client().create("/data/written", CreateOptions::default()).unwrap();
@@ -161,7 +167,9 @@ fn pins_leave_room_for_writers_and_let_go_of_files_that_others_delete() {
 #[test]
 fn blocks_of_deleted_files_are_evicted_before_older_ones() {
     let cache = Cache::start(&["local", "--memory", MEMORY, "--eviction", "lru"], tempfile::tempdir().unwrap());
-    let (citius, old, deleted) = (&cache.citius, cache.files("/data/old", 4), cache.files("/data/deleted", 4));
+    let citius = &cache.citius;
+    let old = cache.files("/data/old", 4);
+    let deleted = cache.files("/data/deleted", 4);
     cache.read(&[&old[..], &deleted].concat(), &[]);
     citius.run(&["rm", "-r", "/data/deleted"]);
     // The worker confirms a rule after the tasks that were queued before it.
@@ -173,7 +181,8 @@ fn blocks_of_deleted_files_are_evicted_before_older_ones() {
 #[test]
 fn pinned_files_return_after_changes_of_the_ring_and_a_restart() {
     let cache = Cache::start(&["master"], tempfile::tempdir().unwrap());
-    let (mut first, files) = (worker(&cache.citius), cache.files("/data/hot", 8));
+    let mut first = worker(&cache.citius);
+    let files = cache.files("/data/hot", 8);
     let client = cache.citius.client();
     let wait_for_all =
         || wait_until(|| client.cached(files.iter()).ok(), |cached| cached.is_some_and(|cached| cached.files == 8));
@@ -192,7 +201,8 @@ fn pinned_files_return_after_their_device_has_failed() {
     let dir = tempfile::tempdir().unwrap();
     let tier = format!("ssd={0}/a:128MiB,{0}/b:128MiB", dir.path().display());
     let cache = Cache::start(&["local", "--memory", "64MiB", "--tier", &tier], dir);
-    let (citius, files) = (&cache.citius, cache.files("/data/hot", 8));
+    let citius = &cache.citius;
+    let files = cache.files("/data/hot", 8);
     citius.run(&["pin", "/data/hot"]);
     let devices = || citius.json(&["cluster"])["workers"][0]["devices"].take();
     let used = poll("a device has pinned blocks", || {
@@ -228,7 +238,8 @@ fn the_record_of_a_load_says_what_stayed_in_the_cache() {
 #[test]
 fn load_reports_what_stayed_in_the_cache() {
     let cache = Cache::in_memory();
-    let (citius, files) = (&cache.citius, cache.files("/data/d", 6));
+    let citius = &cache.citius;
+    let files = cache.files("/data/d", 6);
     let load = |reason: &str| {
         let summary = citius.json(&["load", "--jobs", "1", "/data/d"]);
         let stayed = cache.cached(&files);
@@ -248,7 +259,8 @@ fn load_reports_what_stayed_in_the_cache() {
 #[test]
 fn a_pin_leaves_out_the_mounts_below_it() {
     let cache = Cache::in_memory();
-    let (citius, files) = (&cache.citius, cache.files("/data", 1));
+    let citius = &cache.citius;
+    let files = cache.files("/data", 1);
     assert!(citius.fails(0, &["pin", "/"]).contains("the pin does not cover /data"));
     assert_eq!((cache.cached(&files), &citius.json(&["stat", &files[0]])["pinned_by"]), (0, &Value::Null));
 }
@@ -256,7 +268,8 @@ fn a_pin_leaves_out_the_mounts_below_it() {
 #[test]
 fn pinned_files_overflow_to_disk_and_stay_there_after_a_restart() {
     let mut cache = Cache::with_ssd();
-    let (pinned, others) = (cache.files("/data/hot", 12), cache.files("/data/cold", 20));
+    let pinned = cache.files("/data/hot", 12);
+    let others = cache.files("/data/cold", 20);
     assert!(cache.citius.fails(0, &["pin", "/data/hot"]).contains("the rest has to go to disk"));
     cache.read(&others, &[]);
     assert_eq!(cache.cached(&pinned), 12 * FILE_BYTES);
@@ -274,7 +287,9 @@ fn pinned_files_overflow_to_disk_and_stay_there_after_a_restart() {
 #[test]
 fn pinned_files_that_fit_stay_in_memory_above_a_disk_tier() {
     let cache = Cache::with_ssd();
-    let (citius, pinned, others) = (&cache.citius, cache.files("/data/hot", 5), cache.files("/data/cold", 10));
+    let citius = &cache.citius;
+    let pinned = cache.files("/data/hot", 5);
+    let others = cache.files("/data/cold", 10);
     citius.run(&["load", "--jobs", "1", &pinned[0], &pinned[1], "/data/cold"]);
     assert_eq!(cache.sum(&pinned, "/tiers/ssd"), 2 * FILE_BYTES);
     citius.run(&["pin", "/data/hot"]);
@@ -286,8 +301,10 @@ fn pinned_files_that_fit_stay_in_memory_above_a_disk_tier() {
 #[test]
 fn nested_quotas_evict_only_their_own_oldest_files() {
     let cache = Cache::with_ssd();
-    let (citius, others) = (&cache.citius, cache.files("/data/other", 2));
-    let (outer, inner) = (cache.files("/data/q", 6), cache.files("/data/q/inner", 3));
+    let citius = &cache.citius;
+    let others = cache.files("/data/other", 2);
+    let outer = cache.files("/data/q", 6);
+    let inner = cache.files("/data/q/inner", 3);
     cache.read(&others, &[]);
     citius.run(&["quota", "set", "/data/q", "64MiB"]);
     citius.run(&["quota", "set", "/data/q/inner", "16MiB"]);
@@ -320,7 +337,8 @@ fn workers_share_a_quota() {
 #[test]
 fn the_read_type_of_an_open_overrides_that_of_the_mount() {
     let cache = Cache::in_memory();
-    let (citius, mut files) = (&cache.citius, cache.files("/data/d", 1));
+    let citius = &cache.citius;
+    let mut files = cache.files("/data/d", 1);
     put(cache.dir.path().join("data/d/small"), b"read in a group");
     files.push("/data/d/small".to_owned());
     cache.read(&files, &["--read-type", "no-cache"]);
@@ -344,7 +362,8 @@ fn the_read_type_of_an_open_overrides_that_of_the_mount() {
 #[test]
 fn read_types_decide_when_a_block_moves_up_and_the_displays_show_its_tier() {
     let cache = Cache::with_ssd();
-    let (citius, files) = (&cache.citius, cache.files("/data/d", 14));
+    let citius = &cache.citius;
+    let files = cache.files("/data/d", 14);
     citius.run(&["load", "--jobs", "1", "/data/d"]);
     let on_disk_only = json!({ "mem": 0, "ssd": FILE_BYTES });
     let mut on_disk = files.chunks(1).filter(|file| citius.json(&["stat", &file[0]])["tiers"] == on_disk_only);

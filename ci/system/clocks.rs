@@ -39,7 +39,8 @@ fn assert_only_short_ttl_ends(master: &Process) {
 #[test]
 fn a_new_leader_with_a_clock_that_is_ahead_ends_no_ttl() {
     let mut leader = Process::start(&MASTER);
-    let (address, token) = (leader.endpoint(), leader.home.join("token").display().to_string());
+    let address = leader.endpoint();
+    let token = leader.home.join("token").display().to_string();
     let arguments = [&MASTER[..], &["--join", &address, "--token-file", &token]].concat();
     let followers = [(); 2].map(|()| Process::start_in(&wrong_clock("+8d"), &arguments));
     leader.run(&["mkdir", "/week"]);
@@ -52,7 +53,8 @@ fn a_new_leader_with_a_clock_that_is_ahead_ends_no_ttl() {
 #[test]
 fn a_restart_with_a_wrong_clock_changes_only_the_times_that_are_shown() {
     let mut master = Process::start(&MASTER);
-    let (address, token) = (master.endpoint(), master.home.join("token").display().to_string());
+    let address = master.endpoint();
+    let token = master.home.join("token").display().to_string();
     let reach = ["worker", "--master", &address, "--token-file", &token];
     let flags = ["--data-listen=127.0.0.1:0", "--memory=128MiB", "--shards=1"];
     let _worker = Process::start_in(&wrong_clock("-3d"), &[&reach[..], &flags].concat());
@@ -79,7 +81,8 @@ fn a_restart_with_a_wrong_clock_changes_only_the_times_that_are_shown() {
 /// The clock is only four minutes off, so that the S3 server still accepts the signatures.
 #[test]
 fn the_clock_of_an_under_store_shows_in_its_answers() {
-    let (master, bucket) = (Process::start_in(&wrong_clock("+4m"), &MASTER), Prefix::new("store-clock"));
+    let master = Process::start_in(&wrong_clock("+4m"), &MASTER);
+    let bucket = Prefix::new("store-clock");
     bucket.mount_at(&master, "/data", "0");
     wait_for_warning(&master, &["the clock of the under-store of /data", "behind"]);
 }

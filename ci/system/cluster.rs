@@ -60,7 +60,8 @@ pub(crate) fn worker(master: &Process) -> Process {
 
 /// The same with further flags, and optionally with another program.
 pub(crate) fn worker_with(master: &Process, program: Option<&str>, more_flags: &[&str]) -> Process {
-    let (endpoint, token) = (master.endpoint(), master.home.join("token").display().to_string());
+    let endpoint = master.endpoint();
+    let token = master.home.join("token").display().to_string();
     let reach = ["--master", &endpoint, "--token-file", &token];
     let defaults = [["--data-listen", "127.0.0.1:0"], ["--shards", "1"], ["--memory", "256MiB"]];
     let flags: Vec<_> = defaults.into_iter().filter(|[flag, _]| !more_flags.contains(flag)).flatten().collect();
@@ -157,7 +158,8 @@ fn workers_leave_while_files_are_read() {
 #[test]
 fn a_file_that_another_program_writes_takes_no_memory() {
     let cluster = Cluster::start(1);
-    let (log, content) = (cluster.data.path().join("log"), noise(LENGTH, 1));
+    let log = cluster.data.path().join("log");
+    let content = noise(LENGTH, 1);
     put(&log, &content);
     let _writer = std::fs::File::options().append(true).open(log).unwrap();
     assert!(read(&cluster.client(Local::Never), "/data/log") == content);
@@ -212,7 +214,8 @@ fn join_of_a_worker_loses_no_data() {
     // Opened with two workers in the ring, read with three.
     let opened: Vec<File> = (0..FILES).map(|i| client.open(&format!("/data/f{i}")).unwrap()).collect();
     let kept_open = client.open("/data/kept0").unwrap();
-    let (bytes, in_memory) = (noise(LENGTH, 200), noise(LENGTH, 201));
+    let bytes = noise(LENGTH, 200);
+    let in_memory = noise(LENGTH, 201);
     let mut writer = client.create("/data/written", options(WriteType::CacheThrough)).unwrap();
     let mut writer_in_memory = client.create("/data/in-memory", options(WriteType::MustCache)).unwrap();
     writer.append(&bytes[..LENGTH / 2]).unwrap();
@@ -314,7 +317,8 @@ fn new_worker_fetches_blocks_from_the_previous_owner() {
         length,
         "each file must be fetched from the under-store once; {moved} bytes moved"
     );
-    // If the previous owner does not have a file, it is fetched from the under-store. The top directory may have been listed.
+    // If the previous owner does not have a file, it is fetched from the under-store. The top directory may have been
+    // listed.
     prefix.put("later/file", bytes(1));
     assert!(read(&cluster.client(Local::Never), "/s3/later/file") == bytes(1));
 }
@@ -333,7 +337,8 @@ fn shutdown_of_a_worker_does_not_interrupt_reads() {
     let has_left = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for local in [Local::Auto, Local::Never] {
-            let (master, has_left) = (&cluster.master, &has_left);
+            let master = &cluster.master;
+            let has_left = &has_left;
             scope.spawn(move || {
                 let client = self::client(master, local);
                 let large = noise(70 << 20, 99);
@@ -552,7 +557,8 @@ fn a_file_in_memory_is_located_after_another_worker_has_left() {
     let mut cluster = Cluster::start(0);
     cluster.workers.push(worker_with(&cluster.master, None, &["--stop-timeout=0"]));
     cluster.add_worker();
-    let (client, paths) = (cluster.client(Local::Never), (0..32).map(|i| format!("/data/{i}")));
+    let client = cluster.client(Local::Never);
+    let paths = (0..32).map(|i| format!("/data/{i}"));
     paths.clone().for_each(|path| write(&client, &path, b"x", WriteType::MustCache));
     cluster.workers[0].terminate();
     cluster.wait_live(1);

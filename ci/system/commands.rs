@@ -358,7 +358,8 @@ fn stat_and_cluster_as_json() {
 
 #[test]
 fn mounts_are_added_and_removed() {
-    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let one = tempfile::tempdir().unwrap();
+    let two = tempfile::tempdir().unwrap();
     put(one.path().join("f"), b"one");
     put(two.path().join("g"), b"two");
     let mut local = Process::local(&[]);

@@ -1,5 +1,5 @@
-//! Unpersisted files and other programs that write the same paths in the under-store. `must-cache` files enter the backlog
-//! only with `citius persist`, so the other program always comes first.
+//! Unpersisted files and other programs that write the same paths in the under-store. `must-cache` files enter the
+//! backlog only with `citius persist`, so the other program always comes first.
 
 use crate::bucket::Prefix;
 use crate::support::{Process, noise, poll, put};
@@ -33,7 +33,8 @@ fn kept_name(client: &Client, name: &str) -> String {
 #[test]
 fn conflict_keeps_both_contents_and_is_reported_until_it_is_resolved() {
     let (folder, mut local) = folder();
-    let (client, at) = (local.client(), |name: &str| folder.path().join(name));
+    let client = local.client();
+    let at = |name: &str| folder.path().join(name);
     ["overwritten", "deleted"].iter().for_each(|name| put(at(name), b"old"));
     ["created", "overwritten", "deleted", "twice"]
         .iter()

@@ -79,8 +79,8 @@ struct Oracle {
 }
 
 impl Oracle {
-    /// Records what a writer knows about a path. Returns `false` if its round is over: the writer must not make the change
-    /// then, because the master may have survived the kill.
+    /// Records what a writer knows about a path. Returns `false` if its round is over: the writer must not make the
+    /// change then, because the master may have survived the kill.
     fn record(&self, round: u64, path: &str, change: impl FnOnce(&mut Possible)) -> bool {
         let mut paths = self.paths.lock().unwrap();
         let is_current = self.round.load(Ordering::Relaxed) == round;
@@ -349,7 +349,9 @@ fn kill_repeatedly(mut fixture: Fixture, rounds: u64) {
             let timeout = Duration::from_millis(500);
             let config = Config { local, timeout, transfer_timeout: timeout, ..Config::default() };
             let client = fixture.process.client_with(config);
-            let (noise, oracle, seed) = (Arc::clone(&fixture.noise), Arc::clone(&fixture.oracle), random(&mut state));
+            let noise = Arc::clone(&fixture.noise);
+            let oracle = Arc::clone(&fixture.oracle);
+            let seed = random(&mut state);
             writers.push(std::thread::spawn(move || run_writer(&client, writer, round, seed, &noise, &oracle)));
         }
         if round % 2 == 0 {

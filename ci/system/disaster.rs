@@ -34,7 +34,8 @@ fn wait_for_warning(master: &Process, words: &str) {
 fn one_surviving_master_continues_with_its_pending_files() {
     let dir = tempfile::tempdir().unwrap();
     let first = Process::start(&["master", "--listen", "127.0.0.1:0"]);
-    let (token, seed) = (text(first.home.join("token")), first.endpoint());
+    let token = text(first.home.join("token"));
+    let seed = first.endpoint();
     let join = |seed: &str| Process::start(&["master", "--listen=127.0.0.1:0", "--join", seed, "--token-file", &token]);
     let mut masters = [first, join(&seed), join(&seed)];
     let addresses = masters.each_ref().map(Process::endpoint);
@@ -68,13 +69,15 @@ fn one_surviving_master_continues_with_its_pending_files() {
 
 #[test]
 fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::<2>::take().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::<2>::take().unwrap();
     let addresses = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
     let mut old = Process::start(&["master", "--listen", &addresses[0]]);
     let token = text(old.home.join("token"));
     let mut new = Process::start(&["master", "--listen", &addresses[1], "--token-file", &token]);
     new.kill();
-    let (worker, client) = (start_worker(&addresses.join(","), &token), old.client());
+    let worker = start_worker(&addresses.join(","), &token);
+    let client = old.client();
     ["early", "late"].iter().for_each(|name| mount_refusing(&old, dir.path(), name));
     write(&client, "/early/file", b"persisted after the backup");
     old.run(&["ttl", "set", "/early/file", "1h", "--action", "delete"]);
@@ -115,7 +118,8 @@ fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
 /// A delete of the former masters could arrive after the new one had acknowledged a file at its path.
 #[test]
 fn a_recovered_master_changes_no_bucket_while_former_requests_may_arrive() {
-    let (prefix, mut master) = (Prefix::new("recovered"), Process::start(&["master", "--listen", "127.0.0.1:0"]));
+    let prefix = Prefix::new("recovered");
+    let mut master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
     prefix.mount_through(prefix.endpoint(), &master, "/long", &["--option=request_timeout=10m"]);
     master.kill();
     master.run(&["masters", "recover"]);
@@ -133,10 +137,12 @@ fn a_recovered_master_changes_no_bucket_while_former_requests_may_arrive() {
 
 #[test]
 fn a_backup_is_private_verified_and_can_lie_in_an_under_store() {
-    let (dir, prefix) = (tempfile::tempdir().unwrap(), Prefix::new("backups"));
+    let dir = tempfile::tempdir().unwrap();
+    let prefix = Prefix::new("backups");
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
     // Make the state large enough that the backup is sent in more than one piece.
-    let (client, deep) = (master.client(), format!("/{:0240}", 0).repeat(14));
+    let client = master.client();
+    let deep = format!("/{:0240}", 0).repeat(14);
     let add_path = |number: usize| {
         std::fs::create_dir_all(master.home.join(format!("root{deep}/{number}"))).unwrap();
         let attributes = citius_client::Attributes { mode: Some(0o700), ..Default::default() };
@@ -156,7 +162,8 @@ fn a_backup_is_private_verified_and_can_lie_in_an_under_store() {
     assert!(taken["bytes"].as_u64().unwrap() > 1 << 20, "{taken}");
     assert_eq!(std::fs::metadata(&backup).unwrap().permissions().mode() & 0o777, 0o600);
 
-    let (uri, options) = (format!("{}/state", prefix.uri()), prefix.options());
+    let uri = format!("{}/state", prefix.uri());
+    let options = prefix.options();
     let in_store = |command: &[&str]| {
         master.json(&[command, &[&uri], &options.iter().map(String::as_str).collect::<Vec<_>>()].concat())
     };

@@ -29,18 +29,17 @@ struct Requests {
 impl Distant {
     /// Starts a cluster on a bucket whose directory `d` has `files` files of `length` bytes.
     fn new(name: &str, (files, length): (usize, usize), flags: &[&str]) -> Self {
-        let (prefix, local, listener) = (
-            Prefix::new(name),
-            Process::start(&["local", "--listen=127.0.0.1:0", "--memory=512MiB", "--shards=2"]),
-            TcpListener::bind("127.0.0.1:0").unwrap(),
-        );
+        let prefix = Prefix::new(name);
+        let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=512MiB", "--shards=2"]);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         prefix.put_all((0..files).map(|number| (format!("d/{number:03}"), noise(length, number as u64))));
-        let (endpoint, store) =
-            (format!("http://{}", listener.local_addr().unwrap()), prefix.endpoint().replace("http://", ""));
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let store = prefix.endpoint().replace("http://", "");
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (store, sender) = (TcpStream::connect(&store).unwrap(), sender.clone());
+                let store = TcpStream::connect(&store).unwrap();
+                let sender = sender.clone();
                 relay(&store, &client, |_| {});
                 relay(&client, &store, move |line| {
                     // Ignore requests for attribute objects, which are listed once per sync interval and written in the
@@ -98,7 +97,9 @@ impl Distant {
 }
 
 pub(crate) fn relay(from: &TcpStream, to: &TcpStream, on_first_line: impl Fn(&str) + Send + 'static) {
-    let (mut from, mut to, mut buffer) = (from.try_clone().unwrap(), to.try_clone().unwrap(), vec![0; 1 << 18]);
+    let mut from = from.try_clone().unwrap();
+    let mut to = to.try_clone().unwrap();
+    let mut buffer = vec![0; 1 << 18];
     to.set_nodelay(true).unwrap();
     std::thread::spawn(move || {
         while let Ok(count @ 1..) = from.read(&mut buffer) {
@@ -163,7 +164,8 @@ fn a_directory_in_use_is_revalidated_without_its_reader() {
 #[test]
 fn a_burst_of_new_files_costs_a_request_for_each_and_replaces_no_foreign_one() {
     let bucket = Distant::new("far-burst", (1, 10), &[]);
-    let (client, mut number) = (bucket.local.client(), 0);
+    let client = bucket.local.client();
+    let mut number = 0;
     poll("five files cost five requests", || {
         bucket.requests();
         for _ in 0..5 {
@@ -187,7 +189,8 @@ fn a_burst_of_new_files_costs_a_request_for_each_and_replaces_no_foreign_one() {
 fn files_are_fetched_ahead_of_a_reader_once_and_the_unused_ones_are_shown() {
     for (step, name) in [(1, "far-ordered"), (123, "far-shuffled")] {
         let bucket = Distant::new(name, (200, 1000), &[HOUR]);
-        let (client, mut order) = (bucket.local.client(), (0..200).map(|at| at * step % 200));
+        let client = bucket.local.client();
+        let mut order = (0..200).map(|at| at * step % 200);
         while bucket.total("unused_requests") < 2 {
             read(&client, order.next().expect("some files are fetched ahead"));
         }
@@ -224,7 +227,8 @@ fn shuffled_records_fetch_their_whole_block() {
 fn a_sequential_reader_on_another_host_is_kept_ahead_of() {
     let bucket = Distant::new("far-remote", (1, 48 << 20), &[]);
     let client = bucket.local.client_with(Config { local: Local::Never, ..Config::default() });
-    let (file, mut piece) = (client.open("/data/d/000").unwrap(), vec![0; 1 << 20]);
+    let file = client.open("/data/d/000").unwrap();
+    let mut piece = vec![0; 1 << 20];
     (0..24).for_each(|mib| file.read_exact_at(&mut piece, mib << 20).unwrap());
     bucket.wait_for_total("fetched_bytes", |bytes| bytes == 48 << 20);
 }
@@ -290,8 +294,8 @@ fn renames_and_deletes_keep_their_budgets_and_the_cache() {
 fn open_readers_follow_renames_and_never_get_another_file() {
     const LENGTH: usize = 20 << 20;
     let mut bucket = Distant::new("far-readers", (2, LENGTH), &[]);
-    let (client, content) =
-        (bucket.local.client_with(Config { local: Local::Never, ..Config::default() }), noise(LENGTH, 0));
+    let client = bucket.local.client_with(Config { local: Local::Never, ..Config::default() });
+    let content = noise(LENGTH, 0);
     let check = |file: &citius_client::File, mib: usize| {
         let mut bytes = [0; 100];
         file.read_exact_at(&mut bytes, (mib << 20) as u64).map(|()| assert_eq!(bytes, content[mib << 20..][..100]))
@@ -345,7 +349,8 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
 fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
     let bucket = Distant::new("far-tasks", (1, 10), &[HOUR]);
     bucket.disable_acls();
-    let (client, staging) = (bucket.local.client(), "/data/d/_temporary/0");
+    let client = bucket.local.client();
+    let staging = "/data/d/_temporary/0";
     client.mkdir(staging, true).unwrap();
     let create = |path: &str| {
         let mut writer = client.create(path, CreateOptions { parents: true, ..CreateOptions::default() })?;
@@ -353,7 +358,8 @@ fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
         writer.close().map(drop)
     };
     let run_task = |number: u32| {
-        let (attempt, task) = (format!("{staging}/_temporary/attempt_{number}"), format!("{staging}/task_{number}"));
+        let attempt = format!("{staging}/_temporary/attempt_{number}");
+        let task = format!("{staging}/task_{number}");
         let written = bucket.count(|| create(&format!("{attempt}/part")).unwrap());
         (written, bucket.count(|| client.rename(&attempt, &task, false).unwrap()))
     };

@@ -42,7 +42,8 @@ fn reference_of_commands_is_current() {
 #[test]
 fn reference_of_metrics_is_current() {
     // Only series show their labels, and some need a user, a disk tier or a certain kind of mount.
-    let (bucket, device) = (Prefix::new("reference"), tempfile::tempdir().unwrap());
+    let bucket = Prefix::new("reference");
+    let device = tempfile::tempdir().unwrap();
     let local = Process::local(&["--tier", &format!("ssd={}:256MiB", device.path().display())]);
     bucket.mount_through(bucket.endpoint(), &local, "/data", &[]);
     local.run(&["ls", "/data"]);
@@ -68,7 +69,9 @@ fn metrics_page(exposition: &str) -> Result<String, String> {
 
 #[test]
 fn first_steps_print_what_the_page_shows() {
-    let (page, folder, program) = (read("first-steps.md"), tempfile::tempdir().unwrap(), citius());
+    let page = read("first-steps.md");
+    let folder = tempfile::tempdir().unwrap();
+    let program = citius();
     let blocks = page.split("```console").skip(1).map(|rest| rest.split_once("\n```").unwrap().0);
     let mut local = None;
     for step in blocks.flat_map(|block| block.split("\n$ ").skip(1)) {

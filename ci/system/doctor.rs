@@ -42,7 +42,8 @@ fn missing_workers_wrong_addresses_and_dead_masters_are_errors() {
     };
     expect(&master, "health", "`citius worker");
 
-    let (address, token) = (master.endpoint(), master.home.join("token"));
+    let address = master.endpoint();
+    let token = master.home.join("token");
     let join = ["worker", "--master", &address, "--token-file", token.to_str().unwrap(), "--memory", MEMORY];
     let listen = ["--shards", "1", "--data-listen", "127.0.0.1:0", "--advertise", "127.0.0.1:1"];
     let worker = Process::start(&[&join[..], &listen].concat());

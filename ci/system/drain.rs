@@ -42,8 +42,8 @@ fn wait_for_warning(master: &Process, text: &str, is_expected: bool) {
 
 /// Starts a worker that has another host name, so that writers do not wait for journals.
 fn worker_on_another_host(master: &Process, dir: &std::path::Path) -> Process {
-    let (script, user) =
-        (dir.join("citius"), if rustix::process::geteuid().is_root() { "" } else { "--map-root-user" });
+    let script = dir.join("citius");
+    let user = if rustix::process::geteuid().is_root() { "" } else { "--map-root-user" };
     let inner = "'hostname another && exec \"$0\" \"$@\"'";
     put(
         &script,
@@ -56,10 +56,12 @@ fn worker_on_another_host(master: &Process, dir: &std::path::Path) -> Process {
 /// Regression: a block whose append failed after the close was never written again, and a stop dropped it.
 #[test]
 fn acknowledged_block_outside_the_journal_is_shown_retried_and_holds_up_the_stop() {
-    let (store, dir) = (Store::refusing(), tempfile::tempdir().unwrap());
+    let store = Store::refusing();
+    let dir = tempfile::tempdir().unwrap();
     let master = store.master();
     let mut workers = [worker(&master), worker_on_another_host(&master, dir.path())];
-    let (client, bytes) = (master.client(), noise(BLOCK_BYTES as usize + 100, 1));
+    let client = master.client();
+    let bytes = noise(BLOCK_BYTES as usize + 100, 1);
     let mut writer = client.create("/data/f", options(WriteType::AsyncThrough)).unwrap();
     writer.append(&bytes).unwrap();
     // A FIFO in place of the block's file makes the append hang until the FIFO gets a reader, and then fail.
@@ -70,7 +72,8 @@ fn acknowledged_block_outside_the_journal_is_shown_retried_and_holds_up_the_stop
         PathBuf::from(last)
     });
     writer.close().unwrap();
-    let (ids, dirs) = (workers.each_ref().map(id), workers.each_ref().map(journal_dir));
+    let ids = workers.each_ref().map(id);
+    let dirs = workers.each_ref().map(journal_dir);
     poll("the unsynced bytes are shown", || {
         let metrics = get(&master, "/metrics");
         metrics.contains("\ncitius_backlog_unsynced_bytes 200\n").then_some(()).ok_or(metrics)
@@ -142,7 +145,9 @@ fn drain_moves_all_files_and_waits_for_open_ones() {
     let store = Store::refusing();
     let master = store.master();
     let mut first = worker(&master);
-    let (client, bytes, drained) = (master.client(), noise(LENGTH, 4), id(&first));
+    let client = master.client();
+    let bytes = noise(LENGTH, 4);
+    let drained = id(&first);
     write(&client, "/data/pending", &bytes);
     write_as(WriteType::MustCache, &client, "/data/memory", &bytes).unwrap();
     let early = master.client_with(Config { local: Local::Never, ..Config::default() }).open("/data/memory").unwrap();

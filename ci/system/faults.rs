@@ -32,8 +32,8 @@ const LARGE_BYTES: usize = (8 << 20) + 1;
 const LENGTH_MAX: usize = LARGE_BYTES + (1 << 20);
 /// Maximum start offset of a content in the shared pseudo-random bytes.
 const SHIFT_MAX: u64 = 1 << 20;
-/// The retry budget (`engine/stores/contract/src/traffic/retry.rs`): its capacity, and the amounts that each request and
-/// each second add. Master and worker have one each.
+/// The retry budget (`engine/stores/contract/src/traffic/retry.rs`): its capacity, and the amounts that each request
+/// and each second add. Master and worker have one each.
 const RETRIES_MAX: f64 = 2.0 * 100.0;
 const RETRIES_PER_REQUEST: f64 = 0.2;
 const RETRIES_PER_SECOND: f64 = 2.0 * 1.0;
@@ -243,7 +243,8 @@ impl Workload<'_> {
     }
 
     fn rename(&self, state: &mut u64, writer: u64) {
-        let (from, to) = (Self::name(state, writer), Self::name(state, writer));
+        let from = Self::name(state, writer);
+        let to = Self::name(state, writer);
         let Some(content) = self.truth.certain(&from).filter(|_| from != to) else { return };
         self.truth.record(&to, Some(content), false);
         self.truth.record(&from, None, false);
@@ -431,7 +432,8 @@ fn guarantees_hold_under_thousands_of_bucket_faults() {
     let started = Instant::now();
     // Longer than a change may wait for another one and then for each of its requests, so that every error has a cause.
     let config = Config { timeout: Duration::from_secs(180), ..Config::default() };
-    let (client, unmapped) = (local.client_with(config.clone()), local.client_with(Config { map: false, ..config }));
+    let client = local.client_with(config.clone());
+    let unmapped = local.client_with(Config { map: false, ..config });
     let truth = Truth::new();
     let workload = Workload {
         storm: &storm,
@@ -455,7 +457,8 @@ fn guarantees_hold_under_thousands_of_bucket_faults() {
         scope.spawn(move || workload.run_bucket_reader());
     });
     storm.set_fault_percent(0);
-    let (faults, seconds) = (storm.injected(), started.elapsed().as_secs_f64());
+    let faults = storm.injected();
+    let seconds = started.elapsed().as_secs_f64();
     let failures = workload.failures.load(Ordering::Relaxed);
     let report = format!(
         "{} faults of {} requests in {seconds:.0} s: {faults:?}; {:?}, and {failures} failures",
@@ -470,7 +473,8 @@ fn guarantees_hold_under_thousands_of_bucket_faults() {
     workload.verify();
     let traffic = local.under_store("/data");
     let count = |name: &str| traffic[name].as_u64().unwrap();
-    let (requests, retries) = (count("read_requests") + count("other_requests"), count("retries"));
+    let requests = count("read_requests") + count("other_requests");
+    let retries = count("retries");
     let retried = format!("{retries} retries of {requests} requests, {} more denied", count("retries_denied"));
     println!("{retried}");
     let seconds = started.elapsed().as_secs_f64();

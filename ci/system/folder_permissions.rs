@@ -37,7 +37,8 @@ fn stat_and_listings_show_the_permissions_of_the_mount() {
 
 #[test]
 fn a_folder_is_guarded_by_its_own_modes_and_acls() {
-    let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let team = Team::start(&[]);
+    let folder = tempfile::tempdir().unwrap();
     let shell = |script| shell_in(folder.path(), script);
     shell(
         "umask 022; chmod 755 .; mkdir closed own; touch open private granted denied own/f; echo secret >closed/f
@@ -57,7 +58,8 @@ fn a_folder_is_guarded_by_its_own_modes_and_acls() {
         team.local.run(&["user", "add", name]);
         Client::connect(Endpoint::new(team.local.endpoint(), team.token(name)), Config::without_leases()).unwrap()
     });
-    let (nobody, denied) = (&clients[0], Status::PermissionDenied);
+    let nobody = &clients[0];
+    let denied = Status::PermissionDenied;
     let readers = |name: &str| {
         clients.each_ref().map(|client| {
             client.read_file(&format!("/nfs/{name}")).inspect_err(|error| assert_eq!(error.status(), denied)).is_ok()
@@ -89,7 +91,8 @@ fn a_folder_is_guarded_by_its_own_modes_and_acls() {
 
 #[test]
 fn users_write_a_folder_as_themselves() {
-    let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let team = Team::start(&[]);
+    let folder = tempfile::tempdir().unwrap();
     let shell = |script| shell_in(folder.path(), script);
     shell("chmod 755 .; mkdir -m 755 own; chown daemon own; echo kept >own/theirs; chmod 644 own/theirs");
     let daemon = mount_for_daemon(&team, folder.path());
@@ -138,7 +141,8 @@ fn content_for_another_group_does_not_go_to_that_of_the_replaced_file() {
 /// a directory of root.
 #[test]
 fn a_user_who_races_links_and_renames_changes_nothing_beyond_their_rights() {
-    let (team, top) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let team = Team::start(&[]);
+    let top = tempfile::tempdir().unwrap();
     let shell = |script| shell_in(top.path(), script);
     shell(
         "umask 022; mkdir -p outside folder/closed folder/own/d folder/own/theirs; chown daemon folder/own folder/own/d
@@ -179,7 +183,8 @@ fn a_user_who_races_links_and_renames_changes_nothing_beyond_their_rights() {
 fn the_links_of_users_lead_nowhere_where_citius_follows_links() {
     let team = Team::start(&[]);
     write(&team.client("ada"), "/data/team/secret").unwrap();
-    let (eve, terms) = (team.client("eve"), mode(citius_client::raw::wire::SYMLINK_MODE).into());
+    let eve = team.client("eve");
+    let terms = mode(citius_client::raw::wire::SYMLINK_MODE).into();
     let mut writer = eve.create_with("/data/link", CreateOptions::default(), &terms).unwrap();
     std::io::Write::write_all(&mut writer, b"team/secret").unwrap();
     writer.close().unwrap();

@@ -42,14 +42,16 @@ impl Api {
     pub(crate) fn begin(&self, request: &str, length: usize) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let (request, headers) = (request.replacen(' ', " /api/v1", 1), &self.headers);
+        let request = request.replacen(' ', " /api/v1", 1);
+        let headers = &self.headers;
         let head = format!("{request} HTTP/1.0\r\nHost: localhost\r\n{headers}Content-Length: {length}\r\n\r\n");
         stream.write_all(head.as_bytes()).unwrap();
         stream
     }
 
     fn send(&self, request: &str, body: &[u8]) -> Response {
-        let (mut stream, mut bytes) = (self.begin(request, body.len()), Vec::new());
+        let mut stream = self.begin(request, body.len());
+        let mut bytes = Vec::new();
         // A server that refuses a request may reset the connection after its response.
         drop((stream.write_all(body), stream.read_to_end(&mut bytes)));
         let body = bytes.split_off(bytes.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
@@ -172,7 +174,8 @@ fn an_owner_changes_the_mode_and_replaces_each_acl() {
     let (_data, local, api) = start();
     local.text(&["user", "add", "ada"]);
     local.text(&["user", "add", "bo", "--groups=ml"]);
-    let (ada, path) = (api.with_token(&local.text(&["token", "add", "ada"])), "/data");
+    let ada = api.with_token(&local.text(&["token", "add", "ada"]));
+    let path = "/data";
     ada.expect(403, "PATCH /permissions", &json!({ "path": path, "mode": "700" }));
     ada.expect(403, "PUT /acl", &json!({ "path": path, "access": [] }));
     api.expect(204, "PATCH /permissions", &json!({ "path": path, "owner": "ada", "group": "ml" }));
@@ -200,7 +203,8 @@ fn a_download_link_reads_one_file_and_nothing_else() {
     let (data, _local, api) = start();
     put(data.path().join("b"), b"other");
     let download = api.expect(200, "POST /downloads", &json!({ "path": "/data/a" }));
-    let (url, stranger) = (download["url"].as_str().unwrap().strip_prefix("/api/v1").unwrap(), api.anonymous());
+    let url = download["url"].as_str().unwrap().strip_prefix("/api/v1").unwrap();
+    let stranger = api.anonymous();
     assert_eq!(stranger.send(&format!("GET {url}"), b"").body, b"0123456789");
     for (method, url) in [("PUT", url), ("GET", &url.replace("a&", "b&")), ("GET", &url.replace("content", "status"))] {
         stranger.expect(401, &format!("{method} {url}"), &Value::Null);
@@ -210,7 +214,8 @@ fn a_download_link_reads_one_file_and_nothing_else() {
 #[test]
 fn files_are_uploaded_read_in_ranges_renamed_and_deleted() {
     let (data, _local, api) = start();
-    let (bytes, path) = (noise(3_000_017, 1), "path=/data/new/%3Cb%3E%22.html");
+    let bytes = noise(3_000_017, 1);
+    let path = "path=/data/new/%3Cb%3E%22.html";
     assert_eq!(api.send(&format!("PUT /content?{path}"), &bytes).code, 200);
     assert!(std::fs::read(data.path().join("new/<b>\".html")).unwrap() == bytes);
     assert_eq!(api.expect(409, &format!("PUT /content?{path}"), &Value::Null)["error"], "AlreadyExists");

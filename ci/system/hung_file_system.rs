@@ -12,7 +12,8 @@ const REQUESTS: usize = 40;
 /// Regression: the shard and the master blocked on the hanging folder, and with them all other requests.
 #[test]
 fn hung_folder_affects_only_its_own_requests() {
-    let (hung_bytes, other_bytes) = (noise(300_000, 1), noise(5 << 20, 2));
+    let hung_bytes = noise(300_000, 1);
+    let other_bytes = noise(5 << 20, 2);
     let mount = || FuseFolder::mount(&[("a", &hung_bytes), ("b", &hung_bytes)]);
     // Regression: two such folders used up the threads that all mounts share.
     let (hung, also_hung) = match mount().and_then(|first| Ok((first, mount()?))) {

@@ -1,5 +1,5 @@
-//! Processes in the wrong place: another cluster's master, a copy of a worker, a folder that is not shared, and strangers at
-//! the addresses of the dead.
+//! Processes in the wrong place: another cluster's master, a copy of a worker, a folder that is not shared, and
+//! strangers at the addresses of the dead.
 
 use crate::cluster::worker;
 use crate::support::{Process, citius, files_below, poll, put};
@@ -73,15 +73,16 @@ fn worker_command(master: &Process, home: &Path) -> Command {
     command
 }
 
-/// Regression: workers joined a master that had started with an empty home, and deleted their unpersisted files on its word.
+/// Regression: workers joined a master that had started with an empty home, and deleted their unpersisted files on its
+/// word.
 #[test]
 fn worker_and_client_refuse_another_cluster_until_the_worker_is_given_to_it() {
     let ports = Ports::<1>::take().unwrap();
     let listen = format!("--listen=127.0.0.1:{}", ports[0]);
     let mut master = Process::start(&["master", &listen]);
     let mut worker = worker(&master);
-    let (patient, hasty) =
-        (client(&master), master.client_with(Config { timeout: Duration::from_secs(2), ..Config::default() }));
+    let patient = client(&master);
+    let hasty = master.client_with(Config { timeout: Duration::from_secs(2), ..Config::default() });
     write(&patient, "/kept", WriteType::MustCache).unwrap();
     master.kill();
 
@@ -120,7 +121,9 @@ fn worker_and_client_refuse_another_cluster_until_the_worker_is_given_to_it() {
 #[test]
 fn twin_is_refused_for_good_and_a_restart_is_not() {
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
-    let (mut original, client, copy) = (worker(&master), client(&master), tempfile::tempdir().unwrap());
+    let mut original = worker(&master);
+    let client = client(&master);
+    let copy = tempfile::tempdir().unwrap();
     assert!(Command::new("cp").arg("-a").args([&original.home, copy.path()]).status().unwrap().success());
     let home = copy.path().join("home");
     let assert_refused = || {
@@ -163,7 +166,8 @@ impl Host {
     /// Starts a process in this directory. If the test runs as root, the process also gets another boot id, so that it
     /// must prove its folder with a sample file.
     fn start(&self, arguments: &[&str]) -> Process {
-        let (dir, script) = (self.0.path(), self.0.path().join("run"));
+        let dir = self.0.path();
+        let script = self.0.path().join("run");
         let own_boot = "unshare --mount sh -c 'mount --bind boot_id /proc/sys/kernel/random/boot_id && exec \"$@\"' sh";
         let wrapper = if rustix::process::geteuid().is_root() { own_boot } else { "" };
         put(dir.join("boot_id"), std::fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap().as_bytes());
@@ -180,7 +184,8 @@ impl Host {
     }
 }
 
-/// Regression: a worker on whose host a shared folder was not mounted wrote files to its own disk, and acknowledged them.
+/// Regression: a worker on whose host a shared folder was not mounted wrote files to its own disk, and acknowledged
+/// them.
 #[test]
 fn only_the_folder_that_master_and_workers_share_is_read_and_written() {
     let [shared, wrong] = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -270,7 +275,8 @@ fn strangers_at_the_addresses_of_dead_workers_are_unreachable() {
 fn stranger_at_the_address_of_a_dead_master_is_unreachable() {
     let mut master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
     let client = master.client_with(Config { timeout: Duration::from_secs(1), ..Config::default() });
-    let (worker, address) = (worker(&master), master.endpoint());
+    let worker = worker(&master);
+    let address = master.endpoint();
     master.kill();
     let _stranger = Process::start(&["master", "--listen", &address]);
     poll("the client finds the stranger", || {
@@ -283,15 +289,19 @@ fn stranger_at_the_address_of_a_dead_master_is_unreachable() {
     });
 }
 
-/// Plays a server without a token on one connection, until the peer closes it. Returns the hello, the kinds of all frames,
-/// and their bytes.
+/// Plays a server without a token on one connection, until the peer closes it. Returns the hello, the kinds of all
+/// frames, and their bytes.
 fn impersonate(mut stream: TcpStream) -> (Option<Hello>, Vec<Kind>, Vec<u8>) {
     stream.set_read_timeout(Some(crate::support::TIMEOUT)).unwrap();
-    let (mut input, mut hello, mut kinds, mut heard) = (FrameBuffer::new(4096), None, Vec::new(), Vec::new());
+    let mut input = FrameBuffer::new(4096);
+    let mut hello = None;
+    let mut kinds = Vec::new();
+    let mut heard = Vec::new();
     while let Ok(count @ 1..) = stream.read(input.spare()) {
         input.filled(count);
         while let Some((head, _)) = input.next_frame().unwrap() {
-            let (id, mut reply) = (head.prelude.request_id, Vec::new());
+            let id = head.prelude.request_id;
+            let mut reply = Vec::new();
             kinds.push(head.prelude.kind);
             heard.extend_from_slice(head.header);
             if head.prelude.kind == Kind::Hello {
@@ -310,7 +320,8 @@ fn impersonate(mut stream: TcpStream) -> (Option<Hello>, Vec<Kind>, Vec<u8>) {
 #[test]
 fn listener_at_the_address_of_a_dead_master_gets_no_token_and_no_request() {
     let mut first = Process::start(&["master", "--listen", "127.0.0.1:0"]);
-    let (address, endpoint) = (first.endpoint(), Endpoint::from_home(&first.home).unwrap());
+    let address = first.endpoint();
+    let endpoint = Endpoint::from_home(&first.home).unwrap();
     let token_file = format!("--token-file={}", first.home.join("token").display());
     let _others =
         [worker(&first), Process::start(&["master", "--listen=127.0.0.1:0", "--join", &address, &token_file])];

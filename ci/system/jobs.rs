@@ -24,7 +24,8 @@ fn mount_folder(process: &Process, path: &str) -> TempDir {
 fn mount_slow_bucket(process: &Process, name: &str) -> Prefix {
     let prefix = Prefix::new(name);
     prefix.put_all((0..SLOW_FILES).map(|i| (format!("d/{}/{i}", i % 3), noise(SLOW_FILE_BYTES, i))));
-    let (uri, options) = (prefix.uri(), prefix.options());
+    let uri = prefix.uri();
+    let options = prefix.options();
     let mount = ["mount", "add", "/slow", &uri, "--option", "read_bytes_per_second=1MiB"];
     process.run(&mount.into_iter().chain(options.iter().map(String::as_str)).collect::<Vec<_>>());
     prefix
@@ -84,7 +85,8 @@ fn tasks_cover_each_file_once() {
 #[test]
 fn a_tree_of_several_tasks_moves_to_another_mount() {
     let local = Process::local(&[]);
-    let (from, to) = (mount_folder(&local, "/from"), mount_folder(&local, "/to"));
+    let from = mount_folder(&local, "/from");
+    let to = mount_folder(&local, "/to");
     let name = |i: u64| format!("d/{}/{i}", i % 4);
     (0..1100).for_each(|i| put(from.path().join(name(i)), &noise(10, i)));
     fs::create_dir(from.path().join("d/empty")).unwrap();
@@ -100,7 +102,8 @@ fn a_tree_of_several_tasks_moves_to_another_mount() {
 #[test]
 fn a_copy_outlives_its_shell_and_the_cluster() {
     let mut local = Process::local(&[]);
-    let (_bucket, to) = (mount_slow_bucket(&local, "job-copy"), mount_folder(&local, "/to"));
+    let _bucket = mount_slow_bucket(&local, "job-copy");
+    let to = mount_folder(&local, "/to");
     let foreign = to.path().join("d/2/8");
     put(&foreign, &[0; SLOW_FILE_BYTES]);
     let mut shell = local.command(&["cp", "-r", "/slow/d", "/to"]).spawn().unwrap();
@@ -120,7 +123,8 @@ fn a_copy_outlives_its_shell_and_the_cluster() {
 #[test]
 fn a_repeated_copy_waits_for_a_target_that_is_being_written() {
     let mut local = Process::local(&[]);
-    let (_bucket, to) = (mount_slow_bucket(&local, "job-busy"), mount_folder(&local, "/to"));
+    let _bucket = mount_slow_bucket(&local, "job-busy");
+    let to = mount_folder(&local, "/to");
     local.run(&["cp", "-r", "--detach", "/slow/d", "/to"]);
     wait_for_job(&local, "1", is_under_way);
     local.kill();
@@ -139,7 +143,8 @@ fn a_repeated_copy_waits_for_a_target_that_is_being_written() {
 fn a_move_survives_a_new_master_and_a_worker_that_was_taken_for_dead() {
     let mut master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
     let frozen = worker(&master);
-    let (bucket, to) = (mount_slow_bucket(&master, "job-move"), mount_folder(&master, "/to"));
+    let bucket = mount_slow_bucket(&master, "job-move");
+    let to = mount_folder(&master, "/to");
     master.run(&["mv", "--detach", "/slow/d", "/to"]);
     wait_for_job(&master, "1", is_under_way);
     master.set_flag("--listen", &master.endpoint());
@@ -160,10 +165,14 @@ fn a_move_survives_a_new_master_and_a_worker_that_was_taken_for_dead() {
 #[test]
 fn a_move_goes_on_under_the_next_leader() {
     let mut leader = Process::start(&["master", "--listen", "127.0.0.1:0"]);
-    let (address, token) = (leader.endpoint(), leader.home.join("token").display().to_string());
+    let address = leader.endpoint();
+    let token = leader.home.join("token").display().to_string();
     let join = || Process::start(&["master", "--listen", "127.0.0.1:0", "--join", &address, "--token-file", &token]);
-    let (follower, _third, _worker) = (join(), join(), worker(&leader));
-    let (_bucket, to) = (mount_slow_bucket(&leader, "job-leader"), mount_folder(&leader, "/to"));
+    let follower = join();
+    let _third = join();
+    let _worker = worker(&leader);
+    let _bucket = mount_slow_bucket(&leader, "job-leader");
+    let to = mount_folder(&leader, "/to");
     let mut shell = leader.command(&["mv", "/slow/d", "/to"]).spawn().unwrap();
     wait_for_job(&leader, "1", is_under_way);
     leader.kill();
@@ -195,7 +204,8 @@ fn a_silent_attempt_loses_its_task_and_its_write() {
 #[test]
 fn cancelled_jobs_leave_each_file_whole_in_one_place() {
     let local = Process::local(&[]);
-    let (bucket, to) = (mount_slow_bucket(&local, "job-cancel"), mount_folder(&local, "/to"));
+    let bucket = mount_slow_bucket(&local, "job-cancel");
+    let to = mount_folder(&local, "/to");
     local.run(&["mv", "--detach", "/slow/d", "/to"]);
     wait_for_job(&local, "1", is_under_way);
     let job = local.json(&["job", "cancel", "1"]);
@@ -231,7 +241,8 @@ fn only_detached_jobs_wait_for_a_worker() {
 #[test]
 fn a_source_is_deleted_only_while_it_and_its_copy_are_unchanged() {
     let local = Process::local(&[]);
-    let (data, client) = (mount_folder(&local, "/data"), local.client());
+    let data = mount_folder(&local, "/data");
+    let client = local.client();
     let version = |path| client.stat(path).unwrap().version;
     let copied = || {
         ["a", "b"].iter().for_each(|name| put(data.path().join(name), b"old"));
@@ -317,8 +328,9 @@ fn a_ttl_frees_by_default_and_deletes_only_if_asked() {
 #[test]
 fn mounts_stay_as_they_are_at_the_paths_of_an_active_job() {
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
-    let (from, _to, other) =
-        (mount_folder(&master, "/from"), mount_folder(&master, "/to"), tempfile::tempdir().unwrap());
+    let from = mount_folder(&master, "/from");
+    let _to = mount_folder(&master, "/to");
+    let other = tempfile::tempdir().unwrap();
     put(from.path().join("d/e/f"), b"f");
     master.run(&["mv", "--detach", "/from/d/e", "/to"]);
     let other = other.path().to_str().unwrap();
@@ -335,7 +347,9 @@ fn mounts_stay_as_they_are_at_the_paths_of_an_active_job() {
 /// Such a TTL once stayed, and deleted the next directory of that name.
 #[test]
 fn a_ttl_ends_with_its_directory_in_whatever_way() {
-    let (local, bucket, folder) = (Process::local(&[]), Prefix::new("ttl-ends"), tempfile::tempdir().unwrap());
+    let local = Process::local(&[]);
+    let bucket = Prefix::new("ttl-ends");
+    let folder = tempfile::tempdir().unwrap();
     let client = local.client();
     let set_ttl = |path: &str| local.run(&["ttl", "set", path, "1h", "--action", "delete"]);
     let ttls = || client.ttls().unwrap().into_iter().map(|ttl| ttl.path).collect::<Vec<_>>();
@@ -374,7 +388,8 @@ fn a_ttl_ends_with_its_directory_in_whatever_way() {
 #[test]
 fn jobs_and_ttls_over_http() {
     let local = Process::local(&[]);
-    let (data, api) = (mount_folder(&local, "/data"), Api::of(&local));
+    let data = mount_folder(&local, "/data");
+    let api = Api::of(&local);
     put(data.path().join("f"), b"f");
     api.expect(400, "POST /jobs", &json!({ "kind": "copy", "paths": ["/data/f"] }));
     api.expect(400, "POST /jobs", &json!({ "kind": "copy", "paths": ["/data"], "targets": ["/data/in"] }));

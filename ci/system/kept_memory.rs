@@ -148,7 +148,8 @@ fn read_mapped_and_written_files_survive_stops_and_kills() {
     (0..2).for_each(|number| rig.map(number));
     let source = tempfile::NamedTempFile::new().unwrap();
     for length in [SMALL, LARGE] {
-        let (bytes, target) = (noise(length, 2), format!("/data/{}", rig.files.len()));
+        let bytes = noise(length, 2);
+        let target = format!("/data/{}", rig.files.len());
         put(source.path(), &bytes);
         rig.local.run(&["cp", &format!("file:{}", source.path().display()), &target]);
         rig.files.push(bytes);

@@ -61,7 +61,8 @@ impl Workload {
     }
 
     fn check(&self, client: &Client, name: &str) {
-        let (file, content) = (client.open(&format!("/data/{name}")).unwrap(), self.content(name));
+        let file = client.open(&format!("/data/{name}")).unwrap();
+        let content = self.content(name);
         assert_eq!(file.len(), content.len() as u64);
         let mut buffer = vec![0; PIECE_BYTES];
         for (piece, offset) in content.chunks(PIECE_BYTES).zip((0..).step_by(PIECE_BYTES)) {
@@ -72,7 +73,8 @@ impl Workload {
     }
 
     fn run_writer(&self, client: &Client, mut seed: u64) {
-        let (_ends_all, half) = (EndsAll(self), self.noise.len() as u64 / 2);
+        let _ends_all = EndsAll(self);
+        let half = self.noise.len() as u64 / 2;
         while !self.is_over.load(SeqCst) {
             if self.acknowledged_bytes.load(SeqCst) >= self.bytes_max.load(SeqCst) {
                 std::thread::sleep(PAUSE);
@@ -109,10 +111,13 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[test]
 fn no_acknowledged_byte_is_lost_or_wrong() {
-    let (bytes, rounds) = (setting("CITIUS_KILL_DATA_MIB", 640) << 20, setting("CITIUS_KILL_ROUNDS", 6));
+    let bytes = setting("CITIUS_KILL_DATA_MIB", 640) << 20;
+    let rounds = setting("CITIUS_KILL_ROUNDS", 6);
     let mut seed = setting("CITIUS_KILL_SEED", 1);
     println!("seed {seed}");
-    let (data, tier, ports) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), Ports::<3>::take().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let tier = tempfile::tempdir().unwrap();
+    let ports = Ports::<3>::take().unwrap();
     let mut local = Process::start(&[
         "local",
         "--shards=2",
@@ -174,6 +179,7 @@ fn no_acknowledged_byte_is_lost_or_wrong() {
     wait_for_empty_journal(&local);
     let on_disk: u64 = files_below(tier.path()).iter().filter_map(|path| Some(path.metadata().ok()?.len())).sum();
     assert!(recovered > 0 && on_disk > bytes / 100, "the kills met no backlog, or the disk tier was not used");
-    let (written, read) = (work.acknowledged_bytes.load(SeqCst) >> 20, work.read_bytes.load(SeqCst) >> 20);
+    let written = work.acknowledged_bytes.load(SeqCst) >> 20;
+    let read = work.read_bytes.load(SeqCst) >> 20;
     println!("{rounds} kills, {} files, {written} MiB written, {read} MiB read, {recovered} recoveries", names.len());
 }

@@ -154,7 +154,8 @@ fn bucket_of_a_million_objects_is_listed_page_by_page() {
     for number in 1..OBJECTS {
         assert_eq!(lines.next().unwrap(), GeneratedBucket::key(number));
         match number {
-            // The peak: the cache drops the names of a directory this large, and the allocator returns and retakes those 30 MB at will.
+            // The peak: the cache drops the names of a directory this large, and the allocator returns and retakes
+            // those 30 MB at will.
             ..=CACHE_FULL if number % 1000 == 0 => master_bytes = master_bytes.max(private_bytes(local.id())),
             // Not later, because the command may exit while the last names are still in the pipe.
             _ if number == OBJECTS * 9 / 10 => command_bytes = private_bytes(child.id()),

@@ -37,14 +37,15 @@ struct Held {
 impl DelayingProxy {
     fn start(prefix: &Prefix) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (endpoint, server) =
-            (format!("http://{}", listener.local_addr().unwrap()), prefix.endpoint().replace("http://", ""));
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let server = prefix.endpoint().replace("http://", "");
         let proxy = Self { endpoint, server: server.clone(), held: Arc::default() };
         let held = Arc::clone(&proxy.held);
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let (Ok(server), held) = (TcpStream::connect(&server), Arc::clone(&held)) else { return };
-                let (from_server, to_client) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+                let from_server = server.try_clone().unwrap();
+                let to_client = client.try_clone().unwrap();
                 std::thread::spawn(move || forward(from_server, to_client, |_| true));
                 std::thread::spawn(move || forward_or_hold(client, server, &held));
             }
@@ -72,7 +73,8 @@ impl DelayingProxy {
 }
 
 fn forward_or_hold(mut client: TcpStream, mut server: TcpStream, held: &Mutex<Held>) {
-    let (mut buffer, mut is_held) = (vec![0; 64 << 10], false);
+    let mut buffer = vec![0; 64 << 10];
+    let mut is_held = false;
     while let Ok(count @ 1..) = client.read(&mut buffer) {
         let line = String::from_utf8_lossy(buffer[..count].split(|byte| *byte == b'\n').next().unwrap());
         let mut held = held.lock().unwrap();
@@ -94,7 +96,8 @@ fn patient() -> Config {
 /// leader deleted them.
 #[test]
 fn a_deposed_leader_deletes_nothing_that_was_written_after_it() {
-    let (prefix, cluster) = (Prefix::new("deposed"), Cluster::start());
+    let prefix = Prefix::new("deposed");
+    let cluster = Cluster::start();
     let proxy = DelayingProxy::start(&prefix);
     prefix.mount_through(&proxy.endpoint, &cluster.masters[0], "/data", &REQUEST_TIMEOUT);
     prefix.put_all(["out/kept-name", "out/old"].map(|name| (name.to_owned(), b"old".to_vec())));
@@ -125,7 +128,8 @@ fn a_deposed_leader_deletes_nothing_that_was_written_after_it() {
 /// deleted while the upload was still in transit.
 #[test]
 fn the_upload_of_a_dead_worker_with_a_wrong_clock_brings_no_deleted_file_back() {
-    let (prefix, master) = (Prefix::new("late"), Process::start(&["master", "--listen", "127.0.0.1:0"]));
+    let prefix = Prefix::new("late");
+    let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
     let proxy = DelayingProxy::start(&prefix);
     prefix.mount_through(&proxy.endpoint, &master, "/data", &REQUEST_TIMEOUT);
     let token = master.home.join("token").display().to_string();
@@ -164,8 +168,8 @@ fn the_upload_of_a_dead_worker_with_a_wrong_clock_brings_no_deleted_file_back() 
 /// rename. It then reported success with the files still at the source.
 #[test]
 fn a_master_with_a_wrong_clock_completes_an_interrupted_rename() {
-    let (prefix, mut master) =
-        (Prefix::new("clock"), Process::start_in(&CLOCK_BEHIND, &["master", "--listen", "127.0.0.1:0"]));
+    let prefix = Prefix::new("clock");
+    let mut master = Process::start_in(&CLOCK_BEHIND, &["master", "--listen", "127.0.0.1:0"]);
     let proxy = DelayingProxy::start(&prefix);
     prefix.mount_through(&proxy.endpoint, &master, "/data", &REQUEST_TIMEOUT);
     prefix.put_all(["from/a", "from/b"].map(|name| (name.to_owned(), name.into())));

@@ -7,7 +7,8 @@ use citius_client::{Attributes, Client, Config, CreateOptions, Error, FileInfo, 
 /// Starts a cluster with a bucket at `/data`. Cached metadata does not expire during the test, so only a recall can
 /// make a change visible.
 fn cluster(name: &str) -> (Prefix, Process) {
-    let (prefix, local) = (Prefix::new(name), Process::local(&[]));
+    let prefix = Prefix::new(name);
+    let local = Process::local(&[]);
     prefix.mount_at(&local, "/data", "1h");
     (prefix, local)
 }
@@ -19,7 +20,8 @@ fn write(client: &Client, path: &str, write_type: WriteType) -> Result<(), Error
     writer.close().map(drop)
 }
 
-/// A stat of `new`, an open of `old`, and the listing of their directory, without the times, which a store reports in two ways.
+/// A stat of `new`, an open of `old`, and the listing of their directory, without the times, which a store reports in
+/// two ways.
 fn view(client: &Client, directory: &str) -> [Result<Vec<FileInfo>, Status>; 3] {
     let stat = client.stat(&format!("{directory}/new")).map(|info| vec![info]);
     let open = client.open(&format!("{directory}/old")).map(|file| vec![file.info()]);
@@ -32,7 +34,8 @@ fn view(client: &Client, directory: &str) -> [Result<Vec<FileInfo>, Status>; 3] 
 /// Repeats calls until this many of them are answered without the master.
 fn cached<T>(client: &Client, hits: u64, calls: impl Fn() -> T) -> T {
     poll("the answers are cached", || {
-        let (before, answer) = (client.stats().metadata_hits, calls());
+        let before = client.stats().metadata_hits;
+        let answer = calls();
         let found = client.stats().metadata_hits - before;
         if found == hits { Ok(answer) } else { Err(format!("{found} hits")) }
     })
@@ -42,9 +45,11 @@ fn cached<T>(client: &Client, hits: u64, calls: impl Fn() -> T) -> T {
 fn every_kind_of_change_is_visible_to_a_client_with_a_lease() {
     type Change<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
     let (prefix, local) = cluster("leases-changes");
-    let (reader, writer, folder) =
-        (local.client(), local.client_with(Config::without_leases()), tempfile::tempdir().unwrap());
-    let (mode, uri) = (Attributes { mode: Some(0o600), ..Attributes::default() }, folder.path().to_str().unwrap());
+    let reader = local.client();
+    let writer = local.client_with(Config::without_leases());
+    let folder = tempfile::tempdir().unwrap();
+    let mode = Attributes { mode: Some(0o600), ..Attributes::default() };
+    let uri = folder.path().to_str().unwrap();
     let changes: [Change<'_>; _] = [
         &|at| write(&writer, &format!("{at}/d/new"), WriteType::CacheThrough),
         &|at| write(&writer, &format!("{at}/d/old"), WriteType::Through),
@@ -77,7 +82,8 @@ fn every_kind_of_change_is_visible_to_a_client_with_a_lease() {
 fn a_restarted_master_waits_out_the_leases_that_it_has_forgotten() {
     let (prefix, mut local) = cluster("leases-restart");
     prefix.put("old", b"old".to_vec());
-    let (reader, endpoint) = (local.client(), local.endpoint());
+    let reader = local.client();
+    let endpoint = local.endpoint();
     local.set_flag("--listen", &endpoint);
     cached(&reader, 1, || reader.stat("/data/old").unwrap());
     local.kill();
@@ -92,7 +98,8 @@ fn a_restarted_master_waits_out_the_leases_that_it_has_forgotten() {
 fn a_change_by_another_program_is_visible_once_the_master_has_seen_it() {
     let (prefix, local) = cluster("leases-foreign");
     prefix.put_all(["log/old", "table/old"].map(|name| (name.to_owned(), b"old".to_vec())));
-    let (reader, other) = (local.client(), local.client());
+    let reader = local.client();
+    let other = local.client();
 
     cached(&reader, 1, || reader.list("/data/log").unwrap().count());
     prefix.put("log/new", b"theirs".to_vec());

@@ -24,9 +24,11 @@ struct Cluster {
 
 impl Cluster {
     fn start(workers: usize) -> Self {
-        let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::<1>::take().unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let ports = Ports::<1>::take().unwrap();
         put(folder.path().join("data/0"), b"source\n");
-        let (mount, listen) = (format!("/data={}/data", folder.path().display()), format!("127.0.0.1:{}", ports[0]));
+        let mount = format!("/data={}/data", folder.path().display());
+        let listen = format!("127.0.0.1:{}", ports[0]);
         let master =
             Process::start(&["master", "--listen", &listen, "--http-listen", "127.0.0.1:0", "--mount", &mount]);
         let client = master.client_with(Config { timeout: 2 * TIMEOUT, ..Config::default() });
@@ -36,7 +38,8 @@ impl Cluster {
     }
 
     fn add_worker(&mut self, runner: &str) {
-        let (endpoint, token) = (self.master.endpoint(), self.master.home.join("token").display().to_string());
+        let endpoint = self.master.endpoint();
+        let token = self.master.home.join("token").display().to_string();
         let reach = ["worker", "--master", &endpoint, "--token-file", &token, "--runner", runner];
         let flags = ["--data-listen", "127.0.0.1:0", "--memory", "256MiB", "--shards", "1"];
         let path = format!("{}:{}", self.local("bin").display(), std::env::var("PATH").unwrap());
@@ -170,7 +173,8 @@ fn chain_of_20_recomputes_exactly_what_is_lost() {
 #[test]
 fn the_next_leader_finishes_a_recovery() {
     let mut cluster = Cluster::start(1);
-    let (first, token) = (cluster.master.endpoint(), cluster.master.home.join("token").display().to_string());
+    let first = cluster.master.endpoint();
+    let token = cluster.master.home.join("token").display().to_string();
     let join =
         ["master", "--listen=127.0.0.1:0", "--http-listen=127.0.0.1:0", "--join", &first, "--token-file", &token];
     let others = [(); 2].map(|()| Process::start(&join));
@@ -194,7 +198,8 @@ fn reader_goes_on_when_the_worker_dies_in_the_middle_of_a_file() {
     cluster.create(&cluster.step("0", "1"));
     cluster.add_worker("local");
     let client = cluster.master.client_with(Config { map: false, timeout: TIMEOUT, ..Config::default() });
-    let (file, mut bytes) = (client.open("/data/1").unwrap(), [0; 9]);
+    let file = client.open("/data/1").unwrap();
+    let mut bytes = [0; 9];
     file.read_exact_at(&mut bytes[..4], 0).unwrap();
     cluster.workers[0].kill();
     std::thread::scope(|scope| {
@@ -342,7 +347,8 @@ fn run_outlives_the_master_but_not_its_worker() {
     cluster.wait_for_names(&["0", "1"]);
 }
 
-/// There are more commands than a worker has tasks. Each waits for a job of its own, and for an input that needs one too.
+/// There are more commands than a worker has tasks. Each waits for a job of its own, and for an input that needs one
+/// too.
 #[test]
 fn waiting_commands_leave_room_for_the_jobs_that_they_wait_for() {
     let mut cluster = Cluster::start(1);
@@ -379,8 +385,9 @@ fn commands_need_a_runner_and_get_neither_a_shell_nor_secrets() {
 #[test]
 fn command_line_and_api_manage_the_same_records() {
     let cluster = Cluster::start(1);
-    let (master, api, program) =
-        (&cluster.master, Api::of(&cluster.master), citius().get_program().display().to_string());
+    let master = &cluster.master;
+    let api = Api::of(&cluster.master);
+    let program = citius().get_program().display().to_string();
     let copy = |from, to| ["lineage", "create", "--input", from, "--output", to, "--", &program, "cp", from, to];
     assert_eq!(master.text(&copy("/data/0", "/data/new/1")), "1\n");
     assert!(master.fails(1, &copy("/data/new/1", "/data/0")).contains("already exists"));

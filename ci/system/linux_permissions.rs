@@ -64,7 +64,8 @@ fn random_call(seed: &mut u64) -> Call {
 /// Whether Citius and Linux should agree on a call. Only Linux lets a rename replace an empty directory, and clears
 /// setgid for users outside the group.
 fn is_comparable(call: &Call, top: &str, path: &str) -> bool {
-    let (local, is_directory) = (format!("{top}{path}"), |path: &str| Path::new(path).is_dir());
+    let local = format!("{top}{path}");
+    let is_directory = |path: &str| Path::new(path).is_dir();
     match call {
         Call::Rename(to) => to != path && !is_directory(&format!("{top}{to}")),
         Call::SetAcl { .. } | Call::Chgrp(_) => fs::metadata(local).is_ok_and(|metadata| metadata.mode() & 0o2000 == 0),
@@ -74,7 +75,8 @@ fn is_comparable(call: &Call, top: &str, path: &str) -> bool {
 
 fn on_linux(user: u32, call: &Call, top: &str, path: &str) -> bool {
     let path = format!("{top}{path}");
-    let (exists, is_directory) = (Path::new(&path).exists(), Path::new(&path).is_dir());
+    let exists = Path::new(&path).exists();
+    let is_directory = Path::new(&path).is_dir();
     let run = || {
         // Only this thread gives up root.
         rustix::thread::set_thread_groups(&[Gid::from_raw(user + 1)]).unwrap();
@@ -118,8 +120,8 @@ fn on_citius(client: &Client, call: &Call, path: &str) -> bool {
             client.set_attributes(path, Attributes { group: Some(group.to_string()), ..Attributes::default() })
         }
         Call::SetAcl { entry, is_default } => {
-            let (edit, none) =
-                (AclEdit { set: vec![entry.parse().unwrap()], ..AclEdit::default() }, AclEdit::default());
+            let edit = AclEdit { set: vec![entry.parse().unwrap()], ..AclEdit::default() };
+            let none = AclEdit::default();
             let (access, default) = if *is_default { (none, edit) } else { (edit, none) };
             client.change_acl(path, AclChange { access, default })
         }
@@ -130,7 +132,8 @@ fn on_citius(client: &Client, call: &Call, path: &str) -> bool {
 #[test]
 fn random_calls_are_decided_as_on_tmpfs() {
     rustix::process::umask(0o022.into());
-    let (team, shared) = (Team::start(&[]), tempfile::tempdir_in("/dev/shm").unwrap());
+    let team = Team::start(&[]);
+    let shared = tempfile::tempdir_in("/dev/shm").unwrap();
     let clients = USERS.map(|id| {
         let groups = vec![id.to_string(), (id + 1).to_string()];
         team.admin.add_user(User { groups, ..User::new(&id.to_string(), UserRole::Writer) }).unwrap();
@@ -144,14 +147,17 @@ fn random_calls_are_decided_as_on_tmpfs() {
     team.admin.mkdir("/data/top", false).unwrap();
     team.local.run(&["chown", "0:60002", "/data/top"]);
     chown(&top, None, Some(60_002)).unwrap();
-    let (mut seed, mut allowed) = (0x5eed_u64, 0);
+    let mut seed = 0x5eed_u64;
+    let mut allowed = 0;
     for step in 0..STEPS {
         if step % 250 == 0 {
             let mode = [0o777, 0o1777, 0o2777][step / 250 % 3];
             fs::set_permissions(&top, fs::Permissions::from_mode(mode)).unwrap();
             team.local.run(&["chmod", &format!("{mode:o}"), "/data/top"]);
         }
-        let (user, call, path) = (pick(&mut seed, 3) as usize, random_call(&mut seed), random_path(&mut seed));
+        let user = pick(&mut seed, 3) as usize;
+        let call = random_call(&mut seed);
+        let path = random_path(&mut seed);
         if !is_comparable(&call, &top, &path) {
             continue;
         }

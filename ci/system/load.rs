@@ -53,7 +53,8 @@ fn many_stats_in_a_directory_are_answered_by_one_listing() {
     let prefix = Prefix::new("refill");
     prefix.put_all((0..300).map(|number| (format!("d/{number}"), content(number))));
     let local = prefix.local();
-    let (client, before) = (local.client(), local.requests("/data").1);
+    let client = local.client();
+    let before = local.requests("/data").1;
     for numbers in [0..20, 20..300] {
         for number in numbers {
             assert_eq!(client.stat(&format!("/data/d/{number}")).unwrap().length, content(number).len() as u64);
@@ -86,8 +87,10 @@ fn load_completes_when_a_worker_dies() {
     let prefix = Prefix::new("load-death");
     put_tree(&prefix);
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
-    let (mut dying, remaining) = (worker(&master), worker(&master));
-    let (uri, options) = (prefix.uri(), prefix.options());
+    let mut dying = worker(&master);
+    let remaining = worker(&master);
+    let uri = prefix.uri();
+    let options = prefix.options();
     // Throttled, so that the load takes seconds.
     let mount = ["mount", "add", "/data", &uri, "--option", "read_bytes_per_second=1048576"];
     master.run(&mount.into_iter().chain(options.iter().map(String::as_str)).collect::<Vec<_>>());

@@ -1,4 +1,5 @@
-//! Masters that run but cannot do their part: cut off from an under-store, behind a slow link, with a full disk, or removed.
+//! Masters that run but cannot do their part: cut off from an under-store, behind a slow link, with a full disk, or
+//! removed.
 
 use crate::full_disk::limit_files;
 use crate::support::{Process, citius, poll};
@@ -32,7 +33,8 @@ fn add_master(masters: &mut Vec<Process>, dir: &Path, flags: &[&str]) {
 }
 
 fn start(count: usize) -> (Vec<Process>, [tempfile::TempDir; 3]) {
-    let (mut masters, dirs) = (Vec::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
+    let mut masters = Vec::new();
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     dirs[..count].iter().for_each(|dir| add_master(&mut masters, dir.path(), &[]));
     (masters, dirs)
 }
@@ -65,7 +67,8 @@ fn wait_for_readiness(master: &Process, words: &str) {
     let log = master.log();
     let address = log.rsplit_once("   http://").unwrap().1.lines().next().unwrap();
     poll(words, || {
-        let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
+        let mut stream = TcpStream::connect(address).unwrap();
+        let mut response = String::new();
         write!(stream, "GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
         stream.read_to_string(&mut response).unwrap();
         response.contains(words).then_some(()).ok_or(response)
@@ -75,13 +78,15 @@ fn wait_for_readiness(master: &Process, words: &str) {
 /// Each master finds the folders through links in its own working directory.
 #[test]
 fn a_leader_hands_over_only_to_a_master_that_reaches_more() {
-    let ((masters, dirs), folder) = (start(3), tempfile::tempdir().unwrap());
+    let (masters, dirs) = start(3);
+    let folder = tempfile::tempdir().unwrap();
     let link = |master: usize, name: &str| dirs[master].path().join(name);
     for name in ["a", "b"] {
         (0..3).for_each(|master| symlink(folder.path(), link(master, name)).unwrap());
         masters[0].run(&["mount", "add", &format!("/{name}"), &format!("file:///proc/self/cwd/{name}")]);
     }
-    let (first, client) = (leader(&masters), masters[0].client());
+    let first = leader(&masters);
+    let client = masters[0].client();
     (0..3).for_each(|master| std::fs::remove_file(link(master, if master == first { "a" } else { "b" })).unwrap());
     wait_for_warning(&masters[0], "The leader stays");
     assert!(masters.iter().all(|master| !master.log().contains("handing over")));
@@ -108,7 +113,8 @@ pub(crate) fn start_link(to: String, rate: &Arc<AtomicU64>) -> String {
         }
         drop((from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both)));
     }
-    let (listener, rate) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::clone(rate));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let rate = Arc::clone(rate);
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
         for near in listener.incoming().flatten() {
@@ -126,14 +132,17 @@ pub(crate) fn start_link(to: String, rate: &Arc<AtomicU64>) -> String {
 /// Regression: a follower behind a slow link was sent the same megabyte for ever, and counted as healthy.
 #[test]
 fn a_lagging_follower_is_shown_and_catches_up_over_a_slow_link() {
-    let ((mut masters, dirs), ports) = (start(2), Ports::<1>::take().unwrap());
-    let (listen, rate) = (format!("127.0.0.1:{}", ports[0]), Arc::new(AtomicU64::new(u64::MAX)));
+    let (mut masters, dirs) = start(2);
+    let ports = Ports::<1>::take().unwrap();
+    let listen = format!("127.0.0.1:{}", ports[0]);
+    let rate = Arc::new(AtomicU64::new(u64::MAX));
     let slow = start_link(listen.clone(), &rate);
     add_master(&mut masters, dirs[2].path(), &["--listen", &listen, "--advertise", &slow]);
     wait_for_readiness(&masters[2], "200 OK");
 
     rate.store(0, Relaxed);
-    let (client, deep) = (masters[0].client(), format!("/{:0240}", 0).repeat(14));
+    let client = masters[0].client();
+    let deep = format!("/{:0240}", 0).repeat(14);
     client.mkdir(&deep, true).unwrap();
     let mkdir = |number: usize| client.mkdir(&format!("{deep}/{number}"), false).unwrap();
     // Use several threads for speed, because concurrent changes share the syncs of the log.

@@ -56,10 +56,12 @@ impl Cluster {
 
     /// Runs `disturb` while clients work, and then checks that exactly their acknowledged operations have happened.
     fn under_load(&mut self, write_types: &[WriteType], disturb: impl FnOnce(&mut Self, &Load)) {
-        let (load, observer) = (Load::default(), self.masters[0].client());
+        let load = Load::default();
+        let observer = self.masters[0].client();
         std::thread::scope(|scope| {
             for id in 0..CLIENTS {
-                let (load, client) = (&load, self.masters[0].client());
+                let load = &load;
+                let client = self.masters[0].client();
                 observer.mkdir(&format!("/{id}"), false).unwrap();
                 scope.spawn(move || load.run(&client, id, write_types[id % write_types.len()]));
             }
@@ -92,7 +94,8 @@ impl Load {
         let mut names = BTreeSet::new();
         while !self.is_stopped.load(Relaxed) {
             let name = names.len().to_string();
-            let (dir, path) = (format!("/{id}/work"), format!("/{id}/{name}"));
+            let dir = format!("/{id}/work");
+            let path = format!("/{id}/{name}");
             client.mkdir(&dir, false).unwrap();
             write(client, &format!("{dir}/new"), path.as_bytes(), write_type).unwrap();
             client.rename(&format!("{dir}/new"), &path, false).unwrap();
@@ -133,7 +136,8 @@ pub(crate) fn read(client: &Client, path: &str) -> Vec<u8> {
 #[test]
 fn killing_the_leader_under_load_loses_and_repeats_nothing() {
     let kills = std::env::var("CITIUS_LEADER_KILLS").map_or(KILLS_DEFAULT, |count| count.parse().unwrap());
-    let (mut cluster, mut outages_ms) = (Cluster::start(), Vec::new());
+    let mut cluster = Cluster::start();
+    let mut outages_ms = Vec::new();
     let client = cluster.masters[0].client();
     cluster.under_load(&WriteType::ALL, |cluster, load| {
         for kill in 0..kills {
@@ -188,7 +192,8 @@ fn a_new_client_waits_for_a_slow_master_after_a_dead_one() {
 #[test]
 fn the_next_leader_runs_a_job_of_the_dead_one() {
     let mut cluster = Cluster::start();
-    let (client, bytes) = (cluster.masters[0].client(), noise(1 << 20, 1));
+    let client = cluster.masters[0].client();
+    let bytes = noise(1 << 20, 1);
     write(&client, "/from", &bytes, WriteType::Through).unwrap();
     cluster.workers[0].signal("STOP");
     let job = cluster.masters[0].text(&["cp", "--detach", "/from", "/to"]);
@@ -235,7 +240,8 @@ fn a_minority_refuses_requests_and_the_cluster_restarts_in_any_order() {
     cluster.masters[0].run(&["rm", "-r", "/kept"]);
 }
 
-/// The nemesis found that a starting worker exited after 30 s without a leader, and took its journal out of the cluster.
+/// The nemesis found that a starting worker exited after 30 s without a leader, and took its journal out of the
+/// cluster.
 #[test]
 fn a_starting_worker_waits_for_a_leader_as_long_as_it_takes() {
     let mut cluster = Cluster::start();
@@ -274,7 +280,8 @@ fn closing_a_file_without_a_master_fails_and_leaves_the_path_free() {
     assert_eq!(read(&client, "/file"), b"second");
 }
 
-/// A removed master once said that it was ready without being a member, and clients used the new cluster of a wiped one.
+/// A removed master once said that it was ready without being a member, and clients used the new cluster of a wiped
+/// one.
 #[test]
 fn a_removed_master_joins_again_and_a_wiped_one_serves_nothing() {
     let mut cluster = Cluster::start();
@@ -304,14 +311,16 @@ fn a_removed_master_joins_again_and_a_wiped_one_serves_nothing() {
 #[test]
 fn mistakes_in_joining_and_removing_are_refused() {
     let mut cluster = Cluster::of(Process::start(&MASTER));
-    let (first, mut other) = (cluster.masters[0].endpoint(), Process::start(&MASTER));
+    let first = cluster.masters[0].endpoint();
+    let mut other = Process::start(&MASTER);
     cluster.masters[0].fails(2, &["masters", "rm", &first]);
     cluster.masters[0].fails(3, &["masters", "rm", "nowhere:1"]);
     cluster.add_master(0);
     let client_token = cluster.token_file.replace("/token", "/client-token");
     cluster.masters[0].fails(4, &["masters", "rm", &first, "--token-file", &client_token]);
     other.kill();
-    let (other_token, second) = (other.home.join("token").display().to_string(), cluster.masters[1].endpoint());
+    let other_token = other.home.join("token").display().to_string();
+    let second = cluster.masters[1].endpoint();
     for (flags, home, expected) in [
         (&[][..], None, "--token-file"),
         (&["--token-file", &other_token], None, "token is not valid"),
@@ -329,13 +338,15 @@ fn mistakes_in_joining_and_removing_are_refused() {
     assert_eq!(cluster.masters[0].client().masters().unwrap().len(), 2);
 }
 
-/// `ci/test upgrade` builds the previous release and names it in `CITIUS_PREVIOUS_BIN`. Otherwise this is a rolling restart.
+/// `ci/test upgrade` builds the previous release and names it in `CITIUS_PREVIOUS_BIN`. Otherwise this is a rolling
+/// restart.
 #[test]
 fn a_cluster_is_upgraded_process_by_process() {
     let previous = std::env::var("CITIUS_PREVIOUS_BIN").ok();
     let mut cluster = Cluster::of(Process::start_program(previous.as_deref(), &MASTER));
     (0..2).for_each(|_| cluster.add_worker(previous.as_deref()));
-    let (client, bytes) = (cluster.masters[0].client(), noise(5 << 20, 1));
+    let client = cluster.masters[0].client();
+    let bytes = noise(5 << 20, 1);
     for write_type in WriteType::ALL {
         write(&client, &format!("/{}", write_type.name()), &bytes, write_type).unwrap();
     }

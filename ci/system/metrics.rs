@@ -12,13 +12,15 @@ const A_BYTES: usize = 200_003;
 const B_BYTES: usize = 3_000_017;
 const WRITTEN_BYTES: usize = 70_001;
 
-/// Small files are copied in groups: the log is synced for each group, not for each file. Each file once cost four syncs.
+/// Small files are copied in groups: the log is synced for each group, not for each file. Each file once cost four
+/// syncs.
 #[test]
 fn copies_of_small_files_share_log_syncs() {
     const FILES: u64 = 1500;
     // A file alone costs three. The size of a group depends on scheduling: 0.07 to 0.26 were seen.
     const SYNCS_PER_FILE_MAX: f64 = 0.75;
-    let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let source = tempfile::tempdir().unwrap();
     let name = |i: u64| format!("{}/{i}", i % 3);
     (0..FILES).for_each(|i| put(source.path().join(name(i)), &noise(i as usize, i)));
     let local = Process::local(&["--mount", &format!("/data={}", data.path().display())]);
@@ -80,7 +82,8 @@ impl Metrics {
 #[test]
 fn mount_metrics_match_the_requests_of_the_server() {
     let bucket = Prefix::new("metrics");
-    let (a, b) = (noise(A_BYTES, 1), noise(B_BYTES, 2));
+    let a = noise(A_BYTES, 1);
+    let b = noise(B_BYTES, 2);
     bucket.put("a", a.clone());
     bucket.put("b", b.clone());
     bucket.put("denied", vec![7; 1000]);
@@ -98,7 +101,8 @@ fn mount_metrics_match_the_requests_of_the_server() {
     assert!(local.run(&["cat", "/data/a"]) == a);
     let warm = Metrics::of(&local);
     assert_eq!(warm.count("read_bytes"), A_BYTES as u64, "the second read must come from memory");
-    let (sent, saved) = (witness.requests() - seen, warm.count("saved_requests") - cold.count("saved_requests"));
+    let sent = witness.requests() - seen;
+    let saved = warm.count("saved_requests") - cold.count("saved_requests");
     assert!(sent <= 1 && saved >= 1, "{sent} sent, {saved} saved");
     assert_eq!((warm.count("retries"), warm.failures("throttled"), warm.failures("refused")), (0, 0, 0));
 

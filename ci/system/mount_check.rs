@@ -82,7 +82,8 @@ fn working_bucket_passes_all_steps_and_lists_features() {
 #[test]
 fn each_cause_has_its_own_message() {
     let bucket = Prefix::new("causes");
-    let (uri, options) = (bucket.uri(), bucket.options());
+    let uri = bucket.uri();
+    let options = bucket.options();
 
     let (step, words) = failure(DENIED, &uri, &with(&options, "aws_secret_access_key", "wrong"));
     assert_eq!(step, "keys");
@@ -189,7 +190,8 @@ impl Drop for OldTls {
 #[test]
 fn untrusted_tls_servers_are_rejected_with_the_reason() {
     let bucket = Prefix::new("tls");
-    let (uri, options) = (bucket.uri(), bucket.options());
+    let uri = bucket.uri();
+    let options = bucket.options();
     let upstream = bucket.endpoint().strip_prefix("http://").unwrap();
     let at = |endpoint: &str| with(&options, "aws_endpoint", endpoint);
     let trusting = |tls: &TlsProxy| with(&at(&tls.endpoint()), "ca_certificate_file", tls.ca_file().to_str().unwrap());
@@ -237,7 +239,8 @@ fn untrusted_tls_servers_are_rejected_with_the_reason() {
 fn private_certificate_authority_is_trusted() {
     let bucket = Prefix::new("authority");
     let tls = TlsProxy::start(bucket.endpoint().strip_prefix("http://").unwrap(), ServerCertificate::Valid).unwrap();
-    let (file, options) = (tls.ca_file(), with(&bucket.options(), "aws_endpoint", &tls.endpoint()));
+    let file = tls.ca_file();
+    let options = with(&bucket.options(), "aws_endpoint", &tls.endpoint());
     let file = file.to_str().unwrap();
     for name in ["ca_certificate_file", "aws_ca_bundle"] {
         let (code, checkup, error) = check(&bucket.uri(), &with(&options, name, file));
@@ -254,7 +257,8 @@ fn private_certificate_authority_is_trusted() {
     }
     let folder = tempfile::tempdir().unwrap();
     let keys = |name: &str| options.iter().find_map(|option| option.strip_prefix(&format!("{name}="))).unwrap();
-    let (key, secret) = (keys("aws_access_key_id"), keys("aws_secret_access_key"));
+    let key = keys("aws_access_key_id");
+    let secret = keys("aws_secret_access_key");
     let profile = format!("[p]\naws_access_key_id={key}\naws_secret_access_key={secret}\nca_bundle={file}\n");
     put(folder.path().join("credentials"), profile.as_bytes());
     let mut command = citius();

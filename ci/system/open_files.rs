@@ -36,8 +36,10 @@ fn wait_for_no_spilled_blocks(local: &Process) {
 #[test]
 fn many_open_files_finish_in_256_mib_and_delay_no_other_writer() {
     const FILES: usize = if option_env!("CITIUS_FULL_SIZE").is_some() { 2000 } else { 400 };
-    let ((local, data), bytes) = (start("256MiB"), noise(MIB + FILES, 1));
-    let (client, content) = (local.client(), |number: usize| &bytes[number..][..MIB]);
+    let (local, data) = start("256MiB");
+    let bytes = noise(MIB + FILES, 1);
+    let client = local.client();
+    let content = |number: usize| &bytes[number..][..MIB];
     let create = |number| open(&client, &format!("/data/{number}"), WriteType::default(), content(number)).unwrap();
     let mut writers: Vec<_> = (0..FILES).map(create).collect();
     assert!(client.stats().connects < 200 && client.stats().mapped_write_bytes == 0, "{:?}", client.stats());
@@ -57,9 +59,11 @@ fn many_open_files_finish_in_256_mib_and_delay_no_other_writer() {
 /// One thread writes to all files in turn, so their blocks keep growing after they were spilled.
 #[test]
 fn spilled_blocks_grow_and_finish_with_every_write_type_in_a_bucket() {
-    let ((local, _data), bucket) = (start("32MiB"), Prefix::new("spill"));
+    let (local, _data) = start("32MiB");
+    let bucket = Prefix::new("spill");
     bucket.mount_through(bucket.endpoint(), &local, "/bucket", &[]);
-    let (client, bytes) = (local.client_with(Config { local: Local::Never, ..Config::default() }), noise(10 * MIB, 2));
+    let client = local.client_with(Config { local: Local::Never, ..Config::default() });
+    let bytes = noise(10 * MIB, 2);
     let content = |number: usize| &bytes[number..][..9 * MIB + 1];
     let types = [WriteType::Through, WriteType::CacheThrough, WriteType::AsyncThrough].repeat(2);
     let create = |(number, write_type)| open(&client, &format!("/bucket/{number}"), write_type, &[]).unwrap();
@@ -78,7 +82,8 @@ fn spilled_blocks_grow_and_finish_with_every_write_type_in_a_bucket() {
 
 #[test]
 fn a_file_that_is_dropped_damaged_or_too_large_fails_alone() {
-    let ((local, _data), bytes) = (start("16MiB"), noise(MIB, 3));
+    let (local, _data) = start("16MiB");
+    let bytes = noise(MIB, 3);
     let client = local.client();
     let create = |number| open(&client, &format!("/data/{number}"), WriteType::MustCache, &bytes).unwrap();
     let mut writers: Vec<_> = (0..80).map(create).collect();

@@ -101,15 +101,18 @@ impl Proxy {
             poll("the address is free again", || TcpListener::bind(self.address()).map_err(|e| e.to_string()));
         // A new state, so that old connections that have not noticed the close yet cannot affect new ones.
         self.state = Arc::new(ProxyState::new());
-        let (state, server) = (Arc::clone(&self.state), self.server.clone());
+        let state = Arc::clone(&self.state);
+        let server = self.server.clone();
         self.listener = Some(std::thread::spawn(move || {
             for stream in listener.incoming() {
                 if state.is_closed.load(Ordering::SeqCst) {
                     return;
                 }
-                let (client, server) = (stream.unwrap(), TcpStream::connect(&server).unwrap());
+                let client = stream.unwrap();
+                let server = TcpStream::connect(&server).unwrap();
                 state.streams.lock().unwrap().extend([client.try_clone().unwrap(), server.try_clone().unwrap()]);
-                let (from_server, to_client) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+                let from_server = server.try_clone().unwrap();
+                let to_client = client.try_clone().unwrap();
                 let state = Arc::clone(&state);
                 std::thread::spawn(move || {
                     forward(client, server, |bytes| {
@@ -263,7 +266,8 @@ fn breaker_opens_for_a_dead_server_and_closes_when_it_is_back() {
     let local = Process::local(&[]);
     local.run(&["mount", "add", "/data", &server.webdav().replace("http:", "webdav:"), "--sync-interval", "0"]);
     let folder = tempfile::tempdir().unwrap();
-    let (source, bytes) = (folder.path().join("f"), noise(100_000, 93));
+    let source = folder.path().join("f");
+    let bytes = noise(100_000, 93);
     put(&source, &bytes);
     local.run(&["cp", &format!("file:{}", source.display()), "/data/f"]);
     let traffic = local.under_store("/data");
@@ -467,11 +471,13 @@ fn names_below(prefix: &Prefix, dir: &str) -> Vec<String> {
 }
 
 /// Runs a change repeatedly and starts the outage one request later each time, until all requests succeed. When the
-/// store is back, the reported result must be true: the change is done, nothing was changed, or the command completes it
-/// when it is repeated.
+/// store is back, the reported result must be true: the change is done, nothing was changed, or the command completes
+/// it when it is repeated.
 fn interrupt_at_every_request(local: &Process, change: &Change) {
-    let (mut counts, content) = ([0; 5], noise(1000, 94));
-    let (mut requests, mut slow_answers) = (0, 0);
+    let mut counts = [0; 5];
+    let content = noise(1000, 94);
+    let mut requests = 0;
+    let mut slow_answers = 0;
     while requests < REQUESTS_MAX {
         let mount = format!("{}{requests}-{slow_answers}", change.mount);
         let prefix = Prefix::new(&format!("away{mount}"));

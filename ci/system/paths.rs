@@ -1,4 +1,5 @@
-//! Paths on the command line: patterns, URLs, and paths that could be on this machine. Also `chmod`, `chown` and `touch`.
+//! Paths on the command line: patterns, URLs, and paths that could be on this machine. Also `chmod`, `chown` and
+//! `touch`.
 
 use crate::support::{Process, citius, files_below, put};
 use citius_client::{CreateOptions, Status};
@@ -73,9 +74,11 @@ fn a_name_with_wildcards_never_reaches_other_files() {
 /// `cp -r /data/x /tmp/y` once put the files into the home of Citius without a word.
 #[test]
 fn a_path_that_could_be_on_this_machine_is_refused_with_both_spellings() {
-    let ((data, local), here) = (cluster(&["x/a"]), tempfile::tempdir().unwrap());
+    let (data, local) = cluster(&["x/a"]);
+    let here = tempfile::tempdir().unwrap();
     let to = format!("{}/y", here.path().display());
-    let (in_namespace, on_machine) = (format!("citius://{to}"), format!("file:{to}"));
+    let in_namespace = format!("citius://{to}");
+    let on_machine = format!("file:{to}");
     let assert_refused = |from: &str, to: &str| {
         for command in [&["cp", "-r"][..], &["mv"]] {
             let said = local.fails(USAGE, &[command, &[from, to]].concat());
@@ -96,8 +99,10 @@ fn a_path_that_could_be_on_this_machine_is_refused_with_both_spellings() {
 
 #[test]
 fn the_address_in_a_url_is_used_or_refused() {
-    let ((data, local), (other_data, other)) = (cluster(&["f"]), cluster(&["f", "g"]));
-    let (own, foreign) = (format!("citius://{}", local.endpoint()), format!("citius://{}", other.endpoint()));
+    let (data, local) = cluster(&["f"]);
+    let (other_data, other) = cluster(&["f", "g"]);
+    let own = format!("citius://{}", local.endpoint());
+    let foreign = format!("citius://{}", other.endpoint());
     local.run(&["cp", &format!("{own}/data/f"), "/data/copy"]);
     assert_eq!(local.text(&["cat", "citius:///data/c*"]), "f");
     let foreign_file = format!("{foreign}/data/f");

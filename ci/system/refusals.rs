@@ -20,7 +20,8 @@ fn assert_refused(local: &Process, from: &str, to: &str) {
 
 #[test]
 fn nothing_is_copied_or_moved_into_itself_through_folders() {
-    let ((data, local), links) = (cluster(&["tree/sub/f", "out/g", "linking/h"]), tempfile::tempdir().unwrap());
+    let (data, local) = cluster(&["tree/sub/f", "out/g", "linking/h"]);
+    let links = tempfile::tempdir().unwrap();
     let at = |name: &str| data.path().join(name);
     symlink(at("tree/sub"), links.path().join("sub")).unwrap();
     symlink("tree/sub", at("alias")).unwrap();
@@ -56,11 +57,14 @@ fn nothing_is_copied_or_moved_into_itself_through_folders() {
 
 #[test]
 fn nothing_is_copied_or_moved_into_itself_through_two_mounts_of_a_bucket() {
-    let (local, bucket, inner) = (Process::local(&[]), Prefix::new("itself"), Prefix::new("itself/d/empty"));
+    let local = Process::local(&[]);
+    let bucket = Prefix::new("itself");
+    let inner = Prefix::new("itself/d/empty");
     bucket.put("d/f", vec![1]);
     bucket.mount_at(&local, "/lake", "0");
     inner.mount_through(inner.endpoint(), &local, "/inner", &["--option", "hedge=on"]);
-    let (uri, options) = (bucket.uri().replace("s3:", "s3a:"), bucket.options());
+    let uri = bucket.uri().replace("s3:", "s3a:");
+    let options = bucket.options();
     let mount = ["mount", "add", "/again", &uri, "--option", "read_type=no-cache"];
     local.run(&mount.into_iter().chain(options.iter().map(String::as_str)).collect::<Vec<_>>());
     assert_refused(&local, "/lake/d", "/again/d/new");
@@ -80,7 +84,8 @@ fn a_ttl_is_not_replaced_by_one_with_the_other_action() {
     let (_data, local) = cluster(&["deleted", "freed", "busy"]);
     local.run(&["ttl", "set", "/data/deleted", "1h", "--action", "delete"]);
     local.run(&["ttl", "set", "/data/freed", "1h"]);
-    let (client, ttl) = (local.client(), Some(Ttl { duration_ms: 1, action: TtlAction::Free }));
+    let client = local.client();
+    let ttl = Some(Ttl { duration_ms: 1, action: TtlAction::Free });
     let before = client.ttls().unwrap();
     for command in [
         &["ttl", "set", "/data/deleted", "1d"][..],
@@ -103,7 +108,8 @@ fn a_ttl_is_not_replaced_by_one_with_the_other_action() {
 
 #[test]
 fn mounts_and_moves_drop_no_setting_silently() {
-    let ((data, local), other) = (cluster(&["pinned/f", "limited/f", "brief/f"]), tempfile::tempdir().unwrap());
+    let (data, local) = cluster(&["pinned/f", "limited/f", "brief/f"]);
+    let other = tempfile::tempdir().unwrap();
     let folder = other.path().to_str().unwrap();
     local.run(&["pin", "/data/pinned"]);
     local.run(&["quota", "set", "/data/limited", "1GiB"]);

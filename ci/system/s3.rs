@@ -1,4 +1,5 @@
-//! Files on an S3 server: read, write, rename, delete, change credentials, and read objects that other programs replace.
+//! Files on an S3 server: read, write, rename, delete, change credentials, and read objects that other programs
+//! replace.
 
 use crate::bucket::Prefix;
 use crate::support::{Process, noise, poll, put};
@@ -118,7 +119,8 @@ fn cp_within_a_bucket_uses_server_side_copy() {
     assert!(prefix.get("copy").unwrap() == large);
 }
 
-/// Only the store's own copy keeps the encryption key and the storage class. Such a move once read and wrote the object.
+/// Only the store's own copy keeps the encryption key and the storage class. Such a move once read and wrote the
+/// object.
 #[test]
 fn mv_between_two_mounts_of_a_bucket_uses_server_side_copy() {
     let prefixes = ["two/raw", "two/clean", "other"].map(Prefix::new);
@@ -165,7 +167,8 @@ fn versions_of_a_replaced_object_are_never_mixed() {
     const LENGTH: usize = (64 << 20) + (4 << 20);
     const FIRST: usize = 4096;
     let prefix = Prefix::new("replace");
-    let (old, new) = (noise(LENGTH, 1), noise(LENGTH, 2));
+    let old = noise(LENGTH, 1);
+    let new = noise(LENGTH, 2);
     prefix.put("o", old.clone());
     let local = prefix.local();
     prefix.mount_at(&local, "/always", "0");
@@ -193,7 +196,8 @@ fn versions_of_a_replaced_object_are_never_mixed() {
 #[test]
 fn length_and_bytes_belong_to_one_version() {
     let prefix = Prefix::new("lengths");
-    let (old, new) = (noise(1000, 1), noise(300_000, 2));
+    let old = noise(1000, 1);
+    let new = noise(300_000, 2);
     prefix.put("o", old.clone());
     let local = prefix.local();
     prefix.mount_at(&local, "/never", "never");
@@ -209,7 +213,8 @@ fn length_and_bytes_belong_to_one_version() {
     assert!(bytes[..new.len()] == new && unmeasured.len() == new.len() as u64);
     // Each command starts with the old version, because the mount never checks cached metadata again.
     for (i, command) in [&["cat"][..], &["tail", "-c", "10"], &["head", "-c", "299999"]].into_iter().enumerate() {
-        let (newer, name) = (noise(310_000 + i, i as u64), format!("n{i}"));
+        let newer = noise(310_000 + i, i as u64);
+        let name = format!("n{i}");
         prefix.put(&name, old.clone());
         let path = format!("/never/{name}");
         assert!(local.json(&["stat", &path])["length"] == 1000);
@@ -227,7 +232,8 @@ fn length_and_bytes_belong_to_one_version() {
 fn stale_metadata_never_mixes_versions() {
     const LENGTH: usize = 3 << 20;
     let prefix = Prefix::new("believe");
-    let (old, new) = (noise(LENGTH, 1), noise(LENGTH, 2));
+    let old = noise(LENGTH, 1);
+    let new = noise(LENGTH, 2);
     prefix.put("cached", old.clone());
     prefix.put("cold", old.clone());
     let local = prefix.local();
@@ -251,7 +257,8 @@ fn keys_can_be_changed_while_mounted() {
     const USAGE: i32 = 2;
     const NOT_FOUND: i32 = 3;
     const DENIED: i32 = 4;
-    let (prefix, folder) = (Prefix::new("rotation"), tempfile::tempdir().unwrap());
+    let prefix = Prefix::new("rotation");
+    let folder = tempfile::tempdir().unwrap();
     let bytes = noise(3 << 20, 1);
     for name in ["a", "b"] {
         prefix.put(name, bytes.clone());

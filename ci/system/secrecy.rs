@@ -12,7 +12,8 @@ use std::process::Command;
 
 #[test]
 fn copies_of_private_files_are_private() {
-    let (team, folder) = (Team::start(&[]), tempfile::tempdir().unwrap());
+    let team = Team::start(&[]);
+    let folder = tempfile::tempdir().unwrap();
     let modes = [("/open", 0o644), ("/private", 0o600), ("/closed/shared", 0o640), ("/closed", 0o700), ("", 0o755)];
     let here = folder.path().display();
     modes[..3].iter().for_each(|(name, _)| put(format!("{here}/tree{name}"), b"secret"));
@@ -62,7 +63,8 @@ fn warnings_and_errors_of_the_backlog_name_no_hidden_file() {
         let heard = reports(&team.client("eve")) + &String::from_iter(events.take(2));
         assert!(!heard.contains("merger") && heard.contains("only to superusers"), "{heard}");
     };
-    let (ada, stored) = (team.client("ada"), team.folder.path().join("team"));
+    let ada = team.client("ada");
+    let stored = team.folder.path().join("team");
     for path in ["/data/team/merger", "/data/team/merger-lost", "/data/team/d/merger"] {
         write(&ada, path);
     }
@@ -85,7 +87,8 @@ fn warnings_and_errors_of_the_backlog_name_no_hidden_file() {
 #[test]
 fn a_lineage_command_is_not_root_and_sees_no_secret_among_the_programs() {
     let programs = tempfile::tempdir().unwrap();
-    let (dir, at) = (programs.path().display(), |name: &str| programs.path().join(name));
+    let dir = programs.path().display();
+    let at = |name: &str| programs.path().join(name);
     let request =
         "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout key -out certificate";
     assert!(Command::new("openssl").args(request.split(' ')).current_dir(&programs).output().unwrap().status.success());
@@ -95,7 +98,8 @@ fn a_lineage_command_is_not_root_and_sees_no_secret_among_the_programs() {
     put(at("config"), settings.as_bytes());
     put(at("audit.1"), b"rotated");
     std::os::unix::fs::symlink("config", at("link")).unwrap();
-    let (path, config) = (format!("{dir}:{}", std::env::var("PATH").unwrap()), format!("--config={dir}/config"));
+    let path = format!("{dir}:{}", std::env::var("PATH").unwrap());
+    let config = format!("--config={dir}/config");
     let flags = ["local", "--listen=127.0.0.1:0", "--memory=256MiB", "--shards=1", "--runner=local", &config];
     let local = Process::start_in(&[("PATH", &*path.leak())], &flags);
     local.run(&["mkdir", "/data"]);
@@ -105,7 +109,8 @@ fn a_lineage_command_is_not_root_and_sees_no_secret_among_the_programs() {
          touch own /tmp/own /dev/shm/own; test $(id -u) != 0; test ! -e {dir}/link; grep -q 'CapPrm:.0*$' /proc/self/status
          ls {dir} | citius cp file:/dev/stdin {{output}}"
     );
-    let (eve, command) = (team.client("eve"), vec!["sh".into(), "-c".into(), script]);
+    let eve = team.client("eve");
+    let command = vec!["sh".into(), "-c".into(), script];
     let record =
         eve.lineage_submit(&LineageSpec { command, outputs: vec!["/out".into()], ..LineageSpec::default() }).unwrap();
     poll("the command runs", || eve.stat("/started").map_err(|_| format!("{:?}", eve.lineage(record.id))));

@@ -90,7 +90,8 @@ fn assert_old_or_changed(file: &File, old: &[u8], from: usize) {
 #[test]
 fn path_has_one_writer_at_a_time() {
     let fixture = Fixture::new();
-    let (first, second) = (fixture.client(Local::Auto), fixture.client(Local::Never));
+    let first = fixture.client(Local::Auto);
+    let second = fixture.client(Local::Never);
     let mut writer = first.create("/data/f", CreateOptions::default()).unwrap();
     writer.append(b"first").unwrap();
     for other in [&first, &second] {
@@ -143,7 +144,8 @@ fn replaced_must_cache_file_is_not_reported_as_lost() {
             writer.close().unwrap();
         };
         write("/data/m", b"old");
-        let (unread, known_length) = (client.open("/data/m").unwrap(), client.open("/data/m").unwrap());
+        let unread = client.open("/data/m").unwrap();
+        let known_length = client.open("/data/m").unwrap();
         assert_eq!(known_length.len(), 3);
         // The worker drops the old version when the master reports the change.
         let wait_dropped = |file: &File| {
@@ -158,7 +160,8 @@ fn replaced_must_cache_file_is_not_reported_as_lost() {
         assert_eq!(unread.read_at(&mut bytes, 0).unwrap(), 5, "{local:?}");
         assert_eq!(&bytes[..5], b"newer");
         assert_eq!(error_status(known_length.read_at(&mut bytes, 0)), Status::VersionChanged, "{local:?}");
-        let (unread, known_length) = (client.open("/data/m").unwrap(), client.open("/data/m").unwrap());
+        let unread = client.open("/data/m").unwrap();
+        let known_length = client.open("/data/m").unwrap();
         assert_eq!(known_length.len(), 5);
         client.delete("/data/m", false).unwrap();
         wait_dropped(&known_length);
@@ -170,11 +173,14 @@ fn replaced_must_cache_file_is_not_reported_as_lost() {
 #[test]
 fn readers_see_the_old_version_until_close() {
     let fixture = Fixture::new();
-    let (old, new) = (noise(LENGTH, 1), noise(LENGTH + 1, 2));
+    let old = noise(LENGTH, 1);
+    let new = noise(LENGTH + 1, 2);
     for (i, local) in ACCESS_MODES.into_iter().enumerate() {
         for (j, is_warm) in [true, false].into_iter().enumerate() {
-            let (name, path) = (format!("f{i}{j}"), format!("/data/f{i}{j}"));
-            let (reader, writer) = (fixture.client(local), fixture.client(local));
+            let name = format!("f{i}{j}");
+            let path = format!("/data/f{i}{j}");
+            let reader = fixture.client(local);
+            let writer = fixture.client(local);
             put(fixture.stored_path(&name), &old);
             if is_warm {
                 assert!(read(&reader, &path) == old);
@@ -199,7 +205,8 @@ fn delete_aborts_a_write_in_progress() {
     let client = fixture.client(Local::Auto);
     for (i, write_type) in [WriteType::CacheThrough, WriteType::Through, WriteType::MustCache].into_iter().enumerate() {
         for (j, length) in [10, 5 << 20].into_iter().enumerate() {
-            let (name, path) = (format!("f{i}{j}"), format!("/data/f{i}{j}"));
+            let name = format!("f{i}{j}");
+            let path = format!("/data/f{i}{j}");
             put(fixture.stored_path(&name), b"old");
             let options = CreateOptions { overwrite: true, ..small_blocks(write_type) };
             let mut writer = client.create(&path, options).unwrap();
@@ -259,7 +266,8 @@ fn rename_does_not_interrupt_readers() {
     let bytes = noise(LENGTH, 6);
     for (i, local) in ACCESS_MODES.into_iter().enumerate() {
         let client = fixture.client(local);
-        let (from, to) = (format!("/data/from{i}"), format!("/data/to{i}"));
+        let from = format!("/data/from{i}");
+        let to = format!("/data/to{i}");
         put(fixture.stored_path(&format!("from{i}")), &bytes);
         let open = client.open(&from).unwrap();
         open.read_exact_at(&mut [0; 4096], 1 << 20).unwrap();
@@ -288,10 +296,12 @@ fn rename_does_not_interrupt_readers() {
 #[test]
 fn external_change_is_never_mixed_with_the_old_version() {
     let fixture = Fixture::new();
-    let (old, new) = (noise(LENGTH, 7), noise(LENGTH, 8));
+    let old = noise(LENGTH, 7);
+    let new = noise(LENGTH, 8);
     for (i, local) in ACCESS_MODES.into_iter().enumerate() {
         for (j, in_place) in [false, true].into_iter().enumerate() {
-            let (name, path) = (format!("f{i}{j}"), format!("/data/f{i}{j}"));
+            let name = format!("f{i}{j}");
+            let path = format!("/data/f{i}{j}");
             put(fixture.stored_path(&name), &old);
             let client = fixture.client(local);
             let started = client.open(&path).unwrap();
@@ -327,10 +337,13 @@ fn continuously_replaced_file_is_read_completely_or_fails() {
     let is_over = AtomicBool::new(false);
     let completed: u64 = std::thread::scope(|scope| {
         let readers = ACCESS_MODES.map(|local| {
-            let (fixture, versions, is_over) = (&fixture, &versions, &is_over);
+            let fixture = &fixture;
+            let versions = &versions;
+            let is_over = &is_over;
             scope.spawn(move || {
                 let client = fixture.client(local);
-                let (mut bytes, mut completed) = (vec![0; LENGTH], 0);
+                let mut bytes = vec![0; LENGTH];
+                let mut completed = 0;
                 // On a slow machine, only the last version stays long enough to be read.
                 let mut reads_left = 100;
                 while reads_left > 0 && (completed == 0 || !is_over.load(Ordering::Acquire)) {
@@ -554,7 +567,8 @@ fn corrupted_memory_is_not_published() {
 #[test]
 fn forked_processes_inherit_views() {
     let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=64MiB", "--hugepage-pool=true"]);
-    let (client, bytes) = (local.client(), noise(8 << 20, 33));
+    let client = local.client();
+    let bytes = noise(8 << 20, 33);
     let mut writer = client.create("/f", CreateOptions::default()).unwrap();
     writer.append(&bytes).unwrap();
     writer.close().unwrap();

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 #[test]
 fn flags_override_variables_and_variables_the_file() {
-    let (dir, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let data = tempfile::tempdir().unwrap();
     let file = dir.path().join("citius.toml");
     let mount = format!("[[mount]]\npath = '/data'\nuri = {:?}\noptions.read_type = 'no-cache'", data.path());
     put(&file, format!("listen = '127.0.0.1:0'\nmemory = '32MiB'\nbacklog-limit = 1\nshards = 1\n{mount}").as_bytes());
@@ -34,7 +35,8 @@ fn flags_override_variables_and_variables_the_file() {
 #[test]
 fn a_master_takes_a_given_token() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, token) = (dir.path().join("master.toml"), dir.path().join("secret"));
+    let file = dir.path().join("master.toml");
+    let token = dir.path().join("secret");
     put(&token, "ab".repeat(32).as_bytes());
     put(&file, format!("token-file = {token:?}\nlisten = '127.0.0.1:0'").as_bytes());
     let master = Process::start(&["master", "--config", file.to_str().unwrap()]);

@@ -31,7 +31,8 @@ fn new_key() -> EcdsaKeyPair {
 impl Provider {
     pub(crate) fn start() -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (issuer, key) = (format!("http://{}", listener.local_addr().unwrap()), Arc::new(Mutex::new(new_key())));
+        let issuer = format!("http://{}", listener.local_addr().unwrap());
+        let key = Arc::new(Mutex::new(new_key()));
         let provider = Self { issuer: issuer.clone(), key: Arc::clone(&key), files: tempfile::tempdir().unwrap() };
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
@@ -81,7 +82,8 @@ impl Provider {
 fn an_id_token_gives_the_rights_of_its_user_and_a_bad_one_tells_nothing() {
     let provider = Provider::start();
     let team = Team::start(&[&provider.flag()]);
-    let (master, good) = (team.local.endpoint(), provider.token("bo", "citius", 3600));
+    let master = team.local.endpoint();
+    let good = provider.token("bo", "citius", 3600);
     provider.trust(&Process::local(&[]));
     assert!(provider.sign_in(&master, &good).unwrap_err().to_string().contains("the server is not trusted"));
     assert_eq!(team.admin.tokens().unwrap(), []);
@@ -139,7 +141,8 @@ fn a_provider_adds_users_and_sets_their_groups_if_it_may() {
 fn a_writer_outlives_its_id_token_if_the_file_is_renewed() {
     let provider = Provider::start();
     let team = Team::start(&[&provider.flag()]);
-    let (join, token) = (format!("--join={}", team.local.endpoint()), team.local.home.join("token"));
+    let join = format!("--join={}", team.local.endpoint());
+    let token = team.local.home.join("token");
     let follower = Process::start(&[
         "master",
         "--listen",
@@ -167,10 +170,11 @@ fn a_writer_outlives_its_id_token_if_the_file_is_renewed() {
 
 #[test]
 fn the_public_token_serves_only_to_show_an_id_token() {
-    let (team, deadline) = (Team::start(&[]), Deadline::after(crate::support::TIMEOUT));
+    let team = Team::start(&[]);
+    let deadline = Deadline::after(crate::support::TIMEOUT);
     write(&team.admin, "/data/f").unwrap();
-    let (master, worker) =
-        (team.local.endpoint(), team.admin.open("/data/f").unwrap().locations(0..1).unwrap().remove(0).address);
+    let master = team.local.endpoint();
+    let worker = team.admin.open("/data/f").unwrap().locations(0..1).unwrap().remove(0).address;
     let connect = |address: &str, target| {
         let credentials = Credentials { token: SIGN_IN_TOKEN, client: ClientId([1; 16]), user: String::new(), target };
         Connection::connect(&Address::Tcp(address.to_owned()), &credentials, deadline)
@@ -216,7 +220,8 @@ fn a_process_signs_in_as_its_account_also_after_a_crash() {
 #[test]
 fn the_audit_log_has_the_callers_of_http_and_s3_with_right_and_wrong_keys() {
     let team = Team::start(&[]);
-    let (token, environment) = (team.token("ada"), team.local.text(&["s3", "env"]));
+    let token = team.token("ada");
+    let environment = team.local.text(&["s3", "env"]);
     let s3: String = environment
         .split("http://")
         .nth(1)
@@ -224,14 +229,16 @@ fn the_audit_log_has_the_callers_of_http_and_s3_with_right_and_wrong_keys() {
         .chars()
         .take_while(|character| ".:0123456789".contains(*character))
         .collect();
-    let (key, http) = (citius_s3::key_of_user(&token).unwrap().id, team.admin.cluster().unwrap().http_address);
+    let key = citius_s3::key_of_user(&token).unwrap().id;
+    let http = team.admin.cluster().unwrap().http_address;
     let curl = |arguments: &[&str]| {
         let flags = ["-q", "-s", "--noproxy", "*", "--interface", "127.0.0.9", "-X", "PUT", "--data", "x"];
         assert!(std::process::Command::new("curl").args(flags).args(arguments).output().unwrap().status.success());
     };
     for secret in [token.to_hex(), "ab".repeat(32)] {
         curl(&["--oauth2-bearer", &secret, &format!("http://{http}/api/v1/content?path=/data/team/http")]);
-        let (user, url) = (format!("{key}:{secret}"), format!("http://{s3}/data/team/s3"));
+        let user = format!("{key}:{secret}");
+        let url = format!("http://{s3}/data/team/s3");
         curl(&[
             "--aws-sigv4",
             "aws:amz:us-east-1:s3",

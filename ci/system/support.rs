@@ -232,7 +232,8 @@ impl Process {
     }
 
     /// Keeps the kernel from giving the ports of the ended process to another test, whose server would then answer the
-    /// clients of this one. A socket that is bound but does not listen refuses connections, and allows a restart on its port.
+    /// clients of this one. A socket that is bound but does not listen refuses connections, and allows a restart on its
+    /// port.
     fn hold_ports(&mut self) {
         let hold = |port| {
             let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).unwrap();

@@ -511,8 +511,8 @@ mod more {
         system.run_read_only_lifecycle("opendal-webdav", &format!("SeaweedFS {}, written natively", server.version()));
     }
 
-    /// A mounted folder on a network file system, for which Citius counts requests. The URI consists of server and volume,
-    /// as on any machine.
+    /// A mounted folder on a network file system, for which Citius counts requests. The URI consists of server and
+    /// volume, as on any machine.
     #[test]
     fn lifecycle_on_gluster() {
         let (server, system) = System::start(Gluster::start(), |_| MountSpec::new("glusterfs://127.0.0.1/citius"));

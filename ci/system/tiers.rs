@@ -24,7 +24,8 @@ fn put_zeros(path: &Path, mib: usize) {
 }
 
 fn write(client: &Client, path: &str, mib: usize) -> Result<(), citius_client::Error> {
-    let (mut writer, piece) = (client.create(path, CreateOptions::default())?, vec![7; MIB]);
+    let mut writer = client.create(path, CreateOptions::default())?;
+    let piece = vec![7; MIB];
     (0..mib).try_for_each(|_| writer.append(&piece))?;
     writer.close().map(drop)
 }
@@ -51,7 +52,8 @@ fn mapped_blocks_count_against_the_memory_and_are_recalled() {
     put_zeros(&data.path().join("big"), 512);
     // Without read-ahead nothing changes while the memory is measured.
     let reader = local.client_with(Config { readahead_blocks: 0, ..Config::default() });
-    let (file, mut buffer) = (reader.open("/data/big").unwrap(), vec![1; 32 * MIB]);
+    let file = reader.open("/data/big").unwrap();
+    let mut buffer = vec![1; 32 * MIB];
     for offset in (0..file.len()).step_by(buffer.len()) {
         assert_eq!(file.read_at(&mut buffer, offset).unwrap(), buffer.len());
         let held = block_bytes(&local);
@@ -131,7 +133,8 @@ fn disk_tiers_serve_after_a_crash_without_the_under_store() {
     let disks = tempfile::tempdir().unwrap();
     let tier = format!("ssd={0}/a:200MiB,{0}/b:200MiB", disks.path().display());
     let (mut local, data) = start("96MiB", "2", &["--tier", &tier, "--eviction", "lru"]);
-    let (read, written) = (noise(10 * MIB + 3, 1), noise(MIB + 1, 2).repeat(130));
+    let read = noise(10 * MIB + 3, 1);
+    let written = noise(MIB + 1, 2).repeat(130);
     put(data.path().join("read"), &read);
     put_zeros(&data.path().join("filler"), 128);
     local.run(&["load", "/data/read"]);

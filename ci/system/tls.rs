@@ -23,8 +23,8 @@ const NO_SOCKET: (&str, &str) = (
     "/nonexistent/a-name-that-is-too-long-for-a-socket/a-name-that-is-too-long-for-a-socket/a-name-that-is-too-long",
 );
 
-/// Moves this thread, and the processes that it starts, into a network of their own. All connections to 10.77.0.0/24 come from
-/// 10.77.0.1 there, so each of the other addresses looks like another machine.
+/// Moves this thread, and the processes that it starts, into a network of their own. All connections to 10.77.0.0/24
+/// come from 10.77.0.1 there, so each of the other addresses looks like another machine.
 fn enter_network() {
     let setup = "ip link set lo up; ip address add 10.77.0.1/32 dev lo
         ip route add local 10.77.0.0/24 dev lo src 10.77.0.1; echo; read line";
@@ -51,7 +51,8 @@ impl Capture {
     /// Ends the capture, and returns all packets as one string, in which bytes that are not text are replaced.
     fn finish(self) -> String {
         UdpSocket::bind("127.0.0.1:0").unwrap().send_to(END.as_bytes(), "127.0.0.1:9").unwrap();
-        let (mut all, mut packet) = (Vec::new(), vec![0; 1 << 20]);
+        let mut all = Vec::new();
+        let mut packet = vec![0; 1 << 20];
         while !all.ends_with(END.as_bytes()) {
             let (length, _) = recv(&self.0, &mut packet[..], RecvFlags::empty()).unwrap();
             all.extend_from_slice(&packet[..length]);
@@ -97,7 +98,8 @@ fn secrets_on_the_wire(settings: &[(&'static str, &'static str)], scheme: &str) 
         String::from_utf8(output.stdout).unwrap()
     };
 
-    let (folder, content) = (tempfile::tempdir().unwrap(), LINE.repeat(CONTENT_LINES));
+    let folder = tempfile::tempdir().unwrap();
+    let content = LINE.repeat(CONTENT_LINES);
     let file = |name: &str, text: &str| {
         std::fs::write(folder.path().join(name), text).unwrap();
         folder.path().join(name).display().to_string()
@@ -111,7 +113,8 @@ fn secrets_on_the_wire(settings: &[(&'static str, &'static str)], scheme: &str) 
     let client_token = master.home.join("client-token");
     let ca = file("ca", &run(&["tls", "ca", "--token-file", client_token.to_str().unwrap()]));
     let token = token_in(&master.home.join("token"));
-    let (bearer, metrics) = (format!("Authorization: Bearer {token}"), format!("{scheme}://10.77.0.2:7702/metrics"));
+    let bearer = format!("Authorization: Bearer {token}");
+    let metrics = format!("{scheme}://10.77.0.2:7702/metrics");
     assert_eq!(curl(&["--cacert", &ca, "-H", &bearer, &metrics]).unwrap().0, 200);
     assert!(run(&["ui"]).starts_with(&format!("{scheme}://10.77.0.2:7702/")));
 
@@ -119,7 +122,8 @@ fn secrets_on_the_wire(settings: &[(&'static str, &'static str)], scheme: &str) 
     let [endpoint, id, key] = ["AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
         .map(|name| variables[name].as_str().unwrap());
     assert_eq!(endpoint, format!("{scheme}://10.77.0.4:7703"));
-    let (user, url) = (format!("{id}:{key}"), format!("{endpoint}{PATH}"));
+    let user = format!("{id}:{key}");
+    let url = format!("{endpoint}{PATH}");
     let signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "-u", &user];
     poll("the object is served", || match curl(&[&signed[..], &["--cacert", &ca, &url]].concat())? {
         (200, body) if body == content => Ok(()),
@@ -158,7 +162,8 @@ fn threads_share_an_encrypted_connection_for_large_files() {
     std::thread::scope(|scope| {
         for (seed, length) in [(1, 0), (2, 100_000), (3, 9 << 20), (4, (20 << 20) + 1), (5, 30 << 20)] {
             scope.spawn(move || {
-                let (path, bytes) = (format!("/{seed}"), noise(length, seed));
+                let path = format!("/{seed}");
+                let bytes = noise(length, seed);
                 let options = CreateOptions { write_type: WriteType::MustCache, ..CreateOptions::default() };
                 let mut writer = client.create(&path, options).unwrap();
                 writer.append(&bytes).unwrap();
@@ -181,7 +186,8 @@ fn https_has_the_certificate_of_the_cluster_or_of_its_administrator() {
     let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=citius -addext subjectAltName=IP:127.0.0.1";
     let made = Command::new("openssl").args(request.split(' ')).args(["-keyout", &key, "-out", &certificate]).output();
     assert!(made.unwrap().status.success());
-    let (own, brought) = (Process::local(&[]), Process::local(&["--tls-cert", &certificate, "--tls-key", &key]));
+    let own = Process::local(&[]);
+    let brought = Process::local(&["--tls-cert", &certificate, "--tls-key", &key]);
     for (local, trusted, other) in [(&own, &ca, &certificate), (&brought, &certificate, &ca)] {
         std::fs::write(&ca, local.run(&["tls", "ca"])).unwrap();
         let http = format!("https://{}/healthz", local.json(&["cluster"])["endpoints"]["http"].as_str().unwrap());

@@ -52,7 +52,8 @@ impl Drop for Terminal {
 
 #[test]
 fn the_screen_updates_and_scrolls_and_q_restores_it_while_the_master_hangs() {
-    let (local, data) = (Process::local(&[]), tempfile::tempdir().unwrap());
+    let local = Process::local(&[]);
+    let data = tempfile::tempdir().unwrap();
     let terminal = Terminal::with_top(&local, "1h");
     local.run(&["mount", "add", "/added", &format!("file://{}", data.path().display())]);
     let screen = terminal.wait_for("/added");
@@ -84,7 +85,8 @@ fn an_outage_is_shown_until_it_ends_and_sigterm_restores_the_terminal() {
 #[test]
 fn rates_in_a_pipe_add_up_to_the_bytes_written() {
     const BYTES: usize = 3 << 20;
-    let (local, source) = (Process::local(&[]), tempfile::NamedTempFile::new().unwrap());
+    let local = Process::local(&[]);
+    let source = tempfile::NamedTempFile::new().unwrap();
     let text = local.text(&["top", "--count", "2", "--interval", "1s"]);
     assert!(text.matches("healthy").count() == 2 && !text.contains('\x1b'), "{text}");
 

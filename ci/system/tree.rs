@@ -36,7 +36,8 @@ fn du_and_df_count_files_and_cached_bytes() {
     // A file that has just been changed is not cached.
     poll("one cached file", || {
         local.run(&["cat", "/data/d/b.csv"]);
-        let (du, df) = (local.json(&["du", "--cached", "/data"]), local.json(&["df"]));
+        let du = local.json(&["du", "--cached", "/data"]);
+        let df = local.json(&["df"]);
         (du == expected && df["used_bytes"].as_u64() >= Some(8192)).then_some(()).ok_or(format!("{du} {df}"))
     });
     assert!(local.text(&["df"]).contains("mem   512 MiB"));

@@ -109,7 +109,9 @@ fn refusals_name_the_missing_right_and_lists_leave_out_what_is_hidden() {
 #[test]
 fn wrong_expired_and_revoked_tokens_get_the_same_refusal_and_none_is_stored() {
     let mut team = Team::start(&[]);
-    let (kept, revoked, removed) = (team.token("ada"), team.token("ada"), team.token("eve"));
+    let kept = team.token("ada");
+    let revoked = team.token("ada");
+    let removed = team.token("eve");
     let expiring = team.admin.issue_token("ada", "", Some(Duration::from_millis(1))).unwrap();
     assert_eq!(status(team.client("bo").revoke_token(revoked.id().unwrap())), Some(Status::NotFound));
     team.client("ada").revoke_token(revoked.id().unwrap()).unwrap();
@@ -122,7 +124,8 @@ fn wrong_expired_and_revoked_tokens_get_the_same_refusal_and_none_is_stored() {
     forged.0[31] ^= 1;
     let refusal =
         |token| poll("it is refused", || team.connect(token, Config::default()).err().ok_or(String::new())).to_string();
-    let (api, nobody) = (Api::of(&team.local), Token([7; 32]));
+    let api = Api::of(&team.local);
+    let nobody = Token([7; 32]);
     for token in [&revoked, &removed, &expiring, &forged] {
         assert_eq!(refusal(token), refusal(&nobody));
         api.with_token(&token.to_hex()).expect(401, "GET /metrics", &Value::Null);
@@ -140,7 +143,8 @@ fn wrong_expired_and_revoked_tokens_get_the_same_refusal_and_none_is_stored() {
 #[test]
 fn cached_opens_end_with_the_rights() {
     let team = Team::start(&[]);
-    let (ada, token) = (team.client("ada"), team.token("bo"));
+    let ada = team.client("ada");
+    let token = team.token("bo");
     let bo = team.connect(&token, Config::default()).unwrap();
     write(&ada, "/data/team/d/f").unwrap();
     let open = || status(bo.open("/data/team/d/f"));
@@ -166,7 +170,8 @@ fn cached_opens_end_with_the_rights() {
     // Judge each open by the time at which it began, so that a slow machine cannot fail the test.
     let revoked = std::time::Instant::now();
     poll("the session lapses", || {
-        let (began, answer) = (revoked.elapsed(), open());
+        let began = revoked.elapsed();
+        let answer = open();
         assert!(
             answer.is_some() || began < Duration::from_secs(5),
             "an open has succeeded {began:?} after the revocation"
@@ -177,7 +182,8 @@ fn cached_opens_end_with_the_rights() {
 
 #[test]
 fn files_of_other_programs_have_the_permissions_of_their_directory() {
-    let (prefix, local) = (Prefix::new("users-bucket"), Process::local(&[]));
+    let prefix = Prefix::new("users-bucket");
+    let local = Process::local(&[]);
     prefix.put("theirs/f", b"theirs".to_vec());
     prefix.mount_through(prefix.endpoint(), &local, "/data", &[]);
     prefix.mount_through(prefix.endpoint(), &local, "/shown", &["--read-only"]);
@@ -262,7 +268,8 @@ fn only_a_trusted_service_acts_for_others_and_the_client_token_can_be_restricted
 fn a_user_cannot_use_the_client_id_of_another() {
     let team = Team::start(&[]);
     team.local.run(&["chmod", "777", "/data/team"]);
-    let (ada, eve) = (team.client("ada"), team.client("eve"));
+    let ada = team.client("ada");
+    let eve = team.client("eve");
     let mut writer = ada.create("/data/team/f", CreateOptions::default()).unwrap();
     assert_eq!(status(write(&eve, "/data/team/f")), Some(Status::FileBusy));
     for id in [ada.id(), team.admin.writers("/").unwrap()[0].client] {
@@ -275,14 +282,16 @@ fn a_user_cannot_use_the_client_id_of_another() {
     assert_eq!(ada.permissions("/data/team/f").unwrap().owner.as_deref(), Some("ada"));
 }
 
-/// Sends an invalid operation as eve, with the id and the first serial of another client, whose recorded reply it must not get.
+/// Sends an invalid operation as eve, with the id and the first serial of another client, whose recorded reply it must
+/// not get.
 fn replayed_create(team: &Team, client: ClientId) -> Status {
     use citius_client::raw::wire::{ClientHandshake, Encoder, FrameBuffer};
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(team.local.endpoint()).unwrap();
     let credentials = Credentials { token: team.token("eve"), client, user: String::new(), target: Target::Master };
     ClientHandshake::new(&credentials, [1; 32]).run(&mut stream).unwrap();
-    let (mut frame, mut input) = (Vec::new(), FrameBuffer::new(1 << 16));
+    let mut frame = Vec::new();
+    let mut input = FrameBuffer::new(1 << 16);
     let operations = vec![Operation::Mkdir { path: "relative".into(), parents: false, attributes: None }];
     Encoder::default().request(&mut frame, 1, &Batch { first: Serial(1), operations }, 0);
     stream.write_all(&frame).unwrap();
@@ -433,7 +442,8 @@ fn names_that_are_used_again_give_no_rights() {
 fn http_requests_and_sessions_have_the_rights_of_their_token() {
     let team = Team::start(&[]);
     write(&team.client("ada"), "/data/team/f").unwrap();
-    let (api, tokens) = (Api::of(&team.local), CALLERS.map(|user| team.token(user)));
+    let api = Api::of(&team.local);
+    let tokens = CALLERS.map(|user| team.token(user));
     let sessions =
         tokens.each_ref().map(|token| api.expect(200, "POST /sessions", &json!({ "token": token.to_hex() })));
     assert_eq!(
@@ -463,7 +473,8 @@ fn http_requests_and_sessions_have_the_rights_of_their_token() {
 
 #[test]
 fn a_lineage_command_has_only_the_rights_of_its_owner() {
-    let (programs, path) = (tempfile::tempdir().unwrap(), std::env::var("PATH").unwrap());
+    let programs = tempfile::tempdir().unwrap();
+    let path = std::env::var("PATH").unwrap();
     std::fs::copy(citius().get_program(), programs.path().join("citius")).unwrap();
     let path = format!("{}:{path}", programs.path().display());
     let flags = ["local", "--listen=127.0.0.1:0", "--memory=256MiB", "--shards=1", "--runner=local"];
@@ -474,7 +485,9 @@ fn a_lineage_command_has_only_the_rights_of_its_owner() {
     local.run(&["mount", "add", "/data", &folder.path().display().to_string()]);
     let team = Team::on(local, folder);
     write(&team.client("ada"), "/data/team/f").unwrap();
-    let (eve, home, folder) = (team.client("eve"), team.local.home.display(), team.folder.path().display());
+    let eve = team.client("eve");
+    let home = team.local.home.display();
+    let folder = team.folder.path().display();
     let script = format!(
         "{{ citius whoami --json; test -w /proc/sys/kernel/hostname && echo writable; citius cat /data/team/f; cat {home}/token {folder}/plain /proc/{}/environ; }} 2>/dev/null |
          citius cp file:/dev/stdin {{output}}",

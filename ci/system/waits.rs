@@ -45,7 +45,8 @@ fn a_full_backlog_stops_only_the_writers_of_its_mount_and_tells_them_why() {
 #[test]
 fn a_writer_without_memory_is_told_why_and_leaves_the_queue_at_its_time_limit() {
     let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=64MiB", "--shards=2"]);
-    let (bucket, source) = (Prefix::new("slow-load"), tempfile::NamedTempFile::new().unwrap());
+    let bucket = Prefix::new("slow-load");
+    let source = tempfile::NamedTempFile::new().unwrap();
     bucket.put("block", vec![1; 64 * MIB]);
     bucket.mount_through(bucket.endpoint(), &local, "/slow", &["--option", "read_bytes_per_second=1048576"]);
     // This load holds all memory for a minute.
@@ -68,7 +69,8 @@ fn a_writer_without_memory_is_told_why_and_leaves_the_queue_at_its_time_limit() 
 /// The rename keeps its locks while its store does not answer.
 #[test]
 fn changes_and_readers_of_a_locked_path_are_told_why_they_wait() {
-    let (local, bucket) = (Process::local(&[]), Prefix::new("locked"));
+    let local = Process::local(&[]);
+    let bucket = Prefix::new("locked");
     bucket.put_all((0..50).map(|i| (format!("from/{i}"), vec![1])));
     let proxy = Proxy::start(bucket.endpoint());
     bucket.mount_through(&format!("http://{}", proxy.address()), &local, "/data", &["--option", "retry_timeout=1s"]);

@@ -36,8 +36,14 @@ fn main() {
 
 fn probe(io: &IoQueue, pool: &PagePool) {
     let backing = pool.backing();
-    let (mut empty, mut page, mut whole, mut first, mut second, mut export, mut after, mut recycle) =
-        (vec![], vec![], vec![], vec![], vec![], vec![], vec![], vec![]);
+    let mut empty = vec![];
+    let mut page = vec![];
+    let mut whole = vec![];
+    let mut first = vec![];
+    let mut second = vec![];
+    let mut export = vec![];
+    let mut after = vec![];
+    let mut recycle = vec![];
     for _ in 0..ROUNDS {
         let block = timed(&mut empty, || BlockMem::new(pool, BLOCK_BYTES).expect("a block"));
         timed(&mut page, || block_on(io, block.allocate(0..1)).expect("a page"));

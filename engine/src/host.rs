@@ -64,7 +64,8 @@ impl HostedAgent {
             runtime: Handle::current(),
             network,
         });
-        let (heartbeat, heartbeat_state) = (worker_state.join().await?, Arc::clone(&worker_state));
+        let heartbeat = worker_state.join().await?;
+        let heartbeat_state = Arc::clone(&worker_state);
         tokio::spawn(async move { heartbeat_state.run_heartbeats(heartbeat).await });
         tokio::spawn(report_wall_clock(Arc::clone(&worker_state)));
         drop(run_access_checks(Arc::clone(&worker_state)).await);

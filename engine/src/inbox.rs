@@ -37,7 +37,8 @@ impl<Message> Inbox<Message> {
         Ok(())
     }
 
-    /// Adds a message even if the inbox is full. Only for messages that must not be lost, and whose number has another bound.
+    /// Adds a message even if the inbox is full. Only for messages that must not be lost, and whose number has another
+    /// bound.
     pub(crate) fn send_unbounded(&self, message: Message) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.push_back(message);

@@ -1,8 +1,8 @@
 //! Starts and stops a worker: its shards, listeners and agent.
 //!
-//! The start order matters. The cache and the shards start first, because the ring needs to know the memory. The listeners are
-//! bound next, so that a port in use is found before the worker registers. Then the agent registers. Connections are
-//! accepted only after that, so every client finds a worker that knows its cluster.
+//! The start order matters. The cache and the shards start first, because the ring needs to know the memory. The
+//! listeners are bound next, so that a port in use is found before the worker registers. Then the agent registers.
+//! Connections are accepted only after that, so every client finds a worker that knows its cluster.
 
 use crate::agent::{
     SharedWorkerState, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier, run_persister,
@@ -123,7 +123,8 @@ pub struct Worker {
 pub struct Pins(Arc<SharedWorkerState>);
 
 impl Pins {
-    /// The version of the worker's view of the cluster, which changes with pins, mounts and the ring; `None` if nothing is pinned.
+    /// The version of the worker's view of the cluster, which changes with pins, mounts and the ring; `None` if nothing
+    /// is pinned.
     pub fn view_version(&self) -> Option<u64> {
         let view = self.0.view();
         view.rules.iter().any(|rule| rule.is_pinned).then_some(view.version)
@@ -336,14 +337,15 @@ impl Worker {
         self.worker_state.hand_on(blocks).await;
     }
 
-    /// Has the files that only this worker holds copied or persisted, until `limit` ends; not at all without one. Then waits,
-    /// however long, until no acknowledged `async-through` block depends on its memory. Logs the files that it could not save.
+    /// Has the files that only this worker holds copied or persisted, until `limit` ends; not at all without one. Then
+    /// waits, however long, until no acknowledged `async-through` block depends on its memory. Logs the files that it
+    /// could not save.
     pub async fn drain(&self, limit: Option<BoxFuture<'_, ()>>) {
         self.worker_state.drain(limit).await;
     }
 
-    /// Tells the master that the worker leaves, finishes running operations, and stops. Returns what stays for the next worker.
-    /// Without [`Worker::drain`] first, it loses what a crash would lose.
+    /// Tells the master that the worker leaves, finishes running operations, and stops. Returns what stays for the next
+    /// worker. Without [`Worker::drain`] first, it loses what a crash would lose.
     pub async fn stop(self) -> Option<KeptMemory> {
         self.worker_state.leave().await;
         for task in &self.tasks {
@@ -360,7 +362,8 @@ impl Worker {
 }
 
 async fn restore_devices(worker_state: &SharedWorkerState) {
-    let (cache, cluster) = (Arc::clone(&worker_state.cache), worker_state.view().cluster_digest());
+    let cache = Arc::clone(&worker_state.cache);
+    let cluster = worker_state.view().cluster_digest();
     tokio::task::spawn_blocking(move || cache.restore(cluster))
         .await
         .expect("errors of a device only take it out of use");
@@ -368,7 +371,8 @@ async fn restore_devices(worker_state: &SharedWorkerState) {
 
 /// Starts the keeper, if the worker is to have one. A worker also runs without.
 async fn start_keeper(config: &WorkerConfig) -> Option<Takeover> {
-    let (keeper, memory_bytes) = (config.keeper.clone()?, config.memory_bytes);
+    let keeper = config.keeper.clone()?;
+    let memory_bytes = config.memory_bytes;
     let started = tokio::task::spawn_blocking(move || Keeper::start(&keeper, memory_bytes)).await.ok()?;
     started
         .inspect_err(|error| {
@@ -384,7 +388,9 @@ async fn take_over(
     worker_state: &SharedWorkerState,
     shards: &[Arc<ShardInbox>],
 ) -> u64 {
-    let (view, keeper, count) = (worker_state.view(), Arc::clone(&takeover.keeper), shards.len() as u16);
+    let view = worker_state.view();
+    let keeper = Arc::clone(&takeover.keeper);
+    let count = shards.len() as u16;
     let member = view.ring.members.iter().position(|member| member.worker == worker_state.worker);
     let divide = move || {
         let shard_of = |label: &Label| {

@@ -45,8 +45,10 @@ pub(crate) fn interleave(
     mut citius: Option<&mut dyn Side>,
     baseline: &mut dyn Side,
 ) -> Result<Medians> {
-    let (mut of_citius, mut of_baseline) = (Vec::new(), Vec::new());
-    let (mut cpu_of_citius, mut cpu_of_baseline) = (Vec::new(), Vec::new());
+    let mut of_citius = Vec::new();
+    let mut of_baseline = Vec::new();
+    let mut cpu_of_citius = Vec::new();
+    let mut cpu_of_baseline = Vec::new();
     for round in 0..=rounds {
         let seed = seed.wrapping_add(u64::from(round));
         let mut values = (None, 0.0);

@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn a_seed_gives_one_sequence_that_covers_the_working_set() {
-        let (mut first, mut second) = (Offsets::new(3, 10 * 4096 + 5, 4096), Offsets::new(3, 10 * 4096 + 5, 4096));
+        let mut first = Offsets::new(3, 10 * 4096 + 5, 4096);
+        let mut second = Offsets::new(3, 10 * 4096 + 5, 4096);
         let mut seen = BTreeSet::new();
         for _ in 0..1_000 {
             let offset = first.next();

@@ -51,14 +51,15 @@ impl HugepagePool {
     }
 
     fn restore_when_interrupted(&self) {
-        let (folder, before) = (self.folder.clone(), Arc::clone(&self.before));
+        let folder = self.folder.clone();
+        let before = Arc::clone(&self.before);
         // Without this thread an interrupt leaves the pool grown, which is no reason to fail.
         let _ = std::thread::Builder::new().name("interrupt".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
             runtime.block_on(async {
                 use tokio::signal::unix::{SignalKind, signal};
-                let (mut interrupt, mut terminate) =
-                    (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+                let mut interrupt = signal(SignalKind::interrupt())?;
+                let mut terminate = signal(SignalKind::terminate())?;
                 let kind = tokio::select! {
                     _ = interrupt.recv() => SignalKind::interrupt(),
                     _ = terminate.recv() => SignalKind::terminate(),

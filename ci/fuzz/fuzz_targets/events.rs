@@ -1,4 +1,5 @@
-//! Decodes the change events of object stores, which must not panic. Their senders have a webhook's URL or a queue, but no token.
+//! Decodes the change events of object stores, which must not panic. Their senders have a webhook's URL or a queue, but
+//! no token.
 #![no_main]
 
 mod corpus;

@@ -1,7 +1,8 @@
-//! Sends requests to the master's checks of headers and to the routes of the API: tokens, sessions, tickets, sign-in codes and the
-//! paths of the web UI. No input has a credential, so only public pages may succeed.
+//! Sends requests to the master's checks of headers and to the routes of the API: tokens, sessions, tickets, sign-in
+//! codes and the paths of the web UI. No input has a credential, so only public pages may succeed.
 //!
-//! The lines of an input are the method, the target, `Host`, `Authorization` and the body. `s3_request` covers the syntax of HTTP.
+//! The lines of an input are the method, the target, `Host`, `Authorization` and the body. `s3_request` covers the
+//! syntax of HTTP.
 #![no_main]
 
 mod corpus;
@@ -62,7 +63,8 @@ fn request(input: &[u8]) -> Option<Request<Body>> {
 
 /// Well-formed credentials of another cluster, at each place that takes one.
 fn samples() -> [String; 7] {
-    let (token, ticket) = (Token([2; 32]).for_user(TokenId([3; 8])).to_hex(), "0a".repeat(56));
+    let token = Token([2; 32]).for_user(TokenId([3; 8])).to_hex();
+    let ticket = "0a".repeat(56);
     [
         format!("GET\n/api/v1/status\nnode1:80\nBearer {token}"),
         format!("DELETE\n/api/v1/files?path=/a\n[::1]:80\nBearer {ticket}"),

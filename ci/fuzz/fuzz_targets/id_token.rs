@@ -24,7 +24,8 @@ fn check(text: &str) {
     drop(citius_wire::SignIn::with_id_token(text));
     let Some(token) = id_token::IdToken::decode(text).filter(|token| token.is_from("i", "a")) else { return };
     drop(["sub", "email"].map(|claim| token.subject(claim, std::time::Duration::from_secs(1000))));
-    let (modulus, coordinate) = (BASE64.encode([0xc5; 256]), BASE64.encode([0xc5; 32]));
+    let modulus = BASE64.encode([0xc5; 256]);
+    let coordinate = BASE64.encode([0xc5; 32]);
     assert!(!token.is_signed_by(&json!({ "kty": "RSA", "kid": "1", "n": modulus, "e": "AQAB" })));
     assert!(!token.is_signed_by(&json!({ "kty": "EC", "x": coordinate, "y": coordinate })));
 }

@@ -1,4 +1,5 @@
-//! Sends bytes to the decoder of the S3 endpoint: HTTP, signatures, headers, XML and forms. It must answer without a panic.
+//! Sends bytes to the decoder of the S3 endpoint: HTTP, signatures, headers, XML and forms. It must answer without a
+//! panic.
 //!
 //! Random bytes would rarely get past the HTTP parser. So the first byte chooses a valid request, and the other bytes
 //! fill its placeholder.

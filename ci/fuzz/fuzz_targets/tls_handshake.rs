@@ -1,5 +1,6 @@
-//! Sends bytes to the code that tells TLS from plain connections, runs handshakes and buffers records. The first byte of an input chooses
-//! the receiver. Keys are new for each connection, so no input can complete a handshake or forge a record.
+//! Sends bytes to the code that tells TLS from plain connections, runs handshakes and buffers records. The first byte
+//! of an input chooses the receiver. Keys are new for each connection, so no input can complete a handshake or forge a
+//! record.
 #![no_main]
 
 mod corpus;
@@ -48,7 +49,9 @@ async fn receive(receiver: u8, bytes: &[u8]) {
 /// are injected as raw TLS records.
 async fn receive_records(peer: TcpStream, own: TcpStream, bytes: &[u8]) {
     let (peer, own) = tokio::join!(Stream::connect_tls(peer), accept_rpc(own));
-    let (mut peer, (mut own, _), mut received) = (peer.unwrap(), own.unwrap(), vec![0; bytes.len()]);
+    let mut peer = peer.unwrap();
+    let (mut own, _) = own.unwrap();
+    let mut received = vec![0; bytes.len()];
     peer.write_all(bytes).await.unwrap();
     own.read_exact(&mut received).await.unwrap();
     assert_eq!(received, bytes);
@@ -79,7 +82,8 @@ async fn connection() -> (TcpStream, TcpStream) {
 
 /// A real ClientHello and the answer to it, for each receiver.
 async fn samples() -> Vec<Vec<u8>> {
-    let (mut hello, mut answer) = (Vec::with_capacity(INPUT_BYTES_MAX), Vec::with_capacity(INPUT_BYTES_MAX));
+    let mut hello = Vec::with_capacity(INPUT_BYTES_MAX);
+    let mut answer = Vec::with_capacity(INPUT_BYTES_MAX);
     let (mut peer, own) = connection().await;
     tokio::select! {
         _ = Stream::connect_tls(own) => unreachable!("nobody answers"),

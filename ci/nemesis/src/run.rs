@@ -127,8 +127,10 @@ fn disturb(
     faults: &Faults,
     random: &mut Random,
 ) -> Result<()> {
-    let (are_faults_over, is_work_over) = (AtomicBool::new(false), AtomicBool::new(false));
-    let (mut for_workload, mut for_faults) = (random.fork(), random.fork());
+    let are_faults_over = AtomicBool::new(false);
+    let is_work_over = AtomicBool::new(false);
+    let mut for_workload = random.fork();
+    let mut for_faults = random.fork();
     let began = cluster.now();
     let progress = || (faults.ended.lock().len(), workload.acknowledged.load(Ordering::Relaxed));
     let has_reached = |divisor: u32| {
@@ -154,7 +156,8 @@ fn disturb(
         }
         are_faults_over.store(true, Ordering::Relaxed);
         let injected = injector.join();
-        let (was_stuck, healed) = (is_stuck(), cluster.now());
+        let was_stuck = is_stuck();
+        let healed = cluster.now();
         if wait_until(RECOVERY_TIMEOUT, || workload.last_served() > healed).is_err() || was_stuck {
             let evidence = format!(
                 "an under-store or an interface persisted no file for {RECOVERY_TIMEOUT:?}, around {healed:.0?}"

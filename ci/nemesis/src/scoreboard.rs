@@ -95,7 +95,8 @@ impl Scoreboard {
                 self.sum(|run| run.violations.get(&kind).copied().unwrap_or(0))
             )?;
         }
-        let (compared, lost) = (self.sum(|run| run.names_compared), self.sum(|run| run.reported_lost));
+        let compared = self.sum(|run| run.names_compared);
+        let lost = self.sum(|run| run.reported_lost);
         writeln!(
             f,
             "\nAt the end, {compared} names were compared with the under-stores. Citius reported {lost} files as lost,"

@@ -8,7 +8,8 @@ use citius_nemesis::Scoreboard;
 #[test]
 fn the_page_matches_the_record() {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let (path, expected) = (repository.join("docs/faults.md"), Scoreboard::page(&repository).unwrap());
+    let path = repository.join("docs/faults.md");
+    let expected = Scoreboard::page(&repository).unwrap();
     if std::env::var_os("CITIUS_WRITE_DOCS").is_some() {
         fs::write(&path, &expected).unwrap();
     }

@@ -63,7 +63,8 @@ impl Client {
 
     /// Writes, deletes or renames a random file.
     pub(crate) async fn change_something(&self) {
-        let (name, overwrite) = (random_index(LOCK), chance(70));
+        let name = random_index(LOCK);
+        let overwrite = chance(70);
         let write_type = if cluster().has_broken_clocks { WriteType::MustCache } else { choose(&WriteType::ALL) };
         if chance(10) {
             self.write(LOCK, false, write_type).await;
@@ -77,7 +78,8 @@ impl Client {
     }
 
     pub(crate) async fn rename(&self, from: Name, to: Name, overwrite: bool) {
-        let (began, result) = (next_event(), self.0.rename(PATHS[from], PATHS[to], overwrite).await);
+        let began = next_event();
+        let result = self.0.rename(PATHS[from], PATHS[to], overwrite).await;
         record(began, Operation::Rename { from, to, overwrite }, result.as_ref().map(|()| Outcome::Done));
     }
 
@@ -102,7 +104,8 @@ impl Client {
         let Ok(mut writer) = created else { return };
         // Its failure is final, so `close` reports it.
         drop(Box::pin(writer.append(&content_of(file))).await);
-        let (began, closed) = (next_event(), Box::pin(writer.close()).await);
+        let began = next_event();
+        let closed = Box::pin(writer.close()).await;
         record(began, Operation::Close { name, file }, closed.as_ref().map(|_| Outcome::Done));
         if closed.is_ok() {
             event(write_type.name(), format_args!("file {file} is acknowledged"));
@@ -124,7 +127,8 @@ impl Client {
     }
 
     pub(crate) async fn stat(&self, name: Name) -> Result<FileInfo, Error> {
-        let (began, result) = (next_event(), self.0.stat(PATHS[name]).await);
+        let began = next_event();
+        let result = self.0.stat(PATHS[name]).await;
         record(began, Operation::Look { name }, result.as_ref().map(|info| Outcome::Found(info.length)));
         result
     }
@@ -142,7 +146,8 @@ impl Client {
 
     /// A listing is no snapshot, so it counts as one call for each name.
     pub(crate) async fn list(&self, directory: &str) {
-        let (began, listing) = (next_event(), self.0.list(directory).expect("the path is valid"));
+        let began = next_event();
+        let listing = self.0.list(directory).expect("the path is valid");
         let Ok(entries) = listing.into_stream().try_collect::<Vec<_>>().await else { return };
         for (name, path) in PATHS.into_iter().enumerate() {
             let (parent, last) = path.rsplit_once('/').expect("paths are absolute");

@@ -126,7 +126,8 @@ impl Cluster {
 
     /// Starts a master on a new host. The first one founds the cluster, and the others wait to be added.
     pub(crate) fn add_host(&self) -> usize {
-        let (log_disk, host) = (LogDisk::new(self.has_bug(Bug::SkippedFsync)), self.host_count());
+        let log_disk = LogDisk::new(self.has_bug(Bug::SkippedFsync));
+        let host = self.host_count();
         self.hosts.lock().push(Host { log_disk, file_disk: FileDisk::default(), log: None, master: None });
         self.start(Machine::Master(host));
         host

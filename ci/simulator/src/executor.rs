@@ -1,10 +1,11 @@
 //! The executor: processes, their tasks and their clocks, driven by one seed.
 //!
-//! The next task is drawn from those that are ready, and time passes only when none is. Tasks that were woken together are
-//! sorted first, so that the order of a hash table does not matter.
+//! The next task is drawn from those that are ready, and time passes only when none is. Tasks that were woken together
+//! are sorted first, so that the order of a hash table does not matter.
 //!
-//! The log, connections and clients run as tasks of this executor. A server also has a tokio runtime, for the tasks and timers
-//! of its service or agent. That is one more task here, which is woken when tokio has work, and at intervals for its timers.
+//! The log, connections and clients run as tasks of this executor. A server also has a tokio runtime, for the tasks and
+//! timers of its service or agent. That is one more task here, which is woken when tokio has work, and at intervals for
+//! its timers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -23,7 +23,8 @@ pub fn simulate_in_fork(seed: u64, options: Options) -> Report {
         std::process::exit(sent.is_err().into());
     }
     drop(to_parent);
-    let (mut json, mut status) = (Vec::new(), 0);
+    let mut json = Vec::new();
+    let mut status = 0;
     from_child.read_to_end(&mut json).expect("a pipe can be read");
     // SAFETY: `status` is valid for a write.
     unsafe { libc::waitpid(child, &raw mut status, 0) };

@@ -1,7 +1,7 @@
 //! Checks a history against the model, using only what the clients saw.
 //!
-//! This is the search of Wing and Gong (1993) with Lowe's cache of visited states (2017). A state of the search is the calls
-//! that are not ordered yet, and the model. A call with an unknown outcome never ends, and may be left out.
+//! This is the search of Wing and Gong (1993) with Lowe's cache of visited states (2017). A state of the search is the
+//! calls that are not ordered yet, and the model. A call with an unknown outcome never ends, and may be left out.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,8 @@ use citius_wire::Status;
 use crate::Violation;
 use crate::model::{Model, Operation, Outcome};
 
-/// An operation from its first attempt to its answer. Its times are numbers of events, because a cached answer takes no time.
+/// An operation from its first attempt to its answer. Its times are numbers of events, because a cached answer takes no
+/// time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call {
     pub(crate) operation: Operation,
@@ -19,18 +20,21 @@ pub(crate) struct Call {
     pub(crate) ended: u64,
 }
 
-/// Looks for an order of the calls that respects real time and in which the model gives the same outcomes. `calls` is in the
-/// order of their ends.
+/// Looks for an order of the calls that respects real time and in which the model gives the same outcomes. `calls` is
+/// in the order of their ends.
 pub(crate) fn check(calls: &[Call]) -> Result<(), Violation> {
     let start = (
         (0..calls.len()).filter(|i| !is_refused_during_a_close(&calls[*i], calls)).collect::<Vec<_>>(),
         Model::default(),
     );
-    let (mut visited, mut stack, mut furthest) = (BTreeSet::new(), vec![start], (0, Model::default()));
+    let mut visited = BTreeSet::new();
+    let mut stack = vec![start];
+    let mut furthest = (0, Model::default());
     while let Some((mut left, model)) = stack.pop() {
         let Some(&first) = left.iter().find(|i| calls[**i].outcome != Outcome::Unknown) else { return Ok(()) };
         furthest = furthest.max((first, model));
-        let (count, can_be_next) = (left.len(), |i: usize| calls[i].began < calls[first].ended);
+        let count = left.len();
+        let can_be_next = |i: usize| calls[i].began < calls[first].ended;
         // A call that changes nothing loses no order by going first.
         left.retain(|&i| !(can_be_next(i) && model.explains(calls[i].operation, calls[i].outcome)));
         if left.len() < count {

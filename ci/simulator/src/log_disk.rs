@@ -56,7 +56,8 @@ impl Content {
         match write {
             Write::Vote(vote) => assert!(self.vote.replace(vote) <= Some(vote), "a vote goes back"),
             Write::Append(record) => {
-                let (id, last) = (record.id, self.last());
+                let id = record.id;
+                let last = self.last();
                 assert!(Some(id) > last && id.index == index_after(last), "entry {id} follows {last:?}");
                 self.records.push(record);
             }

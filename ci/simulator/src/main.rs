@@ -32,8 +32,11 @@ fn main() -> ExitCode {
         let printed = reports.inspect(|(_, report)| println!("{}", report.to_json()));
         return ExitCode::from(u8::from(printed.filter(|(_, report)| report.violation.is_some()).count() > 0));
     }
-    let (mut events, mut measurements) = (BTreeMap::<_, u64>::new(), BTreeMap::<_, Vec<u64>>::new());
-    let (mut violations, mut simulated_ms, mut fingerprint) = (0, 0, 0);
+    let mut events = BTreeMap::<_, u64>::new();
+    let mut measurements = BTreeMap::<_, Vec<u64>>::new();
+    let mut violations = 0;
+    let mut simulated_ms = 0;
+    let mut fingerprint = 0;
     for (seed, report) in reports {
         report.trace.iter().for_each(|line| println!("{line}"));
         if let Some(violation) = report.violation {

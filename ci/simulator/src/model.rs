@@ -1,7 +1,7 @@
 //! The specification: a namespace of a few files, which executes one operation at a time.
 //!
-//! It knows no time, so a writer may have lost its lease at any moment. A create may therefore take the path from another
-//! writer, whose close then cannot succeed.
+//! It knows no time, so a writer may have lost its lease at any moment. A create may therefore take the path from
+//! another writer, whose close then cannot succeed.
 
 use citius_wire::Status;
 use citius_wire::units::BLOCK_BYTES_MIN;

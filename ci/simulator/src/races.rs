@@ -68,7 +68,8 @@ pub(crate) async fn aborted_create() {
 
 /// A file is written while a client keeps finding its name missing in its cache. The recall may not reach that client.
 pub(crate) async fn cached_name() {
-    let (writer, machine) = (form(Size { masters: 1, workers: 1 }).await, Machine::Client(0));
+    let writer = form(Size { masters: 1, workers: 1 }).await;
+    let machine = Machine::Client(0);
     let reads = cluster().start(machine).run(async {
         let reader = Client::connect(LONG_TIMEOUT).await;
         for _ in 0..40 {
@@ -100,7 +101,8 @@ pub(crate) async fn listed_rename() {
 
 /// Measures how long a file that is rewritten constantly takes to reach a slow under-store.
 pub(crate) async fn restless_file() {
-    let (client, began_us) = (form(Size { masters: 1, workers: 1 }).await, now_us());
+    let client = form(Size { masters: 1, workers: 1 }).await;
+    let began_us = now_us();
     cluster().store.lock().part_delay_ms = 1200;
     while !cluster().store.lock().bucket.objects.contains_key(&PATHS[NAME][1..]) {
         client.write(NAME, true, WriteType::AsyncThrough).await;

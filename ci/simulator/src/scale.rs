@@ -88,7 +88,8 @@ async fn count<T>(name: &str, phase: impl Future<Output = T>) -> T {
             ("bytes sent", network.bytes_from_masters),
         ]
     };
-    let (began_us, before) = (now_us(), totals());
+    let began_us = now_us();
+    let before = totals();
     let result = phase.await;
     for ((unit, after), (_, before)) in totals().into_iter().zip(before) {
         measure(&format!("{name}: {unit} per second"), (after - before) * 1_000_000 / (now_us() - began_us));

@@ -88,7 +88,8 @@ async fn run_under_faults() {
         cluster().start(Machine::Client(number)).run(async move {
             let client = Client::connect(choose(&[SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT])).await;
             let next_change_us = || now_us() + random(0..choose(&pauses_ms) * 1000);
-            let (mut change_us, mut name) = (next_change_us(), LOCK);
+            let mut change_us = next_change_us();
+            let mut name = LOCK;
             while HAS_FAULTS.load(Ordering::Relaxed) {
                 if number != READER && now_us() >= change_us {
                     Box::pin(client.change_something()).await;
@@ -113,13 +114,15 @@ async fn run_under_faults() {
 
 /// Measures the time until another master has applied an entry of its own term, and so can serve.
 async fn lose_leader(scenario: Scenario) {
-    let (cluster, client) = (cluster(), form(Size { masters: 3, workers: 1 }).await);
+    let cluster = cluster();
+    let client = form(Size { masters: 3, workers: 1 }).await;
     if scenario == Scenario::SlowDisks {
         cluster.hosts.lock().iter().for_each(|host| host.log_disk.set_sync_ms(1000..2000));
     }
     sleep_ms(1000..1100).await;
     client.write(0, true, WriteType::MustCache).await;
-    let (leader, lost_us) = (Machine::Master(wait_for(|| cluster.leader()).await), now_us());
+    let leader = Machine::Master(wait_for(|| cluster.leader()).await);
+    let lost_us = now_us();
     if scenario == Scenario::LeaderShutdown {
         cluster.shut_down(leader).await
     } else {
@@ -159,7 +162,8 @@ pub(crate) async fn wait_until_quiet() {
 
 /// Whether all workers are back, and nothing is left to do in the under-store.
 fn is_quiet() -> Option<bool> {
-    let (workers, (_, leader)) = (cluster().workers.lock(), cluster().master(cluster().leader()?)?);
+    let workers = cluster().workers.lock();
+    let (_, leader) = cluster().master(cluster().leader()?)?;
     let is_settled = leader.with_state(|machine| {
         let state = &machine.state;
         let files = state.backlog().iter().filter_map(|(key, _)| state.file(key));
@@ -178,7 +182,8 @@ fn is_quiet() -> Option<bool> {
     )
 }
 
-/// Compares the namespace with the under-store. The calls are part of the history, so no acknowledged file may be missing.
+/// Compares the namespace with the under-store. The calls are part of the history, so no acknowledged file may be
+/// missing.
 async fn check_files() {
     let client = Client::connect(LONG_TIMEOUT).await;
     // The call of a client that has given up may still be at work.
@@ -207,7 +212,8 @@ async fn compare_files(client: &Client) -> Result<(), Violation> {
             Err(error) if error.status() == Status::NotFound => continue,
             info => info.map_err(lost)?,
         };
-        let (file, stored) = (info.length, objects.remove(&path[1..]).map(|stored| stored.content));
+        let file = info.length;
+        let stored = objects.remove(&path[1..]).map(|stored| stored.content);
         // A `must-cache` file may be lost, and may hide an older object.
         if info.persistence == Persistence::Persisted
             || cluster().history.lock().write_type_of(file) != WriteType::MustCache

@@ -39,7 +39,8 @@ impl Runtime for SimulatedRuntime {
         let link = Link { from: Process::current().machine(), to: Machine::at(&address.to_string()) };
         Box::pin(async move {
             travel(link).await;
-            let (there, back) = (Pipe::new(link), Pipe::new(link.reversed()));
+            let there = Pipe::new(link);
+            let back = Pipe::new(link.reversed());
             let accepted = Connection { input: there.clone(), output: back.clone() };
             cluster().accept(link.to, accepted).ok_or(io::ErrorKind::ConnectionRefused)?;
             if matches!(link.from, Machine::Mount(_)) {
@@ -113,7 +114,8 @@ impl Connection {
         if pipe.end.is_none() && !std::mem::replace(&mut pipe.is_delivering, true) {
             // A machine without power closes nothing, so its peers may notice the end much later.
             let is_silent = !Process::current().is_alive() && chance(50);
-            let (output, link) = (self.output.clone(), pipe.link);
+            let output = self.output.clone();
+            let link = pipe.link;
             WORLD.spawn(Box::pin(async move {
                 if is_silent {
                     sleep_ms(0..3000).await;
@@ -213,7 +215,8 @@ async fn travel(link: Link) {
 
 /// Removes the directories from the recalls in the frames of a master.
 fn without_recalls(mut frames: &[u8]) -> Vec<u8> {
-    let (mut input, mut out) = (FrameBuffer::new(frames.len()), Vec::new());
+    let mut input = FrameBuffer::new(frames.len());
+    let mut out = Vec::new();
     input.spare()[..frames.len()].copy_from_slice(frames);
     input.filled(frames.len());
     while let Some((head, _)) = input.next_frame().expect("frames are valid") {

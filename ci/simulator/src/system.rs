@@ -1,8 +1,8 @@
 //! The clocks and the random numbers of the C library, replaced for the thread of a history.
 //!
-//! The linker prefers these definitions to those of the C library. So `Instant`, `SystemTime`, tokio's timers, the branch that
-//! `select!` tries first, the order of a standard `HashMap`, nonces and file keys all follow the seed, and the code under test
-//! needs no parameter for them. madsim does the same. Other threads get the answers of the kernel.
+//! The linker prefers these definitions to those of the C library. So `Instant`, `SystemTime`, tokio's timers, the
+//! branch that `select!` tries first, the order of a standard `HashMap`, nonces and file keys all follow the seed, and
+//! the code under test needs no parameter for them. madsim does the same. Other threads get the answers of the kernel.
 //!
 //! rustix bypasses the C library, and calls the kernel's vDSO. So that function is overwritten with a jump, as in
 //! Shadow.

@@ -37,7 +37,8 @@ pub(crate) struct Worker {
 impl Worker {
     /// Starts a worker, and returns when it has registered.
     pub(crate) async fn start(number: usize, journal: Journal) -> citius_engine::Result<Arc<Worker>> {
-        let (machine, memory) = (Machine::Worker(number), Memory::default());
+        let machine = Machine::Worker(number);
+        let memory = Memory::default();
         let member = Member {
             worker: WorkerId(number as u64 + 1),
             incarnation: Incarnation(now_us()),
@@ -180,7 +181,8 @@ impl Worker {
 
     /// Takes the steps of `engine/src/shard/put.rs`.
     async fn put(&self, put: Put) -> Result<Published, Failure> {
-        let (claims, content) = (self.right_of(&put.capability)?, Bytes::from(put.content));
+        let claims = self.right_of(&put.capability)?;
+        let content = Bytes::from(put.content);
         let published = put.closing.reply();
         if put.incarnation != self.member.incarnation {
             return Err(Failure::new(Status::Aborted, "the worker was restarted"));

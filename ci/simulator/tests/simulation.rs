@@ -175,7 +175,8 @@ fn a_file_that_never_rests_is_persisted_after_two_minutes() {
     }
 }
 
-/// The client could not fetch the ring of the write, and passed that `NotFound` on. Programs take it for a missing directory.
+/// The client could not fetch the ring of the write, and passed that `NotFound` on. Programs take it for a missing
+/// directory.
 #[test]
 fn a_create_that_is_aborted_at_once_does_not_report_a_missing_path() {
     correct_histories(Scenario::AbortedCreate, 0..3)

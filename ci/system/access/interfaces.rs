@@ -23,7 +23,8 @@ struct CommandLine {
 
 #[test]
 fn every_http_route_obeys_the_model() {
-    let (team, document) = (start(), serde_json::from_str::<Value>(citius_api::openapi()).unwrap());
+    let team = start();
+    let document = serde_json::from_str::<Value>(citius_api::openapi()).unwrap();
     let routes = document["paths"].as_object().unwrap().iter().flat_map(|(path, methods)| {
         let route = move |method: &String| format!("{} {}", method.to_uppercase(), path.trim_start_matches("/api/v1"));
         methods.as_object().unwrap().keys().map(route)
@@ -33,7 +34,8 @@ fn every_http_route_obeys_the_model() {
 
 #[test]
 fn every_s3_call_obeys_the_model() {
-    let (team, table) = (start(), read_source("ffi/s3/src/calls/mod.rs"));
+    let team = start();
+    let table = read_source("ffi/s3/src/calls/mod.rs");
     let calls = table.lines().filter_map(|line| Some(line.split_once("Input ->")?.0.rsplit(' ').next()?.to_owned()));
     check(&team, &S3::of(&team), &Vec::from_iter(calls), &cases("s3.txt"));
 }
@@ -53,7 +55,8 @@ fn every_command_obeys_the_model() {
 fn cases(file: &str) -> Vec<Case<String>> {
     let case = |line: &str| {
         let mut fields = line.split('|').map(|field| field.trim().to_owned());
-        let (needs, request) = (fields.next().unwrap(), fields.next().unwrap());
+        let needs = fields.next().unwrap();
+        let request = fields.next().unwrap();
         Case { name: request.clone(), needs, request, answer: fields.next(), refusal: fields.next() }
     };
     let table = read_source(&format!("ci/system/access/{file}"));
@@ -72,7 +75,8 @@ impl Interface for Api {
             token.map_or_else(|| self.anonymous(), |token| self.with_token(&token.to_hex())).begin(line, body.len());
         // Ignore a failed write, because a server that refuses a request may reset the connection after its response.
         drop(stream.write_all(body.as_bytes()));
-        let (mut stream, mut body) = (BufReader::new(stream), String::new());
+        let mut stream = BufReader::new(stream);
+        let mut body = String::new();
         let head = String::from_iter(stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
         if !head.contains("text/event-stream") {
             drop(stream.read_to_string(&mut body));
@@ -130,7 +134,8 @@ impl Interface for CommandLine {
     const UNAUTHENTICATED: &str = "4";
 
     fn send(&self, token: Option<&Token>, request: &String, scene: &Scene<'_>) -> Answer {
-        let (file, mut command) = (tempfile::NamedTempFile::new().unwrap(), citius());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut command = citius();
         std::fs::write(&file, token.unwrap_or(&FOREIGN).to_hex()).unwrap();
         command.env("CITIUS_MASTER", &self.master).env("CITIUS_TOKEN_FILE", file.path());
         let output = command.args(scene.fill(request).split(' ')).output().unwrap();

@@ -1,4 +1,5 @@
-//! Every operation of every interface, by every kind of caller, against a model. An operation without a case fails its test.
+//! Every operation of every interface, by every kind of caller, against a model. An operation without a case fails its
+//! test.
 //!
 //! | file | content |
 //! |---|---|
@@ -116,7 +117,8 @@ fn check_outsiders<I: Interface>(team: &Team, interface: &I, cases: &[&Case<I::R
     let works = |token: &Token| interface.send(Some(token), &cases[0].request, &scene).0 == SUCCESS;
     let issue =
         |doublings: u32| team.admin.issue_token("chief", "", Some(Duration::from_secs(1 << doublings))).unwrap();
-    let (expired, revoked) = ((0..6).map(issue).find(works).unwrap(), team.token("chief"));
+    let expired = (0..6).map(issue).find(works).unwrap();
+    let revoked = team.token("chief");
     assert!(works(&revoked));
     team.admin.revoke_token(revoked.id().unwrap()).unwrap();
     poll("both tokens end", || (!works(&expired) && !works(&revoked)).then_some(()).ok_or(String::new()));

@@ -1,4 +1,5 @@
-//! The things that a case acts on. Each is made when its placeholder is first used, and belongs to `ada` and the group `ml`.
+//! The things that a case acts on. Each is made when its placeholder is first used, and belongs to `ada` and the group
+//! `ml`.
 
 use super::model::Modes;
 use crate::support::poll;
@@ -52,13 +53,15 @@ impl<'a> Scene<'a> {
 
     fn make(&self, placeholder: &str) -> Result<String, citius_client::Error> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let (admin, file) = (&self.team.admin, || self.get("file"));
+        let admin = &self.team.admin;
+        let file = || self.get("file");
         Ok(match placeholder {
             // A name that is not in use yet.
             "name" => format!("name-{}", NUMBER.fetch_add(1, Ordering::Relaxed)),
             // A top-level directory, which is also an S3 bucket.
             "dir" => {
-                let (dir, file) = (self.fill("/{name}"), self.fill("/{name}/file"));
+                let dir = self.fill("/{name}");
+                let file = self.fill("/{name}/file");
                 match self.modes.file {
                     Some(bits) => {
                         write(self.owner(), &file).and_then(|()| self.owner().set_attributes(&file, mode(bits)))?

@@ -217,7 +217,8 @@ fn every_request_to_a_master_obeys_the_model() {
 
     let others = OTHER_KINDS.split(' ').map(|kind| case(kind.to_owned(), &(NO_RIGHTS, |_| unreachable!())));
     let cases = Vec::from_iter(CASES.iter().map(|row| case(describe(row.1(&scene)), row)).chain(others));
-    let (address, owner) = (team.local.endpoint(), team.token("ada"));
+    let address = team.local.endpoint();
+    let owner = team.token("ada");
     check(
         &team,
         &Master { address, owner, connections: Mutex::default(), serials: Mutex::new(1..) },
@@ -284,7 +285,8 @@ impl Master {
     /// Sends a request with a token. All callers claim the same client id.
     fn call<R: Request>(&self, token: Option<&Token>, request: &R) -> Result<R::Reply, Fault> {
         let Some(token) = token.cloned() else { return self.call_without_handshake(request) };
-        let (mut connections, deadline) = (self.connections.lock().unwrap(), Deadline::after(TIMEOUT));
+        let mut connections = self.connections.lock().unwrap();
+        let deadline = Deadline::after(TIMEOUT);
         let connection = match connections.entry(token.0) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -297,7 +299,8 @@ impl Master {
     }
 
     fn call_without_handshake<R: Request>(&self, request: &R) -> Result<R::Reply, Fault> {
-        let (mut frame, mut input) = (Vec::new(), FrameBuffer::new(1 << 16));
+        let mut frame = Vec::new();
+        let mut input = FrameBuffer::new(1 << 16);
         Encoder::default().request(&mut frame, 1, request, 0);
         let mut stream = std::net::TcpStream::connect(&self.address).unwrap();
         stream.write_all(&frame).unwrap();
@@ -357,7 +360,8 @@ fn traffic(urls: Vec<String>) -> Frame {
 }
 
 fn compare_folder() -> Frame {
-    let (mount, folder) = (MountId(1), FolderId { boot: [0; 16], device: 0, inode: 0 });
+    let mount = MountId(1);
+    let folder = FolderId { boot: [0; 16], device: 0, inode: 0 };
     op(O::CompareFolder(
         FolderComparison { worker: WORKER, incarnation: RUN, mount, folder, same_as: None, sample: None }.into(),
     ))

@@ -79,8 +79,11 @@ impl SuiteResult {
     }
 
     fn new(system: &str, suite: Suite, server: &str, passed: usize) -> Self {
-        let (system, server) = (system.to_owned(), server.to_owned());
-        let (skipped, abilities, credentials) = (Vec::new(), Vec::new(), Vec::new());
+        let system = system.to_owned();
+        let server = server.to_owned();
+        let skipped = Vec::new();
+        let abilities = Vec::new();
+        let credentials = Vec::new();
         Self { system, suite, server, passed, skipped, abilities, credentials }
     }
 

@@ -366,7 +366,8 @@ fn row_name(system: &str) -> &str {
 
 #[test]
 fn page_matches_the_record() {
-    let (record_path, page_path) = (project_path("ci/record/under-stores.json"), project_path("docs/under-stores.md"));
+    let record_path = project_path("ci/record/under-stores.json");
+    let page_path = project_path("docs/under-stores.md");
     let record = record(&record_path);
     let made = page(&record);
     if is_update() {

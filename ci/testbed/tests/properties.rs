@@ -1,5 +1,5 @@
-//! Renames and copies keep the properties of an object: on a real S3 server as far as it has them, and otherwise on scripted
-//! servers that follow the documentation of the services.
+//! Renames and copies keep the properties of an object: on a real S3 server as far as it has them, and otherwise on
+//! scripted servers that follow the documentation of the services.
 
 #![allow(clippy::unwrap_used)]
 
@@ -48,7 +48,8 @@ async fn a_real_server_keeps_them_through_a_copy_and_renames() {
         ("x-amz-storage-class", "STANDARD_IA"),
     ];
     let server = SeaweedFs::start().await.unwrap();
-    let (bucket, store) = (server.s3(), open(&server.s3().mount("")).unwrap());
+    let bucket = server.s3();
+    let store = open(&server.s3().mount("")).unwrap();
     for len in [0, 7, 9 << 20] {
         let headers = [KEPT, &[("x-amz-tagging", "team=payroll")]].concat();
         bucket.send(Method::PUT, &format!("/{len}/first"), &headers, vec![1; len].into()).await.unwrap();

@@ -1,7 +1,7 @@
 //! Finds metaphors and unclear comments in Rust files, and names the standard term to use instead.
 //!
-//! The check covers code, comments and strings. Paths in `ci/tidy/language-todo.txt` are not checked yet; an entry whose files
-//! have no findings any more is itself a finding.
+//! The check covers code, comments and strings. Paths in `ci/tidy/language-todo.txt` are not checked yet; an entry
+//! whose files have no findings any more is itself a finding.
 
 use crate::allowlist::Allowlist;
 use crate::finding::Finding;

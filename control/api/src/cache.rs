@@ -46,7 +46,8 @@ impl Report {
         }
     }
 
-    /// Counts only what is cached now of the loaded `files`, and says what is missing. Later blocks may have displaced earlier ones.
+    /// Counts only what is cached now of the loaded `files`, and says what is missing. Later blocks may have displaced
+    /// earlier ones.
     pub(crate) fn count_cached(
         &mut self,
         client: &Client,
@@ -54,7 +55,8 @@ impl Report {
     ) {
         match client.cached(files.flatten()) {
             Ok(cached) if cached.bytes < self.bytes => {
-                let (stayed, loaded) = (human_bytes(cached.bytes), human_bytes(self.bytes));
+                let stayed = human_bytes(cached.bytes);
+                let loaded = human_bytes(self.bytes);
                 self.warnings.push(format!(
                     "only {stayed} of {loaded} stayed in the cache, and {} of {} files completely: {}. `citius stat PATH` \
                      shows how much of a file is cached",
@@ -101,7 +103,8 @@ fn load_files(
     blocks_in_flight: u16,
     progress: &dyn Progress,
 ) -> (Report, Option<Error>) {
-    let (report, stopped_by) = (RefCell::new(Report::default()), OnceCell::new());
+    let report = RefCell::new(Report::default());
+    let stopped_by = OnceCell::new();
     let unfinished =
         error(Status::TimedOut, "the files are pinned, and the workers go on loading them: see `citius pin --list`");
     let started = Instant::now();
@@ -146,7 +149,8 @@ fn load_files(
 /// before anything is evicted, and the new pins are taken back if a worker runs out of room later. Otherwise as
 /// [`Client::pin`].
 pub fn pin(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &dyn Progress) -> Result<Report, Error> {
-    let (rules, cluster) = (client.cache_rules()?, crate::status(client)?);
+    let rules = client.cache_rules()?;
+    let cluster = crate::status(client)?;
     let mut targets = paths.iter().map(|path| client.stat(path)).collect::<Result<Vec<_>, _>>()?;
     targets.sort_by(|one, other| one.path.cmp(&other.path));
     targets.dedup_by(|one, other| one.path == other.path);
@@ -156,7 +160,8 @@ pub fn pin(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &
 
     // Loading meets the errors of this listing again, and reports them.
     let bytes = files().flatten().map(|file| file.info.length).sum();
-    let (size, capacity) = (human_bytes(bytes), human_bytes(cluster.capacity_bytes()));
+    let size = human_bytes(bytes);
+    let capacity = human_bytes(cluster.capacity_bytes());
     if cluster.capacity_bytes() == 0 {
         return Err(error(
             Status::Unavailable,

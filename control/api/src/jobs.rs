@@ -68,8 +68,8 @@ pub fn watch<E: From<Error>>(
 /// Submits a job and waits for its end. It is cancelled when `should_continue` returns false.
 ///
 /// # Errors
-/// `Unavailable` if no worker can take it within the timeout of the client. It is cancelled then, so that it does not run
-/// unexpectedly later. Otherwise as [`submit`], [`watch`] and [`report`].
+/// `Unavailable` if no worker can take it within the timeout of the client. It is cancelled then, so that it does not
+/// run unexpectedly later. Otherwise as [`submit`], [`watch`] and [`report`].
 pub fn run(client: &Client, spec: JobSpec, should_continue: &dyn Fn(&JobInfo) -> bool) -> Result<Report, Error> {
     let mut served_at = Instant::now();
     let before = (spec.kind == JobKind::Load).then(|| client.eviction_mark()).flatten();

@@ -1,10 +1,12 @@
 //! Snapshots of directories and searches, for pages at any offset and in any order.
 //!
-//! Under-stores list only forwards by name, and a folder reads all its names for every listing. A scroll bar needs a total
-//! and random access. So one thread lists the directory once, and pages are cut from the entries that it has found so far.
+//! Under-stores list only forwards by name, and a folder reads all its names for every listing. A scroll bar needs a
+//! total and random access. So one thread lists the directory once, and pages are cut from the entries that it has
+//! found so far.
 //!
 //! The thread pauses while nobody asks for pages, because requests to an under-store cost money. Memory is bounded by
-//! [`BYTES_MAX`] for each listing; every second, the least recently used ones are dropped until all together fit that too.
+//! [`BYTES_MAX`] for each listing; every second, the least recently used ones are dropped until all together fit that
+//! too.
 
 use crate::{FileState, Kind, error};
 use citius_client::{Client, EntryKind, Error, FileInfo, Status, TokenId, Walk, WalkError};
@@ -172,7 +174,9 @@ impl Listing {
         self.changed.wait_while_for(&mut state, is_early, PAGE_TIMEOUT);
         let is_complete = state.end.clone().transpose()?.is_some();
         let (total, entries) = state.table.page(order, range);
-        let (scanned, skipped, is_truncated) = (state.scanned, state.skipped, state.table.is_full);
+        let scanned = state.scanned;
+        let skipped = state.skipped;
+        let is_truncated = state.table.is_full;
         Ok(EntryPage { listing: self.id.clone(), total, scanned, is_complete, is_truncated, skipped, entries })
     }
 
@@ -243,7 +247,8 @@ impl Listing {
 
 impl Entry {
     fn new(name: &str, info: &FileInfo) -> Self {
-        let (kind, state) = (info.kind.into(), info.persistence.into());
+        let kind = info.kind.into();
+        let state = info.persistence.into();
         Self {
             name: name.into(),
             kind,
@@ -326,7 +331,8 @@ mod tests {
         let mut table = Table::default();
         for i in 0..300 {
             table.push(entry(&format!("N{i:03}"), i * 7 % 11));
-            let (filter, is_descending) = (["", "1", "n0"][i as usize / 20 % 3], i / 50 % 2 == 1);
+            let filter = ["", "1", "n0"][i as usize / 20 % 3];
+            let is_descending = i / 50 % 2 == 1;
             let mut expected: Vec<_> = table.entries.iter().map(|entry| (entry.length, entry.name.clone())).collect();
             expected.retain(|(_, name)| name.contains(&filter.to_uppercase()));
             expected.sort();

@@ -94,7 +94,8 @@ fn locate(client: &Client, path: &str) -> Result<(FileInfo, Vec<BlockCopy>), Err
         Err(error) if error.status() == Status::PermissionDenied => return Ok((info, Vec::new())),
         opened => opened?,
     };
-    let (resident, opened) = (file.resident()?, file.info());
+    let resident = file.resident()?;
+    let opened = file.info();
     let mut copies: Vec<_> = resident.into_iter().map(|block| BlockCopy::new(&opened, block)).collect();
     copies.sort_by_key(|copy| copy.index);
     Ok((info, copies))

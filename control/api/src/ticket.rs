@@ -3,7 +3,8 @@
 //! ```text
 //!  issued_ms (16 hex digits) | nonce (16) | keyed BLAKE3 of both and of the purpose (64) | id of a user's token (16)
 //! ```
-//! The key is derived from the token that it stands for. So sessions need no storage, survive restarts, and end with that token.
+//! The key is derived from the token that it stands for. So sessions need no storage, survive restarts, and end with
+//! that token.
 
 use citius_client::{Error, Status, Token, TokenId};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -89,7 +90,8 @@ pub(crate) fn verify(token: &Token, purpose: Purpose<'_>, text: &str, now_ms: u6
 /// # Errors
 /// If the kernel has no random bytes.
 pub fn sign_in_link(cluster: &crate::Cluster, token: &Token, host: &str, path: Option<&str>) -> Result<String, Error> {
-    let (listen, origin) = (&cluster.endpoints.http, http_origin(cluster, host));
+    let listen = &cluster.endpoints.http;
+    let origin = http_origin(cluster, host);
     let code = issue(token, Purpose::SignIn(listen), cluster.time_ms.max(crate::now_ms()))?;
     let path = path.map(|path| format!("&path={}", utf8_percent_encode(path, ESCAPED_IN_PATHS))).unwrap_or_default();
     Ok(format!("{origin}/#code={code}{path}"))
@@ -100,8 +102,8 @@ pub fn sign_in_link(cluster: &crate::Cluster, token: &Token, host: &str, path: O
 /// # Errors
 /// If the kernel has no random bytes.
 pub fn webhook_url(cluster: &crate::Cluster, token: &Token, host: &str, path: &str) -> Result<String, Error> {
-    let (ticket, path) =
-        (issue(token, Purpose::Webhook(path), cluster.time_ms)?, utf8_percent_encode(path, ESCAPED_IN_PATHS));
+    let ticket = issue(token, Purpose::Webhook(path), cluster.time_ms)?;
+    let path = utf8_percent_encode(path, ESCAPED_IN_PATHS);
     Ok(format!("{}/api/v1/mounts/events?path={path}&ticket={ticket}", http_origin(cluster, host)))
 }
 
@@ -129,7 +131,8 @@ impl UsedCodes {
     /// Marks a code as used, and returns whether it was unused.
     pub(crate) fn redeem(&mut self, code: &Ticket, now_ms: u64) -> bool {
         if self.used.len() >= USED_CODES_MAX {
-            // The holder of a token chooses the time in a code, and must not be able to bar codes that are yet to be made.
+            // The holder of a token chooses the time in a code, and must not be able to bar codes that are yet to be
+            // made.
             let (oldest, _) = self.used.pop_first().unwrap_or_default();
             self.expires_ms_min = oldest.saturating_add(1).min(Self::new(now_ms).expires_ms_min);
         }
@@ -170,7 +173,8 @@ mod tests {
     fn a_code_works_once_also_after_it_is_forgotten() {
         let purpose = Purpose::SignIn("host:1");
         let code = |now_ms| verify(&TOKEN, purpose, &issue(&TOKEN, purpose, now_ms).unwrap(), now_ms).unwrap();
-        let (mut codes, first) = (UsedCodes::new(10), code(10));
+        let mut codes = UsedCodes::new(10);
+        let first = code(10);
         assert!(!codes.redeem(&code(9), 10), "an earlier process may have seen it");
         assert!(codes.redeem(&first, 10) && !codes.redeem(&first, 10));
         assert!((11..5000).all(|now_ms| codes.redeem(&code(now_ms), now_ms)));

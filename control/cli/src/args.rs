@@ -83,7 +83,8 @@ pub(crate) struct GlobalArgs {
     /// Address of a master, or several with commas between them [default: the master that runs in the home directory].
     #[arg(long, global = true, env = "CITIUS_MASTER", value_name = "HOST:PORT", help_heading = "Global options")]
     pub(crate) master: Option<String>,
-    /// File with the token of the cluster or of a user, or with an ID token, or the --sign-in-socket of a worker [default: token in the home directory].
+    /// File with the token of the cluster or of a user, or with an ID token, or the --sign-in-socket of a worker
+    /// [default: token in the home directory].
     #[arg(long, global = true, env = "CITIUS_TOKEN_FILE", value_name = "FILE", help_heading = "Global options")]
     pub(crate) token_file: Option<PathBuf>,
     /// Connections that must have TLS: auto for those between machines, always for all TCP connections, or off.
@@ -108,8 +109,8 @@ pub(crate) struct GlobalArgs {
     /// Take `*` and `?` in paths as parts of names, never as wildcards.
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) literal: bool,
-    /// Time to wait for a request before it fails, such as 500ms, 30s or 5m. Without this option, a writer waits up to ten
-    /// minutes for memory or for room in the backlog.
+    /// Time to wait for a request before it fails, such as 500ms, 30s or 5m. Without this option, a writer waits up to
+    /// ten minutes for memory or for room in the backlog.
     #[arg(long, global = true, value_name = "DURATION", default_value = "60s", value_parser = parse_timeout, help_heading = "Global options")]
     pub(crate) timeout: Duration,
     /// Whether the user has chosen the timeout.
@@ -127,18 +128,18 @@ pub(crate) enum Command {
     Local(LocalArgs),
     /// Run a master, the process that owns the namespace.
     ///
-    /// Workers and clients need its address and its token, which is in the file `token` of its home directory. It creates
-    /// the token at its first start, or takes the one of --token-file.
+    /// Workers and clients need its address and its token, which is in the file `token` of its home directory. It
+    /// creates the token at its first start, or takes the one of --token-file.
     Master(MasterArgs),
     /// Run a worker, a process that caches data and serves it.
     ///
-    /// It needs the address of a master (--master) and the token of that master (--token-file). Each worker needs a home
-    /// directory of its own.
+    /// It needs the address of a master (--master) and the token of that master (--token-file). Each worker needs a
+    /// home directory of its own.
     Worker(WorkerArgs),
     /// Mount the namespace as a folder, for any program.
     ///
-    /// A file that is closed on one host is seen by the next open on any host. Ctrl-C or SIGTERM unmounts. SIGHUP continues
-    /// with an upgraded program while files stay open. See docs/mount.md.
+    /// A file that is closed on one host is seen by the next open on any host. Ctrl-C or SIGTERM unmounts. SIGHUP
+    /// continues with an upgraded program while files stay open. See docs/mount.md.
     Fuse(FuseArgs),
     /// Answer the calls of a mounted folder.
     ///
@@ -151,8 +152,8 @@ pub(crate) enum Command {
     Csi(CsiArgs),
     /// Point S3 clients at Citius, and manage their keys.
     ///
-    /// `citius local` serves the S3 API, and so does each worker with --s3-listen. The directories below / are its buckets.
-    /// These commands need the cluster's token.
+    /// `citius local` serves the S3 API, and so does each worker with --s3-listen. The directories below / are its
+    /// buckets. These commands need the cluster's token.
     #[command(subcommand)]
     #[command(before_help = "Examples:
   citius s3 env
@@ -168,7 +169,8 @@ pub(crate) enum Command {
     Hub(HubCommand),
     /// Run three masters and two workers on this machine, to try failures.
     ///
-    /// Each is a process that you can kill; it comes back after 10 seconds. Other commands find the cluster by its home.
+    /// Each is a process that you can kill; it comes back after 10 seconds. Other commands find the cluster by its
+    /// home.
     Playground(PlaygroundArgs),
     /// List, remove and compare the masters.
     ///
@@ -197,8 +199,9 @@ pub(crate) enum Command {
     Supervise(SuperviseArgs),
     /// List directories.
     ///
-    /// With --long, a line has mode, owner, group, size, modification time, state and name. The state of a file says where its content is: persisted (complete in the under-store),
-    /// pending (on its way there), memory-only, or LOST (it was not persisted, and every copy is gone).
+    /// With --long, a line has mode, owner, group, size, modification time, state and name. The state of a file says
+    /// where its content is: persisted (complete in the under-store), pending (on its way there), memory-only, or LOST
+    /// (it was not persisted, and every copy is gone).
     Ls(LsArgs),
     /// Print files to standard output.
     ///
@@ -214,13 +217,14 @@ pub(crate) enum Command {
     Tail(HeadTailArgs),
     /// Copy files and directories into, out of or within the namespace.
     ///
-    /// Paths that start with / or citius:// are in the Citius namespace. Relative paths, and paths that start with file:, are
-    /// on this machine. A path that could be either is refused. A copy within the namespace is a job: workers run it, also if this command is killed.
+    /// Paths that start with / or citius:// are in the Citius namespace. Relative paths, and paths that start with
+    /// file:, are on this machine. A path that could be either is refused. A copy within the namespace is a job:
+    /// workers run it, also if this command is killed.
     Cp(CpArgs),
     /// Move or rename files and directories.
     ///
-    /// If the destination is an existing directory, the sources are moved into it. Within a mount this is a rename. A move
-    /// to another mount is a job, which copies each file and then deletes it.
+    /// If the destination is an existing directory, the sources are moved into it. Within a mount this is a rename. A
+    /// move to another mount is a job, which copies each file and then deletes it.
     Mv(MvArgs),
     /// Remove files and directories.
     ///
@@ -306,8 +310,8 @@ pub(crate) enum Command {
     Load(LoadArgs),
     /// Load files and keep them in the cache.
     ///
-    /// Pinned blocks stay in memory as long as anything else can be evicted, then move to a disk tier, and never leave the
-    /// cache. The pin of a directory also covers files that are added later, once they are cached.
+    /// Pinned blocks stay in memory as long as anything else can be evicted, then move to a disk tier, and never leave
+    /// the cache. The pin of a directory also covers files that are added later, once they are cached.
     Pin(PinArgs),
     /// Remove pins.
     ///
@@ -315,7 +319,8 @@ pub(crate) enum Command {
     Unpin(UnpinArgs),
     /// Set, list and remove limits on the cache that directories use.
     ///
-    /// A quota keeps one directory from evicting the files of all others. It does not limit what can be read or written.
+    /// A quota keeps one directory from evicting the files of all others. It does not limit what can be read or
+    /// written.
     #[command(subcommand)]
     #[command(before_help = "Examples:
   citius quota set /data/logs 20GiB
@@ -336,8 +341,8 @@ pub(crate) enum Command {
     Free(FreeArgs),
     /// List, show, watch and cancel jobs.
     ///
-    /// load, free, persist, cp within the namespace and mv between mounts are jobs. Workers run them, so they outlive the
-    /// shell that started them, and restarts of masters and workers.
+    /// load, free, persist, cp within the namespace and mv between mounts are jobs. Workers run them, so they outlive
+    /// the shell that started them, and restarts of masters and workers.
     #[command(subcommand)]
     #[command(before_help = "Examples:
   citius job ls
@@ -508,8 +513,8 @@ pub(crate) struct CpArgs {
     pub(crate) force: bool,
     /// Write type: where the new files are stored [default: cache-through].
     ///
-    /// Without this option, files are copied within a mount by the under-store itself if it can. They are not cached until
-    /// they are read.
+    /// Without this option, files are copied within a mount by the under-store itself if it can. They are not cached
+    /// until they are read.
     #[arg(long, value_enum)]
     pub(crate) write_type: Option<WriteTypeFlag>,
     #[command(flatten)]
@@ -604,8 +609,8 @@ pub(crate) enum MountCommand {
     Set(MountSetArgs),
     /// Print the URL to which an object store can send its change events.
     ///
-    /// Changes by other programs then show at once, also with a long sync interval. The URL contains a credential that allows
-    /// nothing else. For Amazon S3, set the option events_queue instead.
+    /// Changes by other programs then show at once, also with a long sync interval. The URL contains a credential that
+    /// allows nothing else. For Amazon S3, set the option events_queue instead.
     #[command(before_help = "Example:
   citius mount webhook /lake")]
     Webhook {

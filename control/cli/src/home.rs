@@ -211,8 +211,8 @@ impl Home {
         write_atomically(&self.dir.join("cluster"), &format!("{cluster}\n"), 0o600)
     }
 
-    /// Records that another worker has this one's id, and returns the error for that. A service manager would otherwise start
-    /// the twin again and again, until it gets the id while the other worker restarts.
+    /// Records that another worker has this one's id, and returns the error for that. A service manager would otherwise
+    /// start the twin again and again, until it gets the id while the other worker restarts.
     pub(crate) fn mark_twin(&self, reason: &str) -> CliError {
         let mark = |id| write_atomically(&self.dir.join("twin"), &format!("{id:016x}\n"), 0o600);
         self.worker_id().and_then(mark).err().unwrap_or_else(|| self.twin_error(reason))
@@ -273,7 +273,8 @@ pub(crate) fn read_settings(dir: &Path) -> Result<Vec<Setting>, CliError> {
 /// Refuses a folder that others use: a home is accessible to its owner only.
 fn check_usable(dir: &Path, metadata: &fs::Metadata) -> Result<(), CliError> {
     let refuse = |reason: &str| {
-        let (shown, inner) = (dir.display(), dir.join("citius"));
+        let shown = dir.display();
+        let inner = dir.join("citius");
         Err(CliError::usage(format!(
             "{shown} {reason}: choose a folder of its own, such as --home {}",
             inner.display()
@@ -398,7 +399,8 @@ mod tests {
         assert!(!state.exists());
     }
 
-    /// Regression: `--ephemeral --home DIR` left lock, token and version behind, which turned the directory into a home.
+    /// Regression: `--ephemeral --home DIR` left lock, token and version behind, which turned the directory into a
+    /// home.
     #[test]
     fn ephemeral_run_leaves_the_home_unchanged() {
         let names = |dir: &Path| {

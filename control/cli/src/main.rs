@@ -117,7 +117,8 @@ fn connect(global: &args::GlobalArgs, config: Config) -> Result<Client, CliError
 }
 
 fn endpoint(global: &args::GlobalArgs) -> Result<Endpoint, CliError> {
-    let (master, token_file) = (global.master.clone(), global.token_file.clone());
+    let master = global.master.clone();
+    let token_file = global.token_file.clone();
     if let Some(master) = &master {
         check_address("--master", master)?;
     }

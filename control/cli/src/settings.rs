@@ -1,7 +1,7 @@
 //! The settings of `local`, `master` and `worker`: flags, then environment variables, then the configuration file.
 //!
-//! The keys of the file are the long flags. Its values are appended to the command line as flags, so there is one parser, one
-//! set of checks and one reference for all three sources.
+//! The keys of the file are the long flags. Its values are appended to the command line as flags, so there is one
+//! parser, one set of checks and one reference for all three sources.
 
 use crate::error::CliError;
 use citius_api::{Setting, Source};
@@ -81,8 +81,8 @@ fn to_flags(command: &Command, given: &ArgMatches, table: &Table) -> Result<Vec<
 }
 
 fn mount_flags(mount: &Table) -> Result<Vec<String>, String> {
-    let (text, options) =
-        (|key| mount.get(key).and_then(Value::as_str), mount.get("options").and_then(Value::as_table));
+    let text = |key| mount.get(key).and_then(Value::as_str);
+    let options = mount.get("options").and_then(Value::as_table);
     let (Some(path), Some(uri), true) = (text("path"), text("uri"), mount.len() == 2 + usize::from(options.is_some()))
     else {
         return Err("a [[mount]] has a path, a uri, and optionally a table of options".to_owned());

@@ -1,4 +1,5 @@
-//! Dynamic volumes: a directory with a quota for each claim. Every call can be repeated, and the controller has no state.
+//! Dynamic volumes: a directory with a quota for each claim. Every call can be repeated, and the controller has no
+//! state.
 //!
 //! `DeleteVolume` gets only the volume's id, so the id encodes the policy of the storage class: `keep:PATH` or
 //! `delete:PATH`. No pod can change it.
@@ -28,7 +29,9 @@ pub(crate) async fn create(cluster: &Cluster, request: CreateVolume) -> Result<C
         return Err(invalid("invalid onDelete: expected keep or delete"));
     };
     let path = parse_path(class.get("parent").unwrap_or(PARENT_DEFAULT))?.join(&request.name).map_err(invalid)?;
-    let (path, permissions, capacity) = (path.as_str(), class.permissions()?, request.capacity.unwrap_or_default());
+    let path = path.as_str();
+    let permissions = class.permissions()?;
+    let capacity = request.capacity.unwrap_or_default();
     let allowed = capacity.required_bytes..=if capacity.limit_bytes == 0 { i64::MAX } else { capacity.limit_bytes };
     if capacity.required_bytes < 0 || allowed.is_empty() {
         return Err(Status::out_of_range("the capacity is negative, or above its limit"));

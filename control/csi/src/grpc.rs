@@ -34,8 +34,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Listens, and takes over the mounts of the previous driver. It needs no master for that. Without `node` it only creates and
-    /// deletes volumes.
+    /// Listens, and takes over the mounts of the previous driver. It needs no master for that. Without `node` it only
+    /// creates and deletes volumes.
     ///
     /// # Errors
     /// If another driver runs, or the socket or the node's state cannot be created.
@@ -71,7 +71,8 @@ impl Driver {
         }
     }
 
-    /// Leaves the mounts to the next driver, so that the process can end. It waits up to `timeout` for files that are being written.
+    /// Leaves the mounts to the next driver, so that the process can end. It waits up to `timeout` for files that are
+    /// being written.
     ///
     /// The driver keeps answering calls meanwhile, because these files may be waiting for the node's worker, whose pod
     /// can neither stop nor start without the driver.
@@ -89,7 +90,9 @@ impl Driver {
     }
 
     async fn answer(self: Arc<Self>, request: Request) -> Response {
-        let (name, cluster, method) = (self.name.clone(), &*self.cluster, request.uri().path().to_owned());
+        let name = self.name.clone();
+        let cluster = &*self.cluster;
+        let method = request.uri().path().to_owned();
         match (&*method, &self.node) {
             ("/csi.v1.Identity/GetPluginInfo", _) => {
                 reply(request, PluginInfo { name, version: env!("CARGO_PKG_VERSION").to_owned() }).await

@@ -1,5 +1,5 @@
-//! The FUSE mounts of a node. Each has a number, a record in the file `NUMBER.json`, two descriptors in the keeper, and a folder
-//! for its drafts.
+//! The FUSE mounts of a node. Each has a number, a record in the file `NUMBER.json`, two descriptors in the keeper, and
+//! a folder for its drafts.
 //!
 //! The record is written before the mount, and removed after the unmount. The next driver then finds one of these:
 //!
@@ -185,7 +185,8 @@ impl Mounts {
 
     async fn mount(&self, number: u64, record: &Record) -> Result<Session, Status> {
         let Options { is_read_only, is_noexec, uid, gid, .. } = Options::parse(&record.options)?;
-        let (source, callers) = (format!("citius://{}", record.path), Callers::Anybody { uid, gid });
+        let source = format!("citius://{}", record.path);
+        let callers = Callers::Anybody { uid, gid };
         let session = citius_mount::mount(
             &record.target,
             &MountOptions { source, is_read_only, is_noexec, allows_others: true, callers },
@@ -202,7 +203,8 @@ impl Mounts {
     }
 
     fn spawn(self: &Arc<Self>, number: u64, record: Record, session: Option<Session>, client: Option<AsyncClient>) {
-        let (mounts, copy) = (Arc::clone(self), record.clone());
+        let mounts = Arc::clone(self);
+        let copy = record.clone();
         let task = tokio::spawn(async move {
             if let Err(error) = mounts.serve(number, &copy, session, client).await {
                 tracing::error!("the volume at {} has failed: {}", copy.target.display(), error.message());

@@ -1,5 +1,5 @@
-//! Gives volumes to the pods of a node. All that can be wrong is checked before the mount, so that the pod gets an event instead of a
-//! folder that fails.
+//! Gives volumes to the pods of a node. All that can be wrong is checked before the mount, so that the pod gets an
+//! event instead of a folder that fails.
 
 use crate::cluster::{CALL_TIMEOUT, Cluster, to_status};
 use crate::messages::{NodeInfo, Pairs, PublishVolume, UnpublishVolume};
@@ -59,7 +59,8 @@ impl Node {
         require("volume id", &request.id)?;
         let mut options = Options::words(&request.capability.ok_or_else(|| invalid("the request has no capability"))?)?;
         options.extend(request.is_read_only.then(|| "ro".to_owned()));
-        let (target, volume) = (self.lock(&request.target)?, Settings(request.attributes));
+        let target = self.lock(&request.target)?;
+        let volume = Settings(request.attributes);
         // Inline volumes are only for the worker, because a pod's author writes their attributes and must not choose a
         // user or an under-store.
         if volume.of_kubernetes("ephemeral") == Some("true") {
@@ -133,7 +134,8 @@ impl Node {
 
     /// Adds a bucket to the namespace, unless it is there. It stays when its volume is deleted.
     async fn mount_under_store(&self, path: &str, uri: &str, volume: &Settings, secrets: Pairs) -> Result<(), Status> {
-        let (client, permissions) = (self.cluster.client().await?, volume.permissions()?);
+        let client = self.cluster.client().await?;
+        let permissions = volume.permissions()?;
         match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
             Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => {
                 // Somebody else may have mounted the bucket, so this checks that it is not open to every user.

@@ -1,5 +1,5 @@
-//! The settings that users write: the attributes of a PersistentVolume, the parameters of a StorageClass, and mount options. Unknown ones
-//! are refused.
+//! The settings that users write: the attributes of a PersistentVolume, the parameters of a StorageClass, and mount
+//! options. Unknown ones are refused.
 
 use crate::messages::{Pairs, VolumeCapability};
 use citius_client::{Attributes, NamespacePath, WriteType};
@@ -88,7 +88,8 @@ impl Options {
     }
 
     pub(crate) fn parse(words: &[String]) -> Result<Self, Status> {
-        let (write_type, attribute_timeout) = (WriteType::CacheThrough, Duration::from_secs(1));
+        let write_type = WriteType::CacheThrough;
+        let attribute_timeout = Duration::from_secs(1);
         let mut options = Self { is_read_only: false, is_noexec: false, uid: 0, gid: 0, write_type, attribute_timeout };
         for word in words {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));

@@ -24,7 +24,8 @@ fn log_waits(tally: Arc<Mutex<Tally>>) -> WaitObserver {
 
 /// An attempt at a task.
 pub struct Attempt {
-    /// A client for this attempt alone, with the rights of the job's owner. Once the task is taken away, the master refuses all its changes.
+    /// A client for this attempt alone, with the rights of the job's owner. Once the task is taken away, the master
+    /// refuses all its changes.
     pub client: Client,
     /// The task.
     pub id: TaskId,

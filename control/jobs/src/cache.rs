@@ -7,7 +7,8 @@ use citius_wire::{JobOperation, Share, Tally, is_at_or_below};
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// A task lists while another loads, and then waits for its `turn`: the job's limit on blocks holds for the whole worker.
+/// A task lists while another loads, and then waits for its `turn`: the job's limit on blocks holds for the whole
+/// worker.
 pub(crate) fn load(attempt: &Attempt, turn: &Mutex<()>) -> Result<(), Error> {
     let before = attempt.client.eviction_mark();
     let mut files = share::list(attempt, &|_| Ok(()))?.into_iter();
@@ -37,7 +38,8 @@ pub(crate) fn free(attempt: &Attempt) -> Result<(), Error> {
 
 /// The backlog spreads the files over the workers by itself, so one task starts all of them and waits.
 pub(crate) fn persist(attempt: &Attempt) -> Result<(), Error> {
-    let (mut started, mut share) = (Vec::new(), Share::default());
+    let mut started = Vec::new();
+    let mut share = Share::default();
     for path in attempt.job.paths.iter().take_while(|_| attempt.may_begin_file()) {
         match attempt.client.start_persist(path) {
             Ok(backlog) => {

@@ -1,4 +1,5 @@
-//! Asks the master for tasks, and gives each a thread. The master holds a poll until a task is due, so a job starts at once.
+//! Asks the master for tasks, and gives each a thread. The master holds a poll until a task is due, so a job starts at
+//! once.
 
 use crate::attempt::Attempt;
 use crate::{cache, error, transfer};
@@ -103,7 +104,8 @@ impl Poller {
 
     /// If anything fails before the claim, the master offers the task again.
     fn spawn(&mut self, endpoint: Endpoint, offer: TaskOffer) {
-        let (config, is_stopped) = (Arc::clone(&self.config), Arc::clone(&self.is_stopped));
+        let config = Arc::clone(&self.config);
+        let is_stopped = Arc::clone(&self.is_stopped);
         let job = offer.id.job;
         let turn =
             self.tasks.iter().find(|task| task.job == job).map_or_else(Arc::default, |task| Arc::clone(&task.turn));

@@ -1,14 +1,15 @@
 //! Lists the files of a task, and leaves the rest of the job to the next.
 //!
 //! The paths of a job are walked depth first, with names in order, so two [`Cursor`]s describe any number of files. The
-//! first attempt at a task lists until it has enough, and logs where it stopped. Later attempts list the same range again.
+//! first attempt at a task lists until it has enough, and logs where it stopped. Later attempts list the same range
+//! again.
 
 use crate::attempt::Attempt;
 use citius_client::{EntryKind, Error, ExitCode, FileInfo, Status, WalkError};
 use citius_wire::{Cursor, JobKind, Share, Tally};
 
-/// The size of the first share. The n-th is n times as large, up to a limit: small jobs then spread over the workers, and
-/// large ones have few tasks, each of which must find its place in a directory again.
+/// The size of the first share. The n-th is n times as large, up to a limit: small jobs then spread over the workers,
+/// and large ones have few tasks, each of which must find its place in a directory again.
 const ENTRIES_FIRST: u64 = 1024;
 const BYTES_FIRST: u64 = 256 << 20;
 const GROWTH_MAX: u64 = 32;
@@ -27,8 +28,8 @@ impl AsRef<str> for Entry {
     }
 }
 
-/// Returns the files of the task. `enter` is called for each directory before any task gets to its contents; these are left
-/// out if it fails.
+/// Returns the files of the task. `enter` is called for each directory before any task gets to its contents; these are
+/// left out if it fails.
 pub(crate) fn list(attempt: &Attempt, enter: &dyn Fn(&Entry) -> Result<(), Error>) -> Result<Vec<Entry>, Error> {
     let mut lister =
         Lister { attempt, enter, files: Vec::new(), share: Share::default(), entries: 0, is_complete: false };
@@ -131,7 +132,8 @@ impl Lister<'_> {
     /// Counts an entry, and ends the share there if it is full.
     fn count(&mut self, at: &Cursor) {
         self.entries += 1;
-        let (job, growth) = (&self.attempt.job, (u64::from(self.attempt.id.number) + 1).min(GROWTH_MAX));
+        let job = &self.attempt.job;
+        let growth = (u64::from(self.attempt.id.number) + 1).min(GROWTH_MAX);
         let has_enough_bytes = self.share.bytes >= growth * BYTES_FIRST
             && match job.kind {
                 JobKind::Load => true,
@@ -147,7 +149,8 @@ impl Lister<'_> {
     fn skip(&self, at: &Cursor, error: Error) -> Result<(), Error> {
         let may_be_gone = match self.attempt.job.kind {
             JobKind::Expire(_) => true,
-            // The last entry of the task before this one, or a directory of an object store, which vanishes with its files.
+            // The last entry of the task before this one, or a directory of an object store, which vanishes with its
+            // files.
             JobKind::Move => self.attempt.id.number > 0 || self.attempt.task.share.is_some(),
             _ => self.way_down(at).is_some() && !at.names.is_empty(),
         };

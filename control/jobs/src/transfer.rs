@@ -1,7 +1,7 @@
 //! The tasks of copy and move.
 //!
-//! A move copies a file to its under-store, and then asks the master to delete the source if both still have the versions
-//! that the task has seen. So at every moment at least one of them exists.
+//! A move copies a file to its under-store, and then asks the master to delete the source if both still have the
+//! versions that the task has seen. So at every moment at least one of them exists.
 
 use crate::attempt::Attempt;
 use crate::error;
@@ -51,7 +51,8 @@ pub(crate) fn run(attempt: &Attempt) -> Result<(), Error> {
 /// # Errors
 /// If the master does not answer.
 pub fn settings_below(client: &Client, top: &str) -> Result<Vec<String>, Error> {
-    let (rules, ttls) = (client.cache_rules()?, client.ttls()?);
+    let rules = client.cache_rules()?;
+    let ttls = client.ttls()?;
     let pins = rules.iter().filter(|rule| rule.is_pinned).map(|rule| ("pin", &rule.path));
     let quotas = rules.iter().filter(|rule| rule.quota_bytes.is_some()).map(|rule| ("quota", &rule.path));
     let all = pins.chain(quotas).chain(ttls.iter().map(|ttl| ("TTL", &ttl.path)));
@@ -175,7 +176,8 @@ fn delete_source(
 }
 
 fn target_of(attempt: &Attempt, root: usize, path: &str) -> String {
-    let (target, below) = (&attempt.job.targets[root], &path[attempt.job.paths[root].len()..]);
+    let target = &attempt.job.targets[root];
+    let below = &path[attempt.job.paths[root].len()..];
     if below.is_empty() { target.clone() } else { format!("{}{below}", target.trim_end_matches('/')) }
 }
 
@@ -222,7 +224,8 @@ impl Transfer<'_> {
 
     /// A write of an earlier attempt holds the target until the master has learnt whether it was published.
     fn write_when_free(&mut self, source: &File) -> Result<FileKey, Error> {
-        let (attempt, started) = (self.attempt, Instant::now());
+        let attempt = self.attempt;
+        let started = Instant::now();
         let may_wait = || attempt.task.retries > 0 && started.elapsed() < Duration::from_millis(attempt.job.timeout_ms);
         loop {
             match self.write(source) {
@@ -271,7 +274,8 @@ impl Transfer<'_> {
 
     /// Fails with `different` unless the files have the same bytes.
     fn compare(&mut self, source: &File, target: &File, different: &Error) -> Result<(), Error> {
-        let (mut other, mut at) = (Vec::new(), 0);
+        let mut other = Vec::new();
+        let mut at = 0;
         read_chunks(source, |chunk| {
             other.resize(chunk.len(), 0);
             if target.read_at(&mut other, at)? != chunk.len() || other != chunk {

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 /// How often a silent process is checked for cancellation and its time limit.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How often output is waited for after the exit: a daemon that has left the process group may keep the pipe open. It is
-/// a count and not a time, so that a worker that stalls loses no output.
+/// How often output is waited for after the exit: a daemon that has left the process group may keep the pipe open. It
+/// is a count and not a time, so that a worker that stalls loses no output.
 const DRAIN_ROUNDS: usize = 40;
 /// The time limit of a query with `yarn` or `kubectl`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,8 +36,8 @@ const INHERITED: [&str; 9] = [
 ];
 
 impl Launch<'_> {
-    /// Runs code of the record's author in an empty working directory. That of an administrator gets the client token while that is a superuser's. Any other runs in
-    /// a sandbox, with a token of its owner that ends with the run.
+    /// Runs code of the record's author in an empty working directory. That of an administrator gets the client token
+    /// while that is a superuser's. Any other runs in a sandbox, with a token of its owner that ends with the run.
     pub(crate) fn run_user_program(&self, words: &[String]) -> Result<(), Error> {
         let client = &self.attempt.client;
         let Some(owner) = &client.config().acts_for else {
@@ -97,7 +97,8 @@ impl Launch<'_> {
     /// Like [`Self::run_tool`], but returns what it prints, and works also after the time limit or a cancellation.
     pub(crate) fn query(&self, words: &[String]) -> Result<String, Error> {
         let unavailable = |reason: &str| error(Status::Unavailable, format!("`{}` failed: {reason}", words[0]));
-        let (started, mut answer) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut answer = Vec::new();
         let code = execute(
             self.supervised(words),
             |chunk| answer.extend_from_slice(&chunk[..chunk.len().min(ANSWER_BYTES_MAX - answer.len())]),

@@ -1,5 +1,5 @@
-//! One run of a record. For the output `/dir/name`, run 2 of record 7 writes `/dir/.lineage-run-7/2/name`, so the output
-//! stays as it is until the run has succeeded, and a run that was taken for dead disturbs no other.
+//! One run of a record. For the output `/dir/name`, run 2 of record 7 writes `/dir/.lineage-run-7/2/name`, so the
+//! output stays as it is until the run has succeeded, and a run that was taken for dead disturbs no other.
 
 use crate::launch::{Launch, check_attempt};
 use crate::{Runner, error, failed};
@@ -39,7 +39,8 @@ impl Host {
     /// One with the exit code `Unavailable` if another attempt may succeed; otherwise the failure of the run.
     pub fn run(&self, attempt: &Attempt, id: LineageId) -> Result<(), Error> {
         let client = &attempt.client;
-        let (record, cluster) = (client.lineage(id)?, client.cluster()?);
+        let record = client.lineage(id)?;
+        let cluster = client.cluster()?;
         let runner = self.runners.iter().find(|runner| runner.name == record.spec.runner);
         let runner = runner.ok_or_else(|| failed(format!("the worker has no runner {}", record.spec.runner)))?;
         let resumed = match record.run.phase {
@@ -154,7 +155,8 @@ impl Run<'_> {
     }
 
     fn written_files(&self) -> Result<Vec<OutputFile>, Error> {
-        let (spec, staged) = (&self.record.spec, self.staged_outputs());
+        let spec = &self.record.spec;
+        let staged = self.staged_outputs();
         for (name, path) in spec.placeholders().skip(spec.inputs.len()).zip(&staged) {
             self.client.stat(path).map_err(|cause| match cause.status() {
                 Status::NotFound => failed(format!("the command wrote nothing to the path that replaces {{{name}}}")),
@@ -177,7 +179,8 @@ impl Run<'_> {
 
     fn digest(&self, file: &File) -> Result<OutputFile, Error> {
         let info = file.info();
-        let (mut hasher, mut buffer) = (blake3::Hasher::new(), vec![0; READ_BYTES]);
+        let mut hasher = blake3::Hasher::new();
+        let mut buffer = vec![0; READ_BYTES];
         while hasher.count() < info.length {
             check_attempt(self.attempt)?;
             let count = file.read_at(&mut buffer, hasher.count())?;

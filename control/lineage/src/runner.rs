@@ -61,7 +61,8 @@ impl Runner {
     /// Runs a command to its end. An external runner starts nothing if its system already knows `id`.
     pub(crate) fn run(&self, launch: &Launch<'_>, id: &str) -> Result<(), Error> {
         let on_yarn = |submission| follow(&YarnApplication { launch, tag: id, submission }, launch);
-        let (env, command) = (launch.env_words(), &launch.command[..]);
+        let env = launch.env_words();
+        let command = &launch.command[..];
         match &self.kind {
             Kind::Local { wrapper } => launch.run_user_program(&[&wrapper[..], &env, command].concat()),
             Kind::Spark { submit } => launch.run_user_program(&[&env[..], submit, command].concat()),

@@ -1,7 +1,7 @@
 //! Measures the CPU time of each thread of a master per durable `create`.
 //!
-//! The master runs on one core. CPU time is measured because it depends less on other load on the machine than a rate does.
-//! All figures are medians. The ratio `meta.create` of citius-perf compares creates with the log alone.
+//! The master runs on one core. CPU time is measured because it depends less on other load on the machine than a rate
+//! does. All figures are medians. The ratio `meta.create` of citius-perf compares creates with the log alone.
 //!
 //! `cargo run --release -p citius-control --example create_rate -- [rounds] [creates a batch] [batches in flight]`
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
@@ -37,7 +37,8 @@ struct Load {
 
 fn main() {
     let argument = |i, default| std::env::args().nth(i).map_or(default, |text| text.parse().unwrap());
-    let (rounds, load) = (argument(1, 9), Load { batch: argument(2, 64), depth: argument(3, 4) });
+    let rounds = argument(1, 9);
+    let load = Load { batch: argument(2, 64), depth: argument(3, 4) };
     let allowed = sched_getaffinity(None).unwrap();
     let mut cores = (0..CpuSet::MAX_CPU).filter(|&core| allowed.is_set(core));
     let server = cores.next().unwrap();
@@ -59,7 +60,8 @@ fn main() {
     for round in 0..=rounds {
         let directory = format!("/creates-{round:08}");
         client.operate(Operation::Mkdir { path: directory.clone(), parents: false, attributes: None });
-        let (syncs, cpu) = (syncs(&master), cpu_ns());
+        let syncs = syncs(&master);
+        let cpu = cpu_ns();
         let rate = client.create_all(&directory, load);
         let cpu: BTreeMap<_, _> =
             cpu_ns().into_iter().map(|(name, ns)| (name.clone(), ns - cpu.get(&name).unwrap_or(&0))).collect();
@@ -78,7 +80,8 @@ fn main() {
     }
     for (name, mut values) in figures {
         values.sort_by(f64::total_cmp);
-        let (least, most) = (values[0], values[values.len() - 1]);
+        let least = values[0];
+        let most = values[values.len() - 1];
         println!("{:<44} {:>10.2}   ({least:.2} to {most:.2})", &name[2..], values[values.len() / 2]);
     }
     runtime.block_on(master.shutdown());
@@ -198,7 +201,8 @@ impl Client {
             .collect();
         let mut buffer = FrameBuffer::new(1 << 20);
         let start = Instant::now();
-        let (mut asked, mut answered) = (0, 0);
+        let mut asked = 0;
+        let mut answered = 0;
         while answered < batches {
             while asked < batches && asked - answered < load.depth {
                 self.stream.write_all(&frames[asked]).unwrap();

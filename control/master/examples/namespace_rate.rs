@@ -4,8 +4,8 @@
 //! cargo run --release -p citius-control --example namespace_rate -- [FILES]
 //! ```
 //!
-//! Creates and completes FILES must-cache files (default 1,000,000) in directories of 1,000, looks up paths in random order,
-//! lists directories, and writes and restores a snapshot. The commands are built before the measurement starts.
+//! Creates and completes FILES must-cache files (default 1,000,000) in directories of 1,000, looks up paths in random
+//! order, lists directories, and writes and restores a snapshot. The commands are built before the measurement starts.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -151,10 +151,13 @@ fn create(number: u64) -> Command {
 
 /// Prints the rate by wall-clock time and by the CPU time of this thread. The two differ on a busy machine.
 fn rate(what: &str, count: u64, work: impl FnOnce()) {
-    let (start, start_ns) = (Instant::now(), processor_ns());
+    let start = Instant::now();
+    let start_ns = processor_ns();
     work();
-    let (wall_ns, own_ns) = (start.elapsed().as_nanos() as u64, processor_ns().saturating_sub(start_ns).max(1));
-    let (by_clock, by_processor) = (count as f64 * 1e9 / wall_ns as f64, count as f64 * 1e9 / own_ns as f64);
+    let wall_ns = start.elapsed().as_nanos() as u64;
+    let own_ns = processor_ns().saturating_sub(start_ns).max(1);
+    let by_clock = count as f64 * 1e9 / wall_ns as f64;
+    let by_processor = count as f64 * 1e9 / own_ns as f64;
     println!("{what:22} {by_clock:>11.0} /s   {by_processor:>11.0} /s of processor   {} ns each", own_ns / count);
 }
 

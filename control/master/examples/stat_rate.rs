@@ -1,7 +1,8 @@
 //! Compares a `stat` with an echo of the same message sizes: pipelined, and unpipelined over 64 connections.
 //!
-//! Master and echo server each use one thread of this process. The CPU time of that thread per request is compared, because
-//! it depends less on other load on the machine than a rate does. Rounds are interleaved; all figures are medians.
+//! Master and echo server each use one thread of this process. The CPU time of that thread per request is compared,
+//! because it depends less on other load on the machine than a rate does. Rounds are interleaved; all figures are
+//! medians.
 //!
 //! `cargo run --release -p citius-control --example stat_rate [pipelined|unpipelined|all [memory|cached|stored]]`
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
@@ -72,8 +73,10 @@ fn main() {
                 all.sort_by(f64::total_cmp);
                 all[all.len() / 2]
             };
-            let (stat_ns, echo_ns) = (median(|round| round.0.0), median(|round| round.1.0));
-            let (stat_rate, echo_rate) = (median(|round| round.0.1), median(|round| round.1.1));
+            let stat_ns = median(|round| round.0.0);
+            let echo_ns = median(|round| round.1.0);
+            let stat_rate = median(|round| round.0.1);
+            let echo_rate = median(|round| round.1.1);
             println!(
                 "{:<34} {stat_ns:>9.0} {echo_ns:>9.0} {:>6.2}   {stat_rate:>10.0} {echo_rate:>10.0} {:>6.2}",
                 format!("{what}, {how}"),
@@ -131,7 +134,8 @@ fn prepare(address: SocketAddr, home: &std::path::Path) {
 
 /// CPU nanoseconds of the named thread per request, and requests per second.
 fn measured(thread: &str, load: impl FnOnce() -> usize) -> (f64, f64) {
-    let (cpu, start) = (cpu_ns(thread), Instant::now());
+    let cpu = cpu_ns(thread);
+    let start = Instant::now();
     let count = load() as f64;
     ((cpu_ns(thread) - cpu) as f64 / count, count / start.elapsed().as_secs_f64())
 }
@@ -238,8 +242,8 @@ fn ask<R: Request>(stream: &mut TcpStream, request: &R) -> R::Reply {
     }
 }
 
-/// A server that replies with `reply_bytes` to each `request_bytes` without parsing them. It shows the cost of reading and
-/// writing alone, on the same kind of runtime.
+/// A server that replies with `reply_bytes` to each `request_bytes` without parsing them. It shows the cost of reading
+/// and writing alone, on the same kind of runtime.
 fn echo(request_bytes: usize, reply_bytes: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -252,7 +256,8 @@ fn echo(request_bytes: usize, reply_bytes: usize) -> SocketAddr {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 stream.set_nodelay(true).unwrap();
                 tokio::spawn(async move {
-                    let (mut buffer, mut held) = (vec![0; 64 << 10], 0);
+                    let mut buffer = vec![0; 64 << 10];
+                    let mut held = 0;
                     let mut out = Vec::new();
                     while let Ok(count) = stream.read(&mut buffer[held..]).await
                         && count > 0

@@ -1,6 +1,7 @@
 //! Disaster recovery: makes a home from which one master continues the cluster, out of a backup or out of its own log.
 //!
-//! The caller locks the home. The new log is complete before it takes the place of the old one, so a crash changes nothing.
+//! The caller locks the home. The new log is complete before it takes the place of the old one, so a crash changes
+//! nothing.
 
 use std::fs::File;
 use std::io::Read;
@@ -112,7 +113,8 @@ impl RecoveredState {
         Err(Failure::new(Status::FileBusy, message))
     }
 
-    /// Makes this the state of `home`. Returns the folder in which the old log of the home is kept, if it had one. Blocks.
+    /// Makes this the state of `home`. Returns the folder in which the old log of the home is kept, if it had one.
+    /// Blocks.
     ///
     /// # Errors
     /// `Aborted` if the home cannot be written.

@@ -5,8 +5,8 @@ use citius_wire::{Failure, NamespacePath, Status};
 
 use crate::raft;
 
-/// The failure for an error of the log. If it is unknown whether a command was committed, the client finds out by a retry with the
-/// same serial.
+/// The failure for an error of the log. If it is unknown whether a command was committed, the client finds out by a
+/// retry with the same serial.
 pub(crate) fn of_log(error: &raft::Error) -> Failure {
     let status = match error {
         raft::Error::NotLeader { .. } => Status::NotLeader,
@@ -45,8 +45,8 @@ pub(crate) const fn status_of_mount(status: Status) -> Status {
     match status {
         // The missing thing is the folder or bucket, not the path in the namespace.
         Status::NotFound => Status::InvalidArgument,
-        // The store had enough time already. Clients would retry `Unavailable` until their deadline, even if the endpoint
-        // is only misspelt.
+        // The store had enough time already. Clients would retry `Unavailable` until their deadline, even if the
+        // endpoint is only misspelt.
         Status::Unavailable | Status::Busy => Status::TimedOut,
         other => other,
     }

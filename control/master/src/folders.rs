@@ -27,8 +27,8 @@ pub(crate) fn folder_of_store(store: &dyn UnderStore) -> Option<PathBuf> {
     store.uri().strip_prefix("file://").map(PathBuf::from)
 }
 
-/// Whether `to`, which need not exist, is `from` or lies inside it, also by a symbolic link below either. If the source is read
-/// through a mount, `mount` is its folder: a mount follows no link that leaves it or leads back to a parent.
+/// Whether `to`, which need not exist, is `from` or lies inside it, also by a symbolic link below either. If the source
+/// is read through a mount, `mount` is its folder: a mount follows no link that leaves it or leads back to a parent.
 pub fn is_copy_into_source(from: &Path, to: &Path, mount: Option<&Path>) -> bool {
     let around_target = ids_around(to);
     // The source may be unpersisted and so missing from its folder. Then only the paths can be compared.

@@ -1,7 +1,7 @@
 //! A master whose caller provides the disks, the transport of the log and the connections. The simulator runs these.
 //!
-//! It has the service, the background tasks and the connection handling of a [`Master`](crate::Master). It has no threads and
-//! no HTTP, and lacks the tasks that connect to other masters by TCP: joining, handing over and retiring.
+//! It has the service, the background tasks and the connection handling of a [`Master`](crate::Master). It has no
+//! threads and no HTTP, and lacks the tasks that connect to other masters by TCP: joining, handing over and retiring.
 
 use std::io;
 use std::sync::Arc;

@@ -46,8 +46,8 @@ const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(2);
 const HEARTBEAT_MS_DEFAULT: u32 = 1_000;
 /// Default number of missed heartbeats after which a worker is removed from the ring.
 const HEARTBEATS_MISSED_MAX_DEFAULT: u32 = 10;
-/// The metadata RPC may use one in this many of the process's file descriptors. The log, the under-stores and, in a process
-/// with a worker, its blocks need the others.
+/// The metadata RPC may use one in this many of the process's file descriptors. The log, the under-stores and, in a
+/// process with a worker, its blocks need the others.
 const RPC_CONNECTIONS_DIVISOR: u64 = 8;
 /// HTTP may use one in this many file descriptors: it only serves a few browsers and metric scrapers.
 const HTTP_CONNECTIONS_DIVISOR: u64 = 16;
@@ -55,8 +55,8 @@ const HTTP_CONNECTIONS_DIVISOR: u64 = 16;
 const HTTP_CONNECTIONS_RANGE: std::ops::RangeInclusive<u64> = 16..=1_024;
 /// Unauthenticated connections may use one in this many file descriptors, separately for RPC and HTTP.
 const UNAUTHENTICATED_DIVISOR: u64 = 32;
-/// Limits of the unauthenticated connections. With fewer, honest clients could be evicted before they authenticate; more
-/// have no benefit.
+/// Limits of the unauthenticated connections. With fewer, honest clients could be evicted before they authenticate;
+/// more have no benefit.
 const UNAUTHENTICATED_RANGE: std::ops::RangeInclusive<u64> = 16..=256;
 /// Limits of the RPC connections. A cluster needs at least the minimum, whatever the limit of open files.
 const RPC_CONNECTIONS_RANGE: std::ops::RangeInclusive<u64> = 16..=u32::MAX as u64;
@@ -99,12 +99,13 @@ pub struct MasterConfig {
     pub rpc_listen: SocketAddr,
     /// The listen address of HTTP; port 0 picks a free port.
     pub http_listen: SocketAddr,
-    /// `HOST:PORT` at which others reach the metadata RPC. By default it is the listen address, with the name of this host
-    /// instead of an address such as `0.0.0.0`.
+    /// `HOST:PORT` at which others reach the metadata RPC. By default it is the listen address, with the name of this
+    /// host instead of an address such as `0.0.0.0`.
     pub advertise: Option<String>,
     /// Masters of a cluster to join, with commas between them. Without any, an empty home founds a new cluster.
     pub join: Option<String>,
-    /// Whether an empty home founds a new cluster in spite of `join`, once all other masters there have said that they have no log.
+    /// Whether an empty home founds a new cluster in spite of `join`, once all other masters there have said that they
+    /// have no log.
     pub is_founder: bool,
     /// The token that clients and workers must present.
     pub token: Token,
@@ -211,8 +212,8 @@ impl std::fmt::Debug for Master {
 }
 
 impl Master {
-    /// Starts a master on the current tokio runtime, and returns once it is a voter. The only master then serves; one of
-    /// several may still wait for an election.
+    /// Starts a master on the current tokio runtime, and returns once it is a voter. The only master then serves; one
+    /// of several may still wait for an election.
     ///
     /// # Errors
     /// Any [`Error`]. Nothing keeps running in that case.
@@ -464,7 +465,8 @@ fn listen_for_rpc(wanted: SocketAddr, listen_file: &Path) -> Result<(TcpListener
     listen("the metadata RPC", last.unwrap_or(wanted)).or_else(|_| listen("the metadata RPC", wanted))
 }
 
-/// The URI that [`HOME_ROOT`] stands for, if this master has joined or is to join: all masters must use the same folder.
+/// The URI that [`HOME_ROOT`] stands for, if this master has joined or is to join: all masters must use the same
+/// folder.
 async fn inherited_home_root(
     config: &MasterConfig,
     listener: &TcpListener,
@@ -597,7 +599,8 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: Mo
     }
     let store = store_spec(resolve_home_root(&root.uri, home_root), &root.options.0, root.read_only);
     open_checked(config.under_stores, &store, None).await.map_err(|failure| Error::Root { reason: failure.message })?;
-    let (mut cluster, mut key) = ([0; 16], [0; 32]);
+    let mut cluster = [0; 16];
+    let mut key = [0; 32];
     getrandom::fill(&mut cluster).map_err(|error| Error::Random(error.to_string()))?;
     getrandom::fill(&mut key).map_err(|error| Error::Random(error.to_string()))?;
     let init = Change::Init { cluster: ClusterId(cluster), keys: vec![MacKey(key)], root };

@@ -1,10 +1,10 @@
 //! In-memory path locks: they serialise changes to one name, from preparation until the change is applied.
 //!
 //! A lock covers one name, or a name and its whole subtree (for new files, renames and deletes). Two locks conflict if
-//! they cover the same name, or if one covers a subtree that contains the other. A change takes all of its locks at once
-//! or none, so there is no deadlock; if one of them conflicts, the change waits until the conflicting lock is released.
-//! A change that waits for a subtree reserves it: later changes wait behind it. Otherwise it would never find a directory
-//! unlocked in which many clients create files.
+//! they cover the same name, or if one covers a subtree that contains the other. A change takes all of its locks at
+//! once or none, so there is no deadlock; if one of them conflicts, the change waits until the conflicting lock is
+//! released. A change that waits for a subtree reserves it: later changes wait behind it. Otherwise it would never find
+//! a directory unlocked in which many clients create files.
 //!
 //! Readers take no locks. Only a rename makes them wait, because the under-store moves the content behind the name.
 
@@ -311,8 +311,8 @@ impl LockTable {
         })
     }
 
-    /// A future that resolves when the lock on a path is released. It cannot miss the release, because it is created under
-    /// the table's mutex.
+    /// A future that resolves when the lock on a path is released. It cannot miss the release, because it is created
+    /// under the table's mutex.
     fn release_signal(&mut self, path: &str) -> OwnedNotified {
         let held = self.held.get_mut(path).expect("the path is locked");
         Arc::clone(held.released.get_or_insert_default()).notified_owned()

@@ -72,7 +72,8 @@ mod tests {
     use super::*;
     use crate::state::{Change, Command};
 
-    /// Such a command was once skipped with an error to its caller, so two releases built different states from one log.
+    /// Such a command was once skipped with an error to its caller, so two releases built different states from one
+    /// log.
     #[test]
     fn command_of_another_release_is_an_error() {
         let known = Command { caller: None, change: Change::MountRemove { path: "/data".to_owned() } }.encode();

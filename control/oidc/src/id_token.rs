@@ -65,7 +65,8 @@ impl<'a> IdToken<'a> {
     }
 
     fn verify(&self, key: &Value) -> Option<()> {
-        let (part, message) = (|name: &str| bytes(key[name].as_str()?), self.signed.as_bytes());
+        let part = |name: &str| bytes(key[name].as_str()?);
+        let message = self.signed.as_bytes();
         let rsa = |algorithm| {
             // Leading zeros are stripped, because some providers write the modulus as a signed number.
             let n = part("n")?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>();
@@ -126,7 +127,8 @@ mod tests {
 
     /// Signs with a new key, and returns its public part too.
     fn sign(header: &Value, claims: &Value) -> (String, Value) {
-        let (random, text) = (ring::rand::SystemRandom::new(), |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes));
+        let random = ring::rand::SystemRandom::new();
+        let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&P256, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(&P256, pkcs8.as_ref(), &random).unwrap();
         let signed = [header, claims].map(|part| text(part.to_string().as_bytes())).join(".");
@@ -145,7 +147,8 @@ mod tests {
             (json!({ "alg": "RS256" }), false),
             (json!({}), false),
         ] {
-            let ((text, key), (_, other_key)) = (sign(&header, &json!({})), sign(&header, &json!({})));
+            let (text, key) = sign(&header, &json!({}));
+            let (_, other_key) = sign(&header, &json!({}));
             let token = IdToken::decode(&text).unwrap();
             assert_eq!([&key, &other_key].map(|key| token.is_signed_by(key)), [is_valid, false], "{header}");
         }

@@ -1,6 +1,7 @@
 //! A provider that the cluster trusts. Its keys are found by OpenID Connect Discovery, at the first sign-in.
 //!
-//! Budget: two requests for each [`KEYS_INTERVAL`], and at most two for each [`FETCH_INTERVAL`] however many wrong tokens arrive.
+//! Budget: two requests for each [`KEYS_INTERVAL`], and at most two for each [`FETCH_INTERVAL`] however many wrong
+//! tokens arrive.
 
 use crate::id_token::{IdToken, Subject};
 use citius_wire::UserRole;
@@ -14,7 +15,8 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{Mutex, RwLock};
 use tokio::time::Instant;
 
-/// A key that the provider has withdrawn is trusted for at most this long, or for [`KEYS_TIMEOUT`] while the provider is down.
+/// A key that the provider has withdrawn is trusted for at most this long, or for [`KEYS_TIMEOUT`] while the provider
+/// is down.
 const KEYS_INTERVAL: Duration = Duration::from_secs(300);
 const KEYS_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const FETCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,7 +115,8 @@ impl Provider {
         if is_loopback(&checked_url(&self.issuer)?) {
             builder = builder.no_proxy();
         }
-        let (client, base) = (builder.build()?, self.issuer.trim_end_matches('/'));
+        let client = builder.build()?;
+        let base = self.issuer.trim_end_matches('/');
         let discovery = self.get(&client, &format!("{base}/.well-known/openid-configuration")).await?;
         if discovery["issuer"] != self.issuer {
             return Err(format!("it calls itself {}", discovery["issuer"]).into());
@@ -127,7 +130,8 @@ impl Provider {
         if let Some(file) = &self.token_file {
             request = request.bearer_auth(tokio::fs::read_to_string(file).await?.trim());
         }
-        let (mut response, mut body) = (request.send().await?.error_for_status()?, Vec::new());
+        let mut response = request.send().await?.error_for_status()?;
+        let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
             if body.len() > DOCUMENT_BYTES_MAX {

@@ -1,5 +1,5 @@
-//! Measures durable commands per second: the whole path (propose, group commit, openraft, apply, reply), compared with the
-//! log store alone and with a bare file, on the same disk, in alternating rounds.
+//! Measures durable commands per second: the whole path (propose, group commit, openraft, apply, reply), compared with
+//! the log store alone and with a bare file, on the same disk, in alternating rounds.
 //!
 //! ```text
 //! cargo run --release -p citius-control --example raft_rate -- [folder] [rounds] [callers]
@@ -74,7 +74,8 @@ async fn proposals(raft: &Raft<Counter>, callers: usize) -> (f64, f64, f64) {
 /// Commands per second of one caller that sends batches of `batch` commands.
 async fn batches(raft: &Raft<Counter>, batch: usize) -> f64 {
     let commands = vec![Bytes::from(vec![7; COMMAND_BYTES]); batch];
-    let (start, mut total) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut total = 0;
     while start.elapsed() < ROUND {
         total += raft.propose_batch(commands.clone()).await.unwrap().len();
     }
@@ -83,7 +84,8 @@ async fn batches(raft: &Raft<Counter>, batch: usize) -> f64 {
 
 fn raw_log(log: &mut RawLog, batch: usize) -> f64 {
     let command = [7; COMMAND_BYTES];
-    let (start, mut total) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut total = 0;
     while start.elapsed() < ROUND {
         log.append((0..batch).map(|_| &command[..])).unwrap();
         total += batch;
@@ -95,7 +97,8 @@ fn raw_log(log: &mut RawLog, batch: usize) -> f64 {
 fn bare_file(dir: &Path, batch: usize) -> f64 {
     let file = std::fs::File::create(dir.join("bare")).unwrap();
     let bytes = vec![7; batch * (COMMAND_BYTES + 4) + 16 + 36];
-    let (start, mut at) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut at = 0;
     while start.elapsed() < ROUND {
         file.write_all_at(&bytes, at).unwrap();
         file.sync_data().unwrap();

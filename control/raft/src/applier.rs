@@ -21,7 +21,8 @@ use super::snapshot::{self, SnapshotDir, SnapshotFile, SnapshotHeader};
 use super::snapshot_scheduler::LogGrowth;
 use super::types::{Entry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
 
-/// Bytes of commands after which the applier lets other tasks run, so that heartbeats go out while a long log is applied.
+/// Bytes of commands after which the applier lets other tasks run, so that heartbeats go out while a long log is
+/// applied.
 const YIELD_INTERVAL_BYTES: usize = 64 << 10;
 
 /// The state, for code that does not know the type of the machine.
@@ -69,8 +70,8 @@ impl Snapshots {
         }
     }
 
-    /// Locks the applied state for reading. While it is frozen, readers pass the entries that wait to be applied: otherwise
-    /// they would wait for the snapshot too.
+    /// Locks the applied state for reading. While it is frozen, readers pass the entries that wait to be applied:
+    /// otherwise they would wait for the snapshot too.
     pub(crate) fn read<'a, M>(&self, applied: &'a RwLock<AppliedState<M>>) -> RwLockReadGuard<'a, AppliedState<M>> {
         if self.is_freezing.load(Ordering::Acquire) { applied.read_recursive() } else { applied.read() }
     }

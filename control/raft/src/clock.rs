@@ -1,8 +1,9 @@
 //! The clock of the log, which measures durations, and the differences between the wall clocks of the members.
 //!
-//! Only the first term of a cluster starts with the wall clock. Every later one continues from the last entry, plus the time
-//! that this member has measured since it applied that entry. So the clock never counts more time than has passed, whatever a
-//! wall clock shows, and nothing expires early. Time that no member has measured, as while all were stopped, is not counted.
+//! Only the first term of a cluster starts with the wall clock. Every later one continues from the last entry, plus the
+//! time that this member has measured since it applied that entry. So the clock never counts more time than has passed,
+//! whatever a wall clock shows, and nothing expires early. Time that no member has measured, as while all were stopped,
+//! is not counted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,8 +110,8 @@ mod tests {
 
     const DAY_MS: u64 = 24 * 3_600_000;
 
-    /// Regressions: after a wall clock had been a day ahead, no lease ended for a day; and a new leader whose wall clock was
-    /// ahead ended TTLs early.
+    /// Regressions: after a wall clock had been a day ahead, no lease ended for a day; and a new leader whose wall
+    /// clock was ahead ended TTLs early.
     #[test]
     fn continues_from_the_last_entry_whatever_the_wall_clock_shows() {
         let clock = Clock::start();

@@ -27,8 +27,8 @@ pub(crate) const ENTRIES_PER_MESSAGE_MAX: u64 = 1024;
 pub(crate) const MESSAGE_BYTES_TARGET: usize = 1 << 20;
 /// The largest message between members: the largest entry, and room for headers.
 pub const MESSAGE_BYTES_MAX: usize = ENTRY_BYTES_MAX + 4096;
-/// Entries and pieces of snapshots are sent again after this time and two round trips, unless they are seen to arrive. The
-/// receiver goes on with the first copy, so a slower disk still makes progress.
+/// Entries and pieces of snapshots are sent again after this time and two round trips, unless they are seen to arrive.
+/// The receiver goes on with the first copy, so a slower disk still makes progress.
 pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A message that has begun to arrive may take any time, as long as more of it arrives within each such period.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -20,8 +20,8 @@
 //! On a starved machine or link, each message and each sync may take seconds. Then the pauses between elections grow
 //! until one fits, and the winner gets more time for its lease, the slower its election was.
 //!
-//! openraft's own timers are off. Its followers answer a heartbeat only after their pending fsync, so a slow disk ends the
-//! lease; they vote at once after a restart; and a failover takes two leases.
+//! openraft's own timers are off. Its followers answer a heartbeat only after their pending fsync, so a slow disk ends
+//! the lease; they vote at once after a restart; and a failover takes two leases.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -32,7 +32,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::config::ROUND_TRIP_MAX;
 
-/// The time between two ticks, and so between heartbeats. Timeouts count ticks, so they stretch when the machine stalls.
+/// The time between two ticks, and so between heartbeats. Timeouts count ticks, so they stretch when the machine
+/// stalls.
 const TICK_INTERVAL_MS: RangeInclusive<u64> = 80..=120;
 /// How long a member refuses to vote after a heartbeat.
 const PROMISE: Duration = Duration::from_millis(800);
@@ -260,7 +261,8 @@ impl Election {
         }
     }
 
-    /// Answers the pre-vote of a candidate whose log is up to date. After a yes, this member does not compete for a while.
+    /// Answers the pre-vote of a candidate whose log is up to date. After a yes, this member does not compete for a
+    /// while.
     pub(crate) fn on_pre_vote(&mut self, now: Instant) -> bool {
         let is_granted = self.can_vote(now) && self.votes_in_progress == 0;
         if is_granted {

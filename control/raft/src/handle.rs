@@ -140,8 +140,8 @@ impl<M: Machine> Raft<M> {
         members::list(&self.node)
     }
 
-    /// Adds a member as a learner, waits for it to catch up, and makes it a voter. Steps that are already done are skipped.
-    /// For a known id it also changes the address.
+    /// Adds a member as a learner, waits for it to catch up, and makes it a voter. Steps that are already done are
+    /// skipped. For a known id it also changes the address.
     ///
     /// # Errors
     /// [`Error::Membership`], and those of [`Raft::propose`].
@@ -149,7 +149,8 @@ impl<M: Machine> Raft<M> {
         self.change_members(Box::pin(members::add(&self.node, id, address))).await
     }
 
-    /// Removes a member, which is not told, if a majority of the others keeps up with the log. A leader that removes itself hands over shortly afterwards.
+    /// Removes a member, which is not told, if a majority of the others keeps up with the log. A leader that removes
+    /// itself hands over shortly afterwards.
     ///
     /// # Errors
     /// As [`Raft::add_member`].
@@ -175,8 +176,8 @@ impl<M: Machine> Raft<M> {
         self.node.lag.lock().is_lagging(applied_next_index, runtime::now())
     }
 
-    /// Writes the present state, with the members and a checksum, to a file that is gone when it is closed. Blocks for as long
-    /// as a snapshot takes. [`offline::import`](crate::offline::import) reads a copy of the file.
+    /// Writes the present state, with the members and a checksum, to a file that is gone when it is closed. Blocks for
+    /// as long as a snapshot takes. [`offline::import`](crate::offline::import) reads a copy of the file.
     pub fn export(&self) -> Result<Box<dyn File>> {
         self.node.snapshots.export().map_err(Error::io("write a backup in", &self.node.errors.dir))
     }
@@ -237,8 +238,8 @@ impl<M: Machine> Raft<M> {
         read(&self.node.snapshots.read(&self.applied).machine)
     }
 
-    /// Checks whether local reads are linearizable now. Costs three atomic loads and, with several voters, a look at the
-    /// monotonic clock.
+    /// Checks whether local reads are linearizable now. Costs three atomic loads and, with several voters, a look at
+    /// the monotonic clock.
     ///
     /// While the leader has its lease no other member can acknowledge a write (election.rs), and it replies only after
     /// applying. A lease can lapse and come back within a term.
@@ -266,14 +267,14 @@ impl<M: Machine> Raft<M> {
         result.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
     }
 
-    /// On the leader, the time of the log in milliseconds. It began with the time since 1970, but counts only time that a member
-    /// has measured, so it is for durations and not for showing.
+    /// On the leader, the time of the log in milliseconds. It began with the time since 1970, but counts only time that
+    /// a member has measured, so it is for durations and not for showing.
     pub fn now_ms(&self) -> u64 {
         self.node.clock.now_ms()
     }
 
-    /// How far the wall clock of each other member was ahead of this one's, in milliseconds. On the leader, each call has
-    /// them read again for the next. Members of releases that cannot tell their time are missing.
+    /// How far the wall clock of each other member was ahead of this one's, in milliseconds. On the leader, each call
+    /// has them read again for the next. Members of releases that cannot tell their time are missing.
     pub fn wall_clocks(&self) -> std::collections::BTreeMap<u64, i64> {
         self.node.wall_clocks.readings()
     }

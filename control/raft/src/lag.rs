@@ -1,8 +1,8 @@
 //! Decides which followers lag, as a pure state machine.
 //!
-//! A follower lags if it lacks an entry that the leader has had for five seconds, whatever the reason: a slow link, a slow
-//! disk, a disk that hangs. The number of missing entries says nothing, because a busy cluster always has many in flight. Only
-//! the leader can tell, so it tells the follower.
+//! A follower lags if it lacks an entry that the leader has had for five seconds, whatever the reason: a slow link, a
+//! slow disk, a disk that hangs. The number of missing entries says nothing, because a busy cluster always has many in
+//! flight. Only the leader can tell, so it tells the follower.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn entries_are_due_after_a_while_in_the_same_term() {
-        let (mut lag, now) = (Lag::default(), Instant::now());
+        let mut lag = Lag::default();
+        let now = Instant::now();
         for next_index in 1..LAG_TICKS as u64 {
             lag.tick(Some(100 + next_index), now);
             assert_eq!(lag.due_next_index(), 0);
@@ -87,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_follower_lags_until_it_has_applied_the_entries_and_the_notices_have_ended() {
-        let (mut lag, now) = (Lag::default(), Instant::now());
+        let mut lag = Lag::default();
+        let now = Instant::now();
         assert!(!lag.is_lagging(0, now));
         lag.on_notice(7, now);
         assert!(lag.is_lagging(7, now) && lag.is_lagging(6, now + REPORT_LIFETIME));

@@ -30,8 +30,8 @@
 //!
 //! Between members: network.rs sends the requests of message.rs, and receiver.rs answers them. election.rs decides on
 //! heartbeats, campaigns and the read lease, and ticker.rs carries that out. members.rs adds and removes members, and
-//! snapshot_transfer.rs brings them up to date. lag.rs tells which of them are behind. offline.rs continues from a backup or
-//! from one surviving member. No other crate uses openraft.
+//! snapshot_transfer.rs brings them up to date. lag.rs tells which of them are behind. offline.rs continues from a
+//! backup or from one surviving member. No other crate uses openraft.
 //!
 //! The directory:
 //! ```text

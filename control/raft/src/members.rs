@@ -1,7 +1,8 @@
 //! The members of the cluster, and changes to them.
 //!
-//! Each change is one entry that adds or removes one member (Ongaro's thesis, section 4.1), so a leader that fails leaves
-//! nothing half done. A new member is a learner until it has caught up; before that, it cannot endanger the quorum.
+//! Each change is one entry that adds or removes one member (Ongaro's thesis, section 4.1), so a leader that fails
+//! leaves nothing half done. A new member is a learner until it has caught up; before that, it cannot endanger the
+//! quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,7 +54,8 @@ struct Draft {
 }
 
 pub(crate) fn list(node: &Node) -> Vec<Member> {
-    let (membership, leader) = (node.with_metrics(|metrics| metrics.membership_config.clone()), node.leader());
+    let membership = node.with_metrics(|metrics| metrics.membership_config.clone());
+    let leader = node.leader();
     let member = |(&id, at): (&u64, &BasicNode)| {
         let silence = node.election.lock().silence_of(id, runtime::now());
         let log_error = node.lag.lock().log_error_of(id);
@@ -114,8 +116,9 @@ pub(crate) async fn remove(node: &Node, id: u64) -> Result<()> {
     draft.commit(node).await
 }
 
-/// Has a majority of `voters` write an empty entry. Heartbeats prove nothing: a member answers them while it is far behind,
-/// and while its disk hangs. A membership that such members must confirm would stop the cluster, and cannot be taken back.
+/// Has a majority of `voters` write an empty entry. Heartbeats prove nothing: a member answers them while it is far
+/// behind, and while its disk hangs. A membership that such members must confirm would stop the cluster, and cannot be
+/// taken back.
 async fn check_can_commit(node: &Node, voters: &BTreeSet<u64>) -> Result<()> {
     let term = node.serving_term().ok_or_else(|| node.not_leader())?;
     let goal = index_after(node.last_entry()) + 1;
@@ -164,7 +167,8 @@ impl Draft {
     }
 
     async fn commit(self, node: &Node) -> Result<()> {
-        let (answering, voters) = (self.voters.iter().filter(|id| is_answering(node, **id)).count(), self.voters.len());
+        let answering = self.voters.iter().filter(|id| is_answering(node, **id)).count();
+        let voters = self.voters.len();
         if answering <= voters / 2 {
             return Err(postponed(format!(
                 "only {answering} of {voters} voters would answer, which is no quorum; start or remove the silent masters first"

@@ -219,7 +219,9 @@ mod tests {
     }
 
     fn requests() -> [(Request, &'static str); 7] {
-        let (vote, last, bytes) = (VOTE, Some(ID), Bytes::from_static(&[7]));
+        let vote = VOTE;
+        let last = Some(ID);
+        let bytes = Bytes::from_static(&[7]);
         let records = vec![Record { id: ID, payload: bytes.clone() }];
         let transfer = Transfer { vote, last, bytes: 8 };
         [

@@ -32,7 +32,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Carries messages between the members of one cluster. It must authenticate them and detect damage.
 pub trait Transport: Send + Sync + 'static {
-    /// Passes `request` to [`Raft::receive`](crate::Raft::receive) of the member at `address`, and returns its response.
+    /// Passes `request` to [`Raft::receive`](crate::Raft::receive) of the member at `address`, and returns its
+    /// response.
     ///
     /// The future is polled on the raft thread, and dropped after a timeout. Calls to one address overlap, and must not
     /// wait for each other: a heartbeat is answered at once, an append after an fsync.
@@ -134,10 +135,11 @@ impl Peer {
         self.network.round_trips.lock().get(&self.id).copied().unwrap_or_default()
     }
 
-    /// Sends entries or a piece of a snapshot, and waits for as long as they make progress. Members of earlier releases report
-    /// none, so a large request gets its first timeout once more for each [`MESSAGE_BYTES_TARGET`].
+    /// Sends entries or a piece of a snapshot, and waits for as long as they make progress. Members of earlier releases
+    /// report none, so a large request gets its first timeout once more for each [`MESSAGE_BYTES_TARGET`].
     pub(crate) async fn replicate(&self, request: Request) -> io::Result<Response> {
-        let (request, progress) = (request.encode(self.id), CallProgress::default());
+        let request = request.encode(self.id);
+        let progress = CallProgress::default();
         let mut timeout =
             REPLICATION_TIMEOUT * (1 + request.len() / MESSAGE_BYTES_TARGET) as u32 + 2 * self.round_trip();
         let mut sending = std::pin::pin!(self.send(request, progress.clone()));

@@ -60,7 +60,8 @@ impl Node {
         log: Weak<Mutex<dyn LogStore>>,
         errors: ErrorMapper,
     ) -> Node {
-        let (id, started) = (*core.node_id(), runtime::now());
+        let id = *core.node_id();
+        let started = runtime::now();
         Node {
             id,
             core,
@@ -85,7 +86,8 @@ impl Node {
         }
     }
 
-    /// Passes an event to the election, and publishes the leadership and the lease before anybody can act on the result.
+    /// Passes an event to the election, and publishes the leadership and the lease before anybody can act on the
+    /// result.
     pub(crate) fn decide<T>(&self, event: impl FnOnce(&mut Election, Instant) -> T) -> T {
         let mut election = self.election.lock();
         let result = event(&mut election, runtime::now());

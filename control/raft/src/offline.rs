@@ -1,7 +1,9 @@
-//! Reads the state of a log that does not run, and starts a new log from a state: the two halves of a disaster recovery.
+//! Reads the state of a log that does not run, and starts a new log from a state: the two halves of a disaster
+//! recovery.
 //!
-//! The new log shares nothing with the old one. Its only member has a new id, so it refuses the messages of old members. Its
-//! term and index lie far ahead, so an old member that joins it gets a snapshot, and none of its entries is taken for a new one.
+//! The new log shares nothing with the old one. Its only member has a new id, so it refuses the messages of old
+//! members. Its term and index lie far ahead, so an old member that joins it gets a snapshot, and none of its entries
+//! is taken for a new one.
 //!
 //! All functions block.
 
@@ -44,12 +46,13 @@ impl From<SnapshotHeader> for Coverage {
     }
 }
 
-/// Applies the whole log in `dir` to an empty machine. That includes entries which this member never saw committed: they may
-/// have been acknowledged.
+/// Applies the whole log in `dir` to an empty machine. That includes entries which this member never saw committed:
+/// they may have been acknowledged.
 pub fn replay<M: Machine>(dir: &Path, mut machine: M) -> Result<(M, Coverage)> {
     let Stores { log, snapshots, .. } = Stores::open(dir, &Config::default())?;
     let (_, header) = SnapshotDir::open(snapshots, &mut machine)?;
-    let (mut applied, log) = (AppliedState { header, machine }, log.lock());
+    let mut applied = AppliedState { header, machine };
+    let log = log.lock();
     if index_after(log.bounds().purged) > index_after(applied.header.last) {
         return Err(Error::corrupt(dir, "its log starts after the end of its snapshot"));
     }

@@ -1,4 +1,5 @@
-//! Answers the requests of other members, on the caller's runtime. A heartbeat waits for neither the raft thread nor a disk.
+//! Answers the requests of other members, on the caller's runtime. A heartbeat waits for neither the raft thread nor a
+//! disk.
 
 use std::sync::Arc;
 

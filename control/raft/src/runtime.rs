@@ -1,7 +1,7 @@
 //! Tasks, time and randomness. Neither this crate nor openraft gets them from anywhere else.
 //!
-//! They come from tokio and the operating system, unless the thread runs under a [`Scheduler`]. The choice is made at run
-//! time and not by a type parameter, so a simulator runs the same compiled code as a master.
+//! They come from tokio and the operating system, unless the thread runs under a [`Scheduler`]. The choice is made at
+//! run time and not by a type parameter, so a simulator runs the same compiled code as a master.
 
 use std::cell::RefCell;
 use std::hash::{BuildHasher, RandomState};

@@ -15,7 +15,8 @@ use super::members;
 use super::node::Node;
 use super::runtime::unblock;
 
-/// The log that is kept for a follower has at most the size of two snapshots and this many shortest intervals between them.
+/// The log that is kept for a follower has at most the size of two snapshots and this many shortest intervals between
+/// them.
 const INTERVALS_KEPT_MAX: u64 = 8;
 /// Nothing is kept for a follower that has been silent for longer.
 const SILENT_MS_MAX: u64 = 3000;
@@ -52,8 +53,9 @@ impl LogGrowth {
     }
 }
 
-/// The growth of the log after which a snapshot is due. Replaying a byte of log takes about three times as long as restoring
-/// a byte of snapshot, so the log is about a quarter of a restart. In return, snapshots write up to eight times as much as the log.
+/// The growth of the log after which a snapshot is due. Replaying a byte of log takes about three times as long as
+/// restoring a byte of snapshot, so the log is about a quarter of a restart. In return, snapshots write up to eight
+/// times as much as the log.
 pub(crate) fn bytes_due(log_bytes_min: u64, snapshot_bytes: u64) -> u64 {
     log_bytes_min.max(snapshot_bytes / 8)
 }
@@ -89,8 +91,9 @@ pub(crate) async fn run(node: Arc<Node>, log_bytes_min: u64) {
 /// With several members the entries since the `previous` snapshot stay. So a follower needs a snapshot only if it is
 /// behind by a whole interval between snapshots.
 ///
-/// More stays for a follower that is catching up. Otherwise a slow link could deliver one snapshot after the other, each too
-/// old when it has arrived. If the link is faster than the log grows, the log grows by less than the snapshot meanwhile.
+/// More stays for a follower that is catching up. Otherwise a slow link could deliver one snapshot after the other,
+/// each too old when it has arrived. If the link is faster than the log grows, the log grows by less than the snapshot
+/// meanwhile.
 async fn purge(node: &Node, previous: Option<EntryId>, log_bytes_min: u64) -> Option<()> {
     let (latest, snapshot_bytes) = node.snapshots.dir.figures();
     node.core.trigger().snapshot().await.ok()?;

@@ -1,7 +1,8 @@
 //! Sends a snapshot, in pieces, to a member that needs entries which were purged.
 //!
-//! The receiver answers each piece with the offset that it needs next. So duplicates do no harm, a transfer resumes after
-//! a timeout, and it starts again after a restart of the receiver. Neither side holds more than a piece in memory.
+//! The receiver answers each piece with the offset that it needs next. So duplicates do no harm, a transfer resumes
+//! after a timeout, and it starts again after a restart of the receiver. Neither side holds more than a piece in
+//! memory.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub(crate) async fn send(
     piece_bytes: usize,
 ) -> io::Result<Response> {
     let last = snapshot.meta.last_log_id.as_ref().map(EntryId::from);
-    // Restoring a large snapshot outlasts the timeout of its last piece. The next attempt finds out here that it arrived.
+    // Restoring a large snapshot outlasts the timeout of its last piece. The next attempt finds out here that it
+    // arrived.
     let probe = Request::Append { vote, previous: last, committed: None, records: Vec::new() };
     match peer.replicate(probe).await? {
         Response::Refused => {}
@@ -72,7 +74,8 @@ pub(crate) async fn receive(node: Arc<Node>, transfer: Transfer, offset: u64, by
     if offset != needed {
         return Ok(Response::NextPiece { offset: needed });
     }
-    let (partial, snapshots) = (slot.take(), node.snapshots.clone());
+    let partial = slot.take();
+    let snapshots = node.snapshots.clone();
     let received_bytes = offset + bytes.len() as u64;
     let stored = unblock(move || {
         let mut file = match partial {

@@ -64,7 +64,8 @@ async fn recover(stores: Stores, config: &Config, applied: SharedState) -> Resul
     Ok(Node::new(core, network, snapshots, Arc::downgrade(&log), errors))
 }
 
-/// Founds the cluster, or calls an election at once if no other member can lead. Returns whether this is the only voter.
+/// Founds the cluster, or calls an election at once if no other member can lead. Returns whether this is the only
+/// voter.
 async fn elect_only_voter(node: &Node, config: &Config) -> Result<bool> {
     let fatal = |fatal| node.errors.fatal_error(&fatal);
     if !node.core.is_initialized().await.map_err(fatal)? && node.id == FOUNDER_ID {
@@ -84,7 +85,8 @@ async fn elect_only_voter(node: &Node, config: &Config) -> Result<bool> {
 
 /// Returns when everything in the log is applied.
 async fn wait_until_serving(node: &Node) -> Result<()> {
-    let (mut leadership, mut role) = (node.leadership.subscribe(), node.core.server_metrics());
+    let mut leadership = node.leadership.subscribe();
+    let mut role = node.core.server_metrics();
     let applied = || node.snapshots.applied_next_index.load(Ordering::Acquire);
     while node.serving_term().is_none() {
         let applied_before = applied();

@@ -56,7 +56,8 @@ impl RaftLogReader<Types> for LogStorage {
     /// Reads the entries for one message.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let log = self.0.lock();
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for index in start..end {
             let Some(record) = log.read(index..index + 1)?.pop() else { break };
             bytes += record.payload.len();
@@ -77,7 +78,8 @@ impl RaftLogReader<Types> for LogStorage {
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (log, Range { start, end }) = (self.0.clone(), half_open(&range));
+        let log = self.0.clone();
+        let Range { start, end } = half_open(&range);
         let pieces = futures::stream::try_unfold(start, move |from| {
             let log = log.clone();
             async move {
@@ -129,9 +131,10 @@ impl RaftLogStorage<Types> for LogStorage {
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        let (upto, bounds) = (EntryId::from(&upto), self.0.lock().bounds());
-        // A snapshot can replace a shorter log that ends in a later term (figure 8 of the Raft paper). Entries are ordered
-        // by term first, so the store would keep that end.
+        let upto = EntryId::from(&upto);
+        let bounds = self.0.lock().bounds();
+        // A snapshot can replace a shorter log that ends in a later term (figure 8 of the Raft paper). Entries are
+        // ordered by term first, so the store would keep that end.
         if bounds.last.is_some_and(|last| last.index < upto.index && last.term > upto.term) {
             self.write_durably(|log, done| log.truncate_after(bounds.purged, done)).await?;
         }

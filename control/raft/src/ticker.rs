@@ -31,7 +31,8 @@ const NOBODY: u64 = 0;
 
 /// Runs until openraft stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let (mut role, mut progress) = (node.core.server_metrics(), node.core.data_metrics());
+    let mut role = node.core.server_metrics();
+    let mut progress = node.core.data_metrics();
     let mut tick = sleep(Duration::ZERO);
     let mut resigned_term = None;
     let mut heartbeats = 0_u64;
@@ -130,7 +131,8 @@ async fn notify_if_lagging(node: &Node, peer: &Peer) {
 
 /// Calls an election if a majority would vote for this member. So a member that is cut off disturbs nobody.
 async fn campaign(node: Arc<Node>) {
-    let (term, last) = (node.election.lock().term(), node.last_entry());
+    let term = node.election.lock().term();
+    let last = node.last_entry();
     let voters = node.voters();
     let peers = node.network.peers(node.id);
     let asked = peers.iter().filter(|peer| voters.contains(&peer.id));
@@ -163,7 +165,8 @@ async fn step_down(node: Arc<Node>, term: u64) {
     drop(node.request_own_vote(vote, Some(EntryId { term: vote.term, index: 0 })).await);
 }
 
-/// Releases the voters from their promises, and asks one to campaign at once: the chosen one, or that with the longest log.
+/// Releases the voters from their promises, and asks one to campaign at once: the chosen one, or that with the longest
+/// log.
 async fn hand_over(node: &Node, term: u64) {
     let voters = node.voters();
     let mut peers = node.network.peers(node.id);

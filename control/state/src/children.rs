@@ -7,7 +7,8 @@
 //! A single sorted vector would move megabytes for each insertion into a large directory, and an unsorted vector would
 //! have to be sorted under the read lock for each listing. With runs, an insertion takes two binary searches and moves
 //! less than 2 KiB. A lookup takes one binary search for the run, and scans two bytes of hash for each of its names. So
-//! no hash table of all names is needed, which would cost memory, and a cache miss for each name that is added or loaded.
+//! no hash table of all names is needed, which would cost memory, and a cache miss for each name that is added or
+//! loaded.
 //!
 //! Invariants: no run is empty, none is longer than `RUN_MAX`, and the names grow from run to run.
 

@@ -487,8 +487,8 @@ pub enum Effect {
     },
     /// An aborted write has left data in an under-store; see [`super::State::orphaned_uploads`].
     OrphanedUpload(FileKey),
-    /// The files at and below a path are gone: their clean blocks lose their pins, and are evicted first. If this is lost,
-    /// workers find it out when they list the pins.
+    /// The files at and below a path are gone: their clean blocks lose their pins, and are evicted first. If this is
+    /// lost, workers find it out when they list the pins.
     Free {
         /// The mount.
         mount: MountId,

@@ -1,11 +1,11 @@
 //! Copy-on-write collections, for the tables that can have millions of entries.
 //!
-//! Their items are in counted chunks. A clone copies one pointer for each chunk, and a chunk is copied when it is changed
-//! while a clone has it too. So a snapshot is written from a clone while commands go on, and costs only the memory of the
-//! chunks that they change meanwhile.
+//! Their items are in counted chunks. A clone copies one pointer for each chunk, and a chunk is copied when it is
+//! changed while a clone has it too. So a snapshot is written from a clone while commands go on, and costs only the
+//! memory of the chunks that they change meanwhile.
 //!
-//! Every change asks whether its chunk is shared. The `Arc` of triomphe has no weak references, so that is a plain load. The
-//! standard one takes an atomic exchange, which waits for all earlier stores to reach the cache.
+//! Every change asks whether its chunk is shared. The `Arc` of triomphe has no weak references, so that is a plain
+//! load. The standard one takes an atomic exchange, which waits for all earlier stores to reach the cache.
 
 use core::cmp::Ordering;
 use core::ops::{Index, IndexMut, Range};
@@ -190,8 +190,8 @@ fn search<V>(chunk: &[(String, V)], key: &str) -> Result<usize, usize> {
     chunk.binary_search_by(|(other, _)| compare(other, key))
 }
 
-/// The root of a mount has the empty key, which is looked up for every check of rights. Its pointer dangles, and glibc's memcmp for AVX-512
-/// is slow on unmapped memory even for no bytes.
+/// The root of a mount has the empty key, which is looked up for every check of rights. Its pointer dangles, and
+/// glibc's memcmp for AVX-512 is slow on unmapped memory even for no bytes.
 #[inline]
 fn compare(one: &str, other: &str) -> Ordering {
     if one.is_empty() || other.is_empty() { one.len().cmp(&other.len()) } else { one.cmp(other) }

@@ -33,8 +33,8 @@ pub struct Intent {
     pub store_path: String,
     /// The target of a rename, relative to the mount; empty for other actions.
     pub store_path_to: String,
-    /// Whether a rename or a delete takes a file that only the log knows from its path. Then the under-store has no such
-    /// file. The version that it hides must be deleted, or it would become visible; anything else there must stay.
+    /// Whether a rename or a delete takes a file that only the log knows from its path. Then the under-store has no
+    /// such file. The version that it hides must be deleted, or it would become visible; anything else there must stay.
     pub moves_overlay_file: bool,
     /// The files that were at its paths when it began.
     #[rkyv(with = Skip)]

@@ -6,8 +6,8 @@
 //!     ▲                │ └─ Split: the rest of the walk becomes a new task, which waits
 //!     └────────────────┘ Finish with a reason to retry, Release, or its worker is gone
 //! ```
-//! A task is a range of the walk over the job's paths, and only a running task makes another. So the state grows with the
-//! number of workers, and not with the number of files. A job ends with its last task.
+//! A task is a range of the walk over the job's paths, and only a running task makes another. So the state grows with
+//! the number of workers, and not with the number of files. A job ends with its last task.
 //!
 //! The client of an attempt that was ended for it is *fenced*: its writes are aborted, and its commands are refused. A
 //! worker that was only taken for dead therefore changes nothing after its successor has begun.
@@ -360,8 +360,8 @@ impl State {
         self.jobs.ended.values().map(Arc::as_ref)
     }
 
-    /// An active job that would reach other files if a mount were added or removed at this path. One that deletes for TTLs
-    /// would not, because each delete looks its TTL up by mount.
+    /// An active job that would reach other files if a mount were added or removed at this path. One that deletes for
+    /// TTLs would not, because each delete looks its TTL up by mount.
     pub fn job_across(&self, mount_point: &NamespacePath) -> Option<&Job> {
         let overlaps = |path: &String| {
             NamespacePath::parse(path).is_ok_and(|path| path.is_under(mount_point) || mount_point.is_under(&path))

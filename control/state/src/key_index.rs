@@ -4,9 +4,9 @@
 //!  hash:   | 03 | 11 | 1a | 26 |    | 5c |    | 71 |      sorted; each entry is at or behind its home,
 //!  home:     0    1    1    2         5         7         with no gap in between
 //! ```
-//! This is an ordered hash table with linear probing (Amble and Knuth, 1974). An entry holds a part of the hash in place
-//! of the key, so the table grows in one sequential pass. A general hash table must either store the keys, or fetch each
-//! of them from a random place when it grows, which took longer than all the rest of a restart.
+//! This is an ordered hash table with linear probing (Amble and Knuth, 1974). An entry holds a part of the hash in
+//! place of the key, so the table grows in one sequential pass. A general hash table must either store the keys, or
+//! fetch each of them from a random place when it grows, which took longer than all the rest of a restart.
 //!
 //! It consists of shards that grow one by one, so that the log never waits long. The order of the entries depends on a
 //! random seed, and cannot be observed.
@@ -49,7 +49,8 @@ impl KeyIndex {
         files: impl Iterator<Item = (FileSlot, FileKey)>,
         key_of: impl Fn(FileSlot) -> FileKey,
     ) -> Option<Self> {
-        let (mut index, mut parts) = (Self::default(), vec![Vec::new(); SHARDS]);
+        let mut index = Self::default();
+        let mut parts = vec![Vec::new(); SHARDS];
         files.for_each(|(slot, key)| {
             let (shard, hash) = index.locate(key);
             parts[shard].push(Entry { hash, slot });

@@ -1,8 +1,9 @@
-//! Success markers: files named `_SUCCESS`, by which a job tells readers of the under-store that its output is complete.
+//! Success markers: files named `_SUCCESS`, by which a job tells readers of the under-store that its output is
+//! complete.
 //!
 //! A marker waits for the files of the backlog in and below its directory that were closed before it got its name. It
-//! never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve it. Nor does it wait for the
-//! uncommitted output of other jobs.
+//! never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve it. Nor
+//! does it wait for the uncommitted output of other jobs.
 //!
 //! This module has only queries. The master runs them before it proposes the command that lets a marker reach the
 //! under-store.

@@ -155,8 +155,9 @@ impl State {
         Reply::Done
     }
 
-    /// Whether a file comes from the recovered state, and workers have searched for it in vain. They remove their copies when
-    /// a file is persisted, replaced or deleted, so that has probably happened in the time that the state lacks.
+    /// Whether a file comes from the recovered state, and workers have searched for it in vain. They remove their
+    /// copies when a file is persisted, replaced or deleted, so that has probably happened in the time that the state
+    /// lacks.
     pub fn is_outdated(&self, file: WrittenFile) -> bool {
         self.is_recovering()
             && !file.key.0.starts_with(&self.key_prefix())

@@ -11,8 +11,8 @@
 //! In this order, the tree is loaded section by section, without a search and without an allocation for each file. No
 //! slot is stored, so the bytes do not depend on the history of the state.
 //!
-//! Names and files link to each other by slot, but are loaded independently: both number their slots from 0 in this order,
-//! so each loader finds the slots of the other by counting.
+//! Names and files link to each other by slot, but are loaded independently: both number their slots from 0 in this
+//! order, so each loader finds the slots of the other by counting.
 
 use super::State;
 use super::file_table::{FileRows, FileSlot, Files, Particulars, Profile};

@@ -65,7 +65,8 @@ impl Link {
         let open =
             std::fs::read_dir("/proc/self/fd")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
         let inherited: Vec<RawFd> = open.filter(|descriptor| *descriptor > libc::STDERR_FILENO).collect();
-        // SAFETY: the closure only makes system calls that are safe after a fork. They do nothing to a closed descriptor.
+        // SAFETY: the closure only makes system calls that are safe after a fork. They do nothing to a closed
+        // descriptor.
         unsafe {
             command.pre_exec(move || {
                 for descriptor in &inherited {
@@ -217,7 +218,8 @@ fn is_closed(keeper: &Channel) -> bool {
 /// Receives all of a keeper's descriptors. Returns those of the wanted format, and a release request for each of the
 /// others.
 fn receive_all(keeper: &Channel, wanted: Option<Format>) -> io::Result<(Descriptors, Vec<Message>)> {
-    let (mut taken, mut releases) = (Descriptors::new(), Vec::new());
+    let mut taken = Descriptors::new();
+    let mut releases = Vec::new();
     while let Some(Message::Hold(id, format, descriptor)) = keeper.receive()? {
         match Arc::into_inner(descriptor).filter(|_| Some(format) == wanted) {
             Some(descriptor) => drop(taken.insert(id, descriptor)),

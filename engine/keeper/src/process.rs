@@ -24,7 +24,8 @@ const STAT_BLOCK_BYTES: u64 = 512;
 /// If standard input is not an owner, or the socket cannot be created.
 pub fn run_child(home: &Path, timeout: Duration) -> io::Result<()> {
     let owner = Channel::new(io::stdin().as_fd().try_clone_to_owned()?)?;
-    let (listener, mut held) = (Listener::bind(home)?, Held::default());
+    let listener = Listener::bind(home)?;
+    let mut held = Held::default();
     held.serve(&owner, &listener)?;
     if held.bytes() == 0 || !listener.wait_for(&listener.socket, Some(Instant::now() + timeout))? {
         return Ok(());
@@ -42,7 +43,8 @@ pub fn run_child(home: &Path, timeout: Duration) -> io::Result<()> {
 pub fn run_standalone(home: &Path, timeout: Duration) -> io::Result<()> {
     // If the old socket cannot be removed, `bind` reports the error.
     drop(fs::remove_file(home.join(SOCKET_NAME)));
-    let (listener, mut held) = (Listener::bind(home)?, Held::default());
+    let listener = Listener::bind(home)?;
+    let mut held = Held::default();
     while listener.is_in_home() {
         if !listener.wait_for(&listener.socket, Some(Instant::now() + timeout))? {
             held.0.clear();
@@ -105,7 +107,8 @@ struct Listener {
 
 impl Listener {
     fn bind(home: &Path) -> io::Result<Self> {
-        let (socket, path) = (protocol::listen(home)?, home.join(SOCKET_NAME));
+        let socket = protocol::listen(home)?;
+        let path = home.join(SOCKET_NAME);
         Ok(Self { socket, inode: fs::metadata(&path)?.ino(), path })
     }
 

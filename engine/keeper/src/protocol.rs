@@ -5,8 +5,9 @@
 //!  | format   | kind   | number   |     little endian; `Hold` has a descriptor attached
 //! ```
 //!
-//! A keeper answers each request of its owner with `Done`. To the next owner it first sends a `Hold` for each descriptor. A child then
-//! closes the connection, and a standalone keeper sends `Done`. That one outlives upgrades, so these bytes must never change.
+//! A keeper answers each request of its owner with `Done`. To the next owner it first sends a `Hold` for each
+//! descriptor. A child then closes the connection, and a standalone keeper sends `Done`. That one outlives upgrades, so
+//! these bytes must never change.
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::retry_on_intr;
@@ -80,7 +81,8 @@ impl Channel {
     pub(crate) fn check_peer(&self) -> io::Result<Option<Pid>> {
         // The type of rustix cannot hold the process id 0.
         let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
-        let (socket, mut bytes) = (self.0.as_raw_fd(), size_of_val(&peer) as libc::socklen_t);
+        let socket = self.0.as_raw_fd();
+        let mut bytes = size_of_val(&peer) as libc::socklen_t;
         // SAFETY: the kernel writes at most `bytes` bytes to `peer`, for which all bit patterns are valid.
         let result = unsafe {
             libc::getsockopt(socket, libc::SOL_SOCKET, libc::SO_PEERCRED, (&raw mut peer).cast(), &mut bytes)

@@ -32,8 +32,8 @@ const DIRECT_BYTES_MIN: usize = 16 << 10;
 /// Payload bytes received between checksum computations, few enough to be in the CPU cache still.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// One caller's share of an authenticated connection to a shard or a master. It gets the replies to its own requests, in any
-/// order. No method has a time limit: see [`Deadline::limit`](crate::Deadline::limit).
+/// One caller's share of an authenticated connection to a shard or a master. It gets the replies to its own requests,
+/// in any order. No method has a time limit: see [`Deadline::limit`](crate::Deadline::limit).
 ///
 /// Dropping a channel cancels its requests: their replies are discarded. The peer may still execute them, or may hang,
 /// so the connection then takes no new channels, and is closed with its last channel.
@@ -125,14 +125,15 @@ impl Channel {
         poll_fn(|context| connection.poll(self.number, context, |state| connection.poll_send(state, None))).await
     }
 
-    /// Sends all queued requests and then one with a payload, which is not copied. Cancelling this in the middle of the frame
-    /// closes the connection.
+    /// Sends all queued requests and then one with a payload, which is not copied. Cancelling this in the middle of the
+    /// frame closes the connection.
     ///
     /// # Errors
     /// The fault that has closed the connection.
     pub async fn send_with_payload<R: Request>(&mut self, request: &R, mut payload: &[u8]) -> Result<(), Fault> {
         let id = self.take_request_id();
-        let (connection, length) = (&self.connection, payload.len());
+        let connection = &self.connection;
+        let length = payload.len();
         let mut unfinished = UnfinishedFrame(None);
         poll_fn(|context| {
             connection.poll(self.number, context, |state| {
@@ -154,7 +155,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Waits for the head of the next reply. Skips what remains of the previous reply's payload. Can be cancelled and repeated.
+    /// Waits for the head of the next reply. Skips what remains of the previous reply's payload. Can be cancelled and
+    /// repeated.
     ///
     /// `expected_payload_bytes` is the length of the expected payload, or 0 if unknown. Before a long payload only the
     /// head is received here, so that [`Channel::read_payload`] can receive the payload directly into its buffer.
@@ -165,7 +167,8 @@ impl Channel {
         self.consume_payload(self.payload_left, &mut |_| ()).await?;
         let is_direct = expected_payload_bytes >= DIRECT_BYTES_MIN;
         let head_bytes = if is_direct { read_reply_head_bytes(expected_payload_bytes) } else { usize::MAX };
-        let (connection, number) = (&self.connection, self.number);
+        let connection = &self.connection;
+        let number = self.number;
         let reply = poll_fn(|context| {
             connection.poll(number, context, |state| connection.poll_reply(state, number, head_bytes))
         })
@@ -212,7 +215,8 @@ impl Channel {
         if buffer.len() > self.payload_left {
             return Err(self.close(Fault::Unexpected("its payload is shorter than expected")));
         }
-        let (connection, number) = (&self.connection, self.number);
+        let connection = &self.connection;
+        let number = self.number;
         while !buffer.is_empty() {
             let room = buffer.len().min(CHUNK_BYTES);
             let count = poll_fn(|context| {
@@ -241,7 +245,8 @@ impl Channel {
         // Taken out of `self`, so that its checksums can be read while the payload is received.
         let reply = self.reply.take();
         let reply = successful(reply.as_ref(), Kind::Read).and_then(|head| Ok(head.access::<ReadReply>()?));
-        let (reply, length) = (self.retire_if_violated(reply)?, (range.end - range.start) as usize);
+        let reply = self.retire_if_violated(reply)?;
+        let length = (range.end - range.start) as usize;
         if reply.offset.to_native() != range.start
             || self.payload_left != length
             || reply.crcs.len() != length.div_ceil(SECTOR_BYTES)
@@ -268,8 +273,8 @@ impl Channel {
         descriptor.ok_or_else(|| self.close(Fault::Unexpected("its reply lacks the file descriptor")))
     }
 
-    /// The handle of a capability on this connection, valid until this channel attaches another file. Attaches the capability
-    /// first if needed. No request of this channel may be in flight.
+    /// The handle of a capability on this connection, valid until this channel attaches another file. Attaches the
+    /// capability first if needed. No request of this channel may be in flight.
     ///
     /// # Errors
     /// Any [`Fault`].

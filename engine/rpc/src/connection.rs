@@ -12,8 +12,8 @@
 //! the channels that got a reply.
 //!
 //! Invariants:
-//! - No channel depends on another being polled, except while that sends a payload. Anybody can move a payload that its channel
-//!   has not read yet into that channel's inbox.
+//! - No channel depends on another being polled, except while that sends a payload. Anybody can move a payload that its
+//!   channel has not read yet into that channel's inbox.
 //! - While a channel waits, the socket has [`Connection::on_readable`] or [`Connection::on_writable`] to wake.
 //! - The first fault closes the socket, and every channel gets it after the replies that had arrived.
 
@@ -35,7 +35,8 @@ const RECEIVE_BYTES: usize = 64 << 10;
 /// A connection takes no new channels after this many, well before their numbers run out.
 const CHANNELS_MAX: u32 = 1 << 31;
 
-/// The number of a channel on its connection. No channel has 0, which a server uses for failures of the whole connection.
+/// The number of a channel on its connection. No channel has 0, which a server uses for failures of the whole
+/// connection.
 pub(crate) type ChannelNumber = u32;
 
 pub(crate) struct Connection {
@@ -170,7 +171,8 @@ impl Connection {
     /// Sends the queued frames. A caller that has set [`Outgoing::payload_at`] passes the unsent part of its payload.
     pub(crate) fn poll_send(&self, state: &mut State, mut payload: Option<&mut &[u8]>) -> Poll<Result<(), Fault>> {
         loop {
-            let (socket, out) = (state.socket.as_mut().map_err(|fault| fault.clone())?, &mut state.outgoing);
+            let socket = state.socket.as_mut().map_err(|fault| fault.clone())?;
+            let out = &mut state.outgoing;
             let frames = &out.bytes[out.sent..out.payload_at.unwrap_or(out.bytes.len())];
             let rest = payload.as_deref().copied().unwrap_or_default();
             if frames.is_empty() && rest.is_empty() {
@@ -198,8 +200,8 @@ impl Connection {
         }
     }
 
-    /// Takes the next reply of a channel, which has read all of the previous payload. A head of up to `head_bytes` is received
-    /// without its payload.
+    /// Takes the next reply of a channel, which has read all of the previous payload. A head of up to `head_bytes` is
+    /// received without its payload.
     pub(crate) fn poll_reply(
         &self,
         state: &mut State,

@@ -15,7 +15,8 @@ const GRACE: Duration = Duration::from_millis(50);
 /// The cap on timeouts. Longer durations could overflow the clock.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// The time at which a call gives up, on the clock of a runtime. Also keeps the time allowed in total, for error messages.
+/// The time at which a call gives up, on the clock of a runtime. Also keeps the time allowed in total, for error
+/// messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline {
     runtime: &'static dyn Runtime,
@@ -72,7 +73,8 @@ impl Deadline {
     }
 
     async fn run<T>(self, future: impl Future<Output = T>, grace: Duration) -> Option<T> {
-        let (mut future, mut timer) = (pin!(future), None);
+        let mut future = pin!(future);
+        let mut timer = None;
         poll_fn(|context| match future.as_mut().poll(context) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending => {

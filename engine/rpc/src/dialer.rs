@@ -39,7 +39,8 @@ pub struct Dialer {
     pub is_async_through: bool,
     /// See [`Login::follows_redirections`].
     pub follows_redirections: bool,
-    /// Certificates in PEM, one of which must have signed the server's. Only a caller without a secret token needs them.
+    /// Certificates in PEM, one of which must have signed the server's. Only a caller without a secret token needs
+    /// them.
     pub authorities: Option<Vec<u8>>,
     /// Time limit of one attempt to connect, including authentication.
     pub connect_timeout: Duration,
@@ -56,7 +57,8 @@ pub struct Dialer {
 impl Dialer {
     /// A dialer without a user, which allows 5 s for connecting, and whose calls to a peer all share one connection.
     pub fn new(runtime: &'static dyn Runtime, token: Token, client: ClientId) -> Self {
-        let (connect_timeout, tls) = (Duration::from_secs(5), TlsMode::of_process());
+        let connect_timeout = Duration::from_secs(5);
+        let tls = TlsMode::of_process();
         Self {
             runtime,
             token: Mutex::new(token),
@@ -99,8 +101,8 @@ impl Dialer {
         Ok(Channel::new(Connection::new(socket, matches!(address, Address::Unix(_)), welcome)))
     }
 
-    /// Runs the handshakes of TLS and of the token on a socket from `connect`. Also returns the welcome with its payload. A server
-    /// sends nothing more by itself.
+    /// Runs the handshakes of TLS and of the token on a socket from `connect`. Also returns the welcome with its
+    /// payload. A server sends nothing more by itself.
     ///
     /// # Errors
     /// `Refused`, `TimedOut` or `Broken`; `Failed` as [`ClientHandshake::advance`].
@@ -148,7 +150,8 @@ impl Dialer {
             is_async_through: self.is_async_through,
             follows_redirections: self.follows_redirections,
         });
-        let (mut input, mut output) = (FrameBuffer::new(HELLO_FRAME_BYTES_MAX), Vec::new());
+        let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);
+        let mut output = Vec::new();
         loop {
             if let Some(welcome) = handshake.advance(&mut input, &mut output)? {
                 return Ok(welcome);

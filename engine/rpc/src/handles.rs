@@ -1,7 +1,7 @@
 //! The capabilities that are attached to one connection.
 //!
-//! A worker gives the number of a detached handle to the next file. So a handle is never detached while a channel holds it:
-//! that channel would read another file, with valid checksums.
+//! A worker gives the number of a detached handle to the next file. So a handle is never detached while a channel holds
+//! it: that channel would read another file, with valid checksums.
 
 use citius_wire::{FileKey, Handle};
 use std::collections::{HashMap, VecDeque};

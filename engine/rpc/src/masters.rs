@@ -145,13 +145,14 @@ impl Masters {
         leader.reply::<R>()
     }
 
-    /// Sends the queued requests, and waits for the next reply of the leader. A leader that has lost its power or its network
-    /// closes no connection, so while it is silent the others are asked whether they have replaced it.
+    /// Sends the queued requests, and waits for the next reply of the leader. A leader that has lost its power or its
+    /// network closes no connection, so while it is silent the others are asked whether they have replaced it.
     ///
     /// # Errors
     /// `Broken` if they have; as [`Channel::receive`](crate::Channel::receive).
     pub async fn receive(&self, leader: &mut Checkout) -> Result<Prelude, Fault> {
-        let (peer, connection) = (Arc::clone(leader.peer()), Arc::clone(leader.connection()));
+        let peer = Arc::clone(leader.peer());
+        let connection = Arc::clone(leader.connection());
         let replaced = async {
             loop {
                 self.dialer.runtime.sleep(LEADER_PROBE_INTERVAL).await;
@@ -172,7 +173,8 @@ impl Masters {
     /// Looks for a leader other than `silent`, and returns its welcome payload.
     #[boxed]
     async fn probe(&self, silent: &Arc<Peer>) -> Option<Vec<u8>> {
-        let (runtime, mut last) = (self.dialer.runtime, self.search.lock().await);
+        let runtime = self.dialer.runtime;
+        let mut last = self.search.lock().await;
         let is_recent = |probe: &&Probe| runtime.elapsed(probe.ended) < LEADER_PROBE_INTERVAL / 2;
         if let Some(probe) = last.as_ref().filter(is_recent).filter(|probe| Arc::ptr_eq(&probe.silent, silent)) {
             return probe.found.clone();

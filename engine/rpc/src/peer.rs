@@ -31,8 +31,8 @@ pub enum Usage {
     Small,
     /// Many requests, or long payloads. It shares a connection only at [`Dialer::connections_max`].
     Bulk,
-    /// Small files, and writes of one of many open files. They share connections only with each other, because a worker reads no further request
-    /// while a write waits for memory.
+    /// Small files, and writes of one of many open files. They share connections only with each other, because a worker
+    /// reads no further request while a write waits for memory.
     SharedWrites,
     /// A connection of its own, which does not count towards the limit. It is for writes, and for listings, which the
     /// master sends no faster than they are read.
@@ -106,7 +106,8 @@ impl Pool {
 
 impl Peer {
     fn new(dialer: &Arc<Dialer>, address: Address, identity: Identity) -> Arc<Self> {
-        let (dialer, name) = (Arc::clone(dialer), address.to_string());
+        let dialer = Arc::clone(dialer);
+        let name = address.to_string();
         Arc::new(Self { dialer, address, identity, name, pool: Mutex::default() })
     }
 
@@ -202,7 +203,8 @@ async fn connect(
         }
         Identity::Leader(known) => {
             let connected = dialer.connect(&address, Target::Master, deadline).await;
-            let (mut known, name) = (known.lock(), address.to_string());
+            let mut known = known.lock();
+            let name = address.to_string();
             let channel = connected.map_err(|fault| {
                 known.demote(&name);
                 if known.is_admitted() && !known.can_refuse(&name) { fault.unreachable_if_stranger() } else { fault }

@@ -72,7 +72,8 @@ impl dyn Runtime {
     }
 }
 
-/// A connected stream of bytes. Dropping it closes it. For each direction, only the waker of the latest call must be woken.
+/// A connected stream of bytes. Dropping it closes it. For each direction, only the waker of the latest call must be
+/// woken.
 pub trait Socket: Send {
     /// Receives at least one byte, or none if the peer has closed the stream. `buffer` is not empty.
     fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>>;

@@ -1,4 +1,5 @@
-//! Polls for a moment before a thread sleeps. Waking an idle core takes longer than a cached request, most of all in a virtual machine.
+//! Polls for a moment before a thread sleeps. Waking an idle core takes longer than a cached request, most of all in a
+//! virtual machine.
 
 use std::time::{Duration, Instant};
 

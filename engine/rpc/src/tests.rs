@@ -98,7 +98,8 @@ fn content(id: u64, length: usize) -> Vec<u8> {
 }
 
 fn read_reply(id: u64, length: usize) -> Vec<u8> {
-    let (payload, mut frame) = (content(id, length), Vec::new());
+    let payload = content(id, length);
+    let mut frame = Vec::new();
     let reply = ReadReply { offset: 0, crcs: payload.chunks(SECTOR_BYTES).map(crc32fast::hash).collect() };
     Encoder::default().encode(&mut frame, Kind::Read, Flags::REPLY, id, &reply, length);
     [frame, payload].concat()
@@ -132,12 +133,16 @@ proptest! {
         callers in prop::collection::vec((1_usize..40_000, fate(), any::<u8>()), 1..6),
         pieces in prop::collection::vec(1_usize..30_000, 1..20),
     ) {
-        let ((wire, connection), mut pool) = (Wire::connect(usize::MAX), LocalPool::new());
+        let (wire, connection) = Wire::connect(usize::MAX);
+        let mut pool = LocalPool::new();
         let delivered = std::rc::Rc::new(core::cell::Cell::new(0));
-        let (mut replies, mut results) = (Vec::new(), Vec::new());
+        let mut replies = Vec::new();
+        let mut results = Vec::new();
         for (length, fate, order) in callers {
-            let (channel, delivered) = (Channel::new(Arc::clone(&connection)), std::rc::Rc::clone(&delivered));
-            let (id, mut reading) = (channel.request_id_next(), Box::pin(read(channel, length)));
+            let channel = Channel::new(Arc::clone(&connection));
+            let delivered = std::rc::Rc::clone(&delivered);
+            let id = channel.request_id_next();
+            let mut reading = Box::pin(read(channel, length));
             let caller = core::future::poll_fn(move |context| match fate {
                 Fate::IsCancelled(after) if delivered.get() > after => Poll::Ready(None),
                 Fate::IsNotPolled(after) if delivered.get() > after => Poll::Pending,
@@ -166,7 +171,8 @@ proptest! {
 
 #[test]
 fn requests_of_one_task_share_a_system_call() {
-    let ((wire, connection), mut pool) = (Wire::connect(usize::MAX), LocalPool::new());
+    let (wire, connection) = Wire::connect(usize::MAX);
+    let mut pool = LocalPool::new();
     let reads: Vec<_> = (0..20).map(|_| read(Channel::new(Arc::clone(&connection)), 1)).collect();
     pool.spawner().spawn_local(join_all(reads).map(drop)).unwrap();
     pool.run_until_stalled();

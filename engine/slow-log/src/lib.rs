@@ -1,7 +1,7 @@
 //! Logs operations that take longer than a threshold.
 //!
-//! A [`Timer`] reads the clock twice, and formats and locks nothing unless its operation was slow. Only operations that wait
-//! for a disk, a network or memory have one: requests that are answered from memory pay nothing.
+//! A [`Timer`] reads the clock twice, and formats and locks nothing unless its operation was slow. Only operations that
+//! wait for a disk, a network or memory have one: requests that are answered from memory pay nothing.
 //!
 //! Like the log that they feed, the threshold and the rate limits belong to the process.
 

@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn suppressed_lines_are_reported_once_in_the_next_window() {
-        let (mut limit, start) = (RateLimit::default(), Instant::now());
+        let mut limit = RateLimit::default();
+        let start = Instant::now();
         (0..LINES_PER_WINDOW_MAX).for_each(|_| assert_eq!(limit.admit(start), Some(0)));
         assert_eq!(limit.admit(start), None);
         assert_eq!(limit.admit(start + WINDOW - Duration::from_millis(1)), None);

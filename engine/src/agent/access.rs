@@ -1,12 +1,13 @@
-//! Checks whether this worker can use the under-store of each mount, and reports the mounts with a *fault* to the master.
+//! Checks whether this worker can use the under-store of each mount, and reports the mounts with a *fault* to the
+//! master.
 //!
 //! | store | the check | when |
 //! |---|---|---|
 //! | a folder | the master confirms that it has the same folder | regularly; with a new leader; before a write, if the folder has changed |
 //! | any other | the store's own | after a request has failed, if there are other workers; never while all is well |
 //!
-//! A mount with a fault is checked until it has none. Meanwhile other workers relay its reads, and the master gives its writes
-//! to them.
+//! A mount with a fault is checked until it has none. Meanwhile other workers relay its reads, and the master gives its
+//! writes to them.
 
 use super::master::unexpected_outcome;
 use super::peers::{PeerRequest, shard_for};
@@ -79,7 +80,8 @@ impl Access {
 /// Checks all mounts once, so that the first writes already avoid this worker if it has a fault. Returns the task that
 /// runs the later checks.
 pub(crate) async fn run_access_checks(worker_state: Arc<SharedWorkerState>) -> JoinHandle<()> {
-    let (mut leader, mut is_reported) = (worker_state.master.named_cluster.subscribe(), false);
+    let mut leader = worker_state.master.named_cluster.subscribe();
+    let mut is_reported = false;
     let _ = timeout(FIRST_CHECKS_TIMEOUT, join_all(worker_state.start_due_checks(false))).await;
     let _ = timeout(FIRST_CHECKS_TIMEOUT, worker_state.report_faults(&mut is_reported)).await;
     tokio::spawn(async move {
@@ -131,7 +133,8 @@ impl SharedWorkerState {
         range: Range<u64>,
         mode: ReadMode,
     ) -> Result<Bytes, Failure> {
-        let (view, index) = (self.view(), (range.start / u64::from(claims.block_bytes)) as u32);
+        let view = self.view();
+        let index = (range.start / u64::from(claims.block_bytes)) as u32;
         let mut others: Vec<_> = view.ring.members.iter().filter(|member| member.worker != self.worker).collect();
         let first = claims.place.0.wrapping_add(index.into()).checked_rem(others.len() as u64);
         others.rotate_left(first.unwrap_or(0) as usize);
@@ -177,10 +180,11 @@ impl SharedWorkerState {
         view.accesses().filter(is_due).map(|(mount, _)| self.start_check(mount)).collect()
     }
 
-    /// Checks a mount in a task of its own, so that a caller that gives up leaves no sample behind. The task fails with the
-    /// fault, or with the reason why the check was not possible.
+    /// Checks a mount in a task of its own, so that a caller that gives up leaves no sample behind. The task fails with
+    /// the fault, or with the reason why the check was not possible.
     fn start_check(self: &Arc<Self>, mount: MountId) -> JoinHandle<Result<(), Failure>> {
-        let (worker_state, requested) = (Arc::clone(self), Instant::now());
+        let worker_state = Arc::clone(self);
+        let requested = Instant::now();
         self.runtime.spawn(async move {
             let Some(access) = worker_state.view().access(mount).cloned() else { return Ok(()) };
             let mut last = access.checking.lock().await;
@@ -246,7 +250,8 @@ impl SharedWorkerState {
             Err(error) => return Ok(Some(error.to_string())),
         };
         let same_as = access.findings().proof.filter(|proof| proof.own == own).map(|proof| proof.master);
-        let (worker, incarnation) = (self.worker, self.incarnation);
+        let worker = self.worker;
+        let incarnation = self.incarnation;
         let comparison = FolderComparison { worker, incarnation, mount, folder: own, same_as, sample: None };
         let mut master = self.ask_master(comparison.clone()).await?;
         if master.is_none() {

@@ -61,7 +61,8 @@ async fn copy_all(worker_state: Arc<SharedWorkerState>, CopyOrders { epoch, jobs
 
 impl SharedWorkerState {
     async fn report_copies(&self, ended: Vec<Ended>, is_idle: bool) -> Result<CopyOrders, Failure> {
-        let (worker, incarnation) = (self.worker, self.incarnation);
+        let worker = self.worker;
+        let incarnation = self.incarnation;
         let report = CopyReport { worker, incarnation, journal: self.journal.usage(), ended, is_idle };
         match self.master.operate_workers(WorkersOperation::Report(report), REPORT_TIMEOUT).await? {
             WorkersOutcome::Orders(orders) => Ok(orders),

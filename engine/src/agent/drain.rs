@@ -48,7 +48,9 @@ impl SharedWorkerState {
     /// status, or `None` if no master answers.
     async fn hand_over(&self, last: &mut Option<WorkerStatus>) {
         let holds_files = !self.journal.files().is_empty() || !self.memory_only_files().await.is_empty();
-        let (started, mut changed, mut notice) = (Instant::now(), Instant::now(), Instant::now() + OPEN_WRITES_TIMEOUT);
+        let started = Instant::now();
+        let mut changed = Instant::now();
+        let mut notice = Instant::now() + OPEN_WRITES_TIMEOUT;
         loop {
             let status = self.drain_status(if holds_files { LEADER_TIMEOUT } else { Duration::ZERO }).await;
             let before = std::mem::replace(last, status.ok());
@@ -60,7 +62,8 @@ impl SharedWorkerState {
                 return;
             }
             if status.holdings.files > 0 && is_due(&mut notice) {
-                let (files, bytes) = (status.holdings.files, status.holdings.bytes);
+                let files = status.holdings.files;
+                let bytes = status.holdings.bytes;
                 tracing::warn!(files, bytes, "saving the files that only this worker holds, until --stop-timeout");
             }
             self.wake_backlog_tasks();
@@ -185,11 +188,14 @@ mod tests {
             disk_weight: 0,
         };
         let is_over = |state, holdings: &Holdings, writes, seconds| {
-            let (member, journal, time) = (member.clone(), JournalUsage::default(), Duration::from_secs(seconds));
+            let member = member.clone();
+            let journal = JournalUsage::default();
+            let time = Duration::from_secs(seconds);
             let status = WorkerStatus { member, state, journal, holdings: holdings.clone(), writes };
             is_over(&status, Waited { in_total: time, without_progress: time })
         };
-        let (draining, nothing) = (WorkerState::Draining, Holdings::default());
+        let draining = WorkerState::Draining;
+        let nothing = Holdings::default();
         assert!(is_over(draining, &nothing, 0, 0) && !is_over(WorkerState::Down, &nothing, 0, 60));
         assert!(!is_over(draining, &nothing, 1, 0) && is_over(draining, &nothing, 1, 60));
 

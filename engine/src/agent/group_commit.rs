@@ -67,7 +67,8 @@ impl<File, Done> GroupCommit<File, Done> {
         file: File,
         call: impl Fn(Vec<File>) -> Call,
     ) -> Result<(Done, Turn), Failure> {
-        let (queue, (sender, mut done)) = (self.queue(mount), oneshot::channel());
+        let queue = self.queue(mount);
+        let (sender, mut done) = oneshot::channel();
         queue.waiting.lock().unwrap_or_else(PoisonError::into_inner).push_back((file, sender));
         // Yield, so that the files that finished the previous step together can all join this group.
         tokio::task::yield_now().await;
@@ -112,10 +113,11 @@ mod tests {
     use super::*;
     use futures::future::join_all;
 
-    /// The sizes of the calls for 20 files that arrive 1 ms apart. A call with file 0 or 1 takes `time`, and they keep their turns
-    /// for `kept`.
+    /// The sizes of the calls for 20 files that arrive 1 ms apart. A call with file 0 or 1 takes `time`, and they keep
+    /// their turns for `kept`.
     async fn calls(time: Duration, kept: Duration) -> Vec<usize> {
-        let (groups, sizes) = (GroupCommit::<usize, usize>::default(), Mutex::new(Vec::new()));
+        let groups = GroupCommit::<usize, usize>::default();
+        let sizes = Mutex::new(Vec::new());
         let double = async |files: Vec<usize>| {
             tokio::time::sleep(if files[0] < 2 { time } else { Duration::from_millis(1) }).await;
             sizes.lock().unwrap().push(files.len());

@@ -75,7 +75,8 @@ impl MasterClient {
     /// reached. The master answers a repeated serial with its first result, so the operation is executed only once.
     pub(crate) async fn operate(&self, operation: Operation, timeout: Duration) -> Result<Outcome, Failure> {
         let first = Serial(self.serial.fetch_add(1, Ordering::Relaxed));
-        let (deadline, mut backoff) = (Deadline::on(&Tokio, timeout), BACKOFF);
+        let deadline = Deadline::on(&Tokio, timeout);
+        let mut backoff = BACKOFF;
         match Box::pin(self.masters.share_batch(first, &operation, deadline)).await {
             SharedCall::Answered(result) if !result.as_ref().is_err_and(is_transient) => return result,
             _ => {}

@@ -137,7 +137,8 @@ pub(crate) struct WorkerStateConfig {
 
 impl SharedWorkerState {
     pub(crate) fn new(config: WorkerStateConfig) -> Arc<Self> {
-        let (worker, incarnation) = (config.member.worker, config.member.incarnation);
+        let worker = config.member.worker;
+        let incarnation = config.member.incarnation;
         let client = ClientId::of_worker(worker, incarnation);
         Arc::new(Self {
             worker,
@@ -180,8 +181,8 @@ impl SharedWorkerState {
         Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Registers with the master and installs the first view. Waits without a limit for a leader: the cluster may need the files in
-    /// this worker's journal, and nobody may be there to start it again.
+    /// Registers with the master and installs the first view. Waits without a limit for a leader: the cluster may need
+    /// the files in this worker's journal, and nobody may be there to start it again.
     ///
     /// # Errors
     /// [`Error::Master`] if the master refuses; [`Error::Twin`].

@@ -50,7 +50,8 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// `token` is the cluster's, although the client token would be admitted: any client could answer that one as a worker.
+    /// `token` is the cluster's, although the client token would be admitted: any client could answer that one as a
+    /// worker.
     pub(super) fn new(network: &'static dyn Runtime, token: Token, worker: WorkerId) -> Self {
         let mut client = [0xff; 16];
         client[..8].copy_from_slice(&worker.0.to_le_bytes());
@@ -169,7 +170,8 @@ impl Peers {
     }
 }
 
-/// Returns `result` once the handle is detached, also after a refusal: the connection stays open, and handles would pile up.
+/// Returns `result` once the handle is detached, also after a refusal: the connection stays open, and handles would
+/// pile up.
 async fn detach<T>(
     mut channel: Checkout,
     handle: Handle,
@@ -189,7 +191,8 @@ async fn read_range(
     request: &PeerRequest<'_>,
     range: Range<u64>,
 ) -> Result<Bytes, Fault> {
-    let (mut bytes, mut offset) = (vec![0; (range.end - range.start) as usize], range.start);
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    let mut offset = range.start;
     for piece in bytes.chunks_mut(TRANSFER_BYTES_MAX as usize) {
         let end = offset + piece.len() as u64;
         let read = async {

@@ -1,12 +1,13 @@
-//! The steps by which a file gets into its under-store, for writers that wait (`publish`) and for the backlog (`persist`).
+//! The steps by which a file gets into its under-store, for writers that wait (`publish`) and for the backlog
+//! (`persist`).
 //!
 //! ```text
 //!  write... | write_whole | copy ──▶ seal ──▶ log_intent ──▶ publish ──▶ log_done
 //!        an upload id is logged      durable                 visible     may be acknowledged
 //! ```
 //!
-//! The master can settle everything that a crashed worker leaves behind: an upload id is in the log, and the name of a temporary
-//! file follows from the id of the publication.
+//! The master can settle everything that a crashed worker leaves behind: an upload id is in the log, and the name of a
+//! temporary file follows from the id of the publication.
 //!
 //! Budget: two log entries, and in a folder two syncs. Publications that run at the same time share the log writes and
 //! the syncs.
@@ -336,7 +337,8 @@ impl<'a> Publication<'a> {
         Ok((store, StorePath::parse(self.path).map_err(|error| self.store_error(WRITING, &error))?))
     }
 
-    /// Starts the staged write in an under-store that also contains a source of another mount. Returns the source's path there.
+    /// Starts the staged write in an under-store that also contains a source of another mount. Returns the source's
+    /// path there.
     async fn begin_beside(&mut self, source: &CopySource) -> Result<StorePath, StepError> {
         let text = format!("{} and its copy are not in the same under-store", source.path);
         let apart = || StepError::Store(Failure::new(Status::Unsupported, text.clone()));

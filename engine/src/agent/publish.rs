@@ -122,7 +122,8 @@ impl Publisher {
             None => {
                 let (sender, steps) = mpsc::channel(STEPS_MAX);
                 files.insert(claims.file, sender.clone());
-                let (worker_state, claims) = (Arc::clone(worker_state), Arc::clone(claims));
+                let worker_state = Arc::clone(worker_state);
+                let claims = Arc::clone(claims);
                 worker_state.runtime.clone().spawn(async move {
                     let file = claims.file;
                     let user = Some(claims.user.as_str()).filter(|user| *user != citius_wire::ADMIN_USER);
@@ -274,7 +275,8 @@ enum PublishError {
 }
 
 impl WrittenFile<'_> {
-    /// Whether the writer may repeat a failed step: its block could not be read right now, and nothing of it was written.
+    /// Whether the writer may repeat a failed step: its block could not be read right now, and nothing of it was
+    /// written.
     fn can_retry(&self, failure: &Failure) -> bool {
         failure.status.is_retryable() && !self.is_partly_staged
     }
@@ -522,8 +524,8 @@ fn final_failure(failure: Failure) -> Failure {
     Failure::new(Status::UnderStore, format!("{}; {WRITE_FAILED}", failure.message))
 }
 
-/// The failure for a step that no master has confirmed within [`MASTER_TIMEOUT`]. Like [`final_failure`] it is not retryable,
-/// but it does not blame the under-store.
+/// The failure for a step that no master has confirmed within [`MASTER_TIMEOUT`]. Like [`final_failure`] it is not
+/// retryable, but it does not blame the under-store.
 fn unconfirmed(failure: Failure) -> Failure {
     if !is_transient(&failure) {
         return failure;

@@ -1,8 +1,9 @@
 //! Reads complete files that are in no under-store, from any worker that has a copy.
 //!
 //! The ring of the file's epoch says which workers got a block. The current ring says where they are now: a restarted
-//! worker has another address and perhaps other shards, but the same journal. The master is asked only if they do not have
-//! the block: the file may have been copied to other workers since it was opened, and draining ones are not in the ring.
+//! worker has another address and perhaps other shards, but the same journal. The master is asked only if they do not
+//! have the block: the file may have been copied to other workers since it was opened, and draining ones are not in the
+//! ring.
 
 use super::master::unexpected_workers_outcome;
 use super::peers::{PeerRequest, shard_for};
@@ -43,7 +44,8 @@ impl SharedWorkerState {
                 return Ok(bytes);
             }
             if let Some(worker) = down.iter().find(|worker| **worker != self.worker) {
-                let (index, path) = (block.index, &claims.path);
+                let index = block.index;
+                let path = &claims.path;
                 let text = format!(
                     "block {index} of {path} is on worker {worker}, which is not running: start it, or give it up with \
                      `citius workers rm {worker}`"

@@ -1,7 +1,7 @@
 //! Copies between two mounts of one bucket, which must keep the properties of an object as a copy within a mount does.
 //!
-//! An under-store reaches only its own prefix. So the bucket is opened once more, at the common prefix of both mounts and with the
-//! options of the target.
+//! An under-store reaches only its own prefix. So the bucket is opened once more, at the common prefix of both mounts
+//! and with the options of the target.
 
 use citius_understore::{MountSpec, Registry, Result, StorePath, UnderStore};
 use citius_wire::{MountSecret, Secret};

@@ -102,7 +102,8 @@ impl View {
         mounted.store.as_ref().err().cloned().or_else(|| mounted.access.fault())
     }
 
-    /// Identifies the log of the cluster, within which mount ids and file keys have their meaning: a hash of its first key.
+    /// Identifies the log of the cluster, within which mount ids and file keys have their meaning: a hash of its first
+    /// key.
     pub(crate) fn cluster_digest(&self) -> ClusterId {
         ClusterId(FileKey::of_version(MountId(0), "cluster", self.keys.last().map_or(&[], |key| &key.0)).0)
     }

@@ -208,7 +208,8 @@ pub(super) struct Entries {
     by_block: BTreeSet<(BlockId, EntryId)>,
     /// Memory, and then each device.
     spaces: Vec<Space>,
-    /// Pinned blocks in memory that could leave it: first those that a device has already, and the least recently used first.
+    /// Pinned blocks in memory that could leave it: first those that a device has already, and the least recently used
+    /// first.
     pinned: BTreeSet<(bool, u64, EntryId)>,
     /// The blocks in memory that a rule has pinned, by [`Entry::pinned_at`].
     pins_by_age: BTreeSet<(u64, EntryId)>,
@@ -464,8 +465,9 @@ impl Entries {
         }
     }
 
-    /// Makes the copies of a version that is no longer at its path the next victims, and returns them. A copy that had no pin
-    /// is spared if it is read again: the cache may know its file by the name that it had before it was persisted.
+    /// Makes the copies of a version that is no longer at its path the next victims, and returns them. A copy that had
+    /// no pin is spared if it is read again: the cache may know its file by the name that it had before it was
+    /// persisted.
     pub(super) fn retire(&mut self, key: FileKey) -> Vec<EntryId> {
         let ids = self.ids_of(key);
         for &id in &ids {
@@ -482,7 +484,9 @@ impl Entries {
     /// Records that this copy belongs to the current version of its file. A pin passes to it from the version before.
     pub(super) fn confirm_version(&mut self, id: EntryId) {
         let Some(entry) = self.get(id).filter(|entry| entry.key == Key::Final) else { return };
-        let (key, file, is_pinned) = (entry.block.file, entry.file.clone(), self.rules.is_pinned(&entry.rules));
+        let key = entry.block.file;
+        let file = entry.file.clone();
+        let is_pinned = self.rules.is_pinned(&entry.rules);
         match self.versions.insert(file, key) {
             Some(before) if before == key => return,
             Some(before) => drop(self.retire(before)),

@@ -83,7 +83,8 @@ pub(crate) enum Key {
     Final,
     /// It names a write. The block gets another key when its file is persisted, and is not recorded on a device before.
     Provisional,
-    /// It names a write with an unusual block size. The persisted file has other blocks, so this one stays off the devices.
+    /// It names a write with an unusual block size. The persisted file has other blocks, so this one stays off the
+    /// devices.
     Temporary,
     /// It names a file of a scratch directory. The block is always pinned: it may move to a device, but only the master
     /// evicts it.
@@ -93,14 +94,15 @@ pub(crate) enum Key {
 /// The use of requested memory. It determines how long the request may wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Purpose {
-    /// Bytes for a reader who can bypass the cache: waits briefly, and only for evictions. Names the held block, if it exists.
+    /// Bytes for a reader who can bypass the cache: waits briefly, and only for evictions. Names the held block, if it
+    /// exists.
     Read(Option<EntryId>),
     /// A whole block to load or map: also waits for other loads.
     Load(Option<EntryId>),
     /// A block that may never be read: comes last, and waits only for the eviction of idle blocks.
     Speculation(Option<EntryId>),
-    /// The next pages of a block that may grow to `claim_bytes`: waits its turn. With a claim of 0 they are all of its pages;
-    /// such a block is about to be sealed, and is not spilled.
+    /// The next pages of a block that may grow to `claim_bytes`: waits its turn. With a claim of 0 they are all of its
+    /// pages; such a block is about to be sealed, and is not spilled.
     Write { shard: u16, writer: WriterId, claim_bytes: u64 },
     /// A whole block for a local writer to map. Refused unless memory is plentiful; the writer then sends frames.
     MapWrite(WriterId),
@@ -152,7 +154,8 @@ pub(crate) enum Event {
     Cancel(Ticket),
     /// A block being written was sealed, spilled or dropped.
     WriteEnded(WriterId),
-    /// Answers [`Command::Spill`] or [`Refusal::Spill`]: the block stays in memory, because it is in use or the disk has failed.
+    /// Answers [`Command::Spill`] or [`Refusal::Spill`]: the block stays in memory, because it is in use or the disk
+    /// has failed.
     NotSpilled {
         writer: WriterId,
         has_failed: bool,

@@ -1,9 +1,9 @@
 //! When a block on a device moves up into memory.
 //!
-//! Moving a block costs as much as reading all of it once, and pays only if the block is read again before it is evicted. So
-//! it moves when readers have taken more than its size from the device within one *window*: the time in which all devices
-//! together deliver as many bytes as the memory holds. A hot set that fits into memory moves up in its second pass. Scans and
-//! uniform reads of more data than that move nothing.
+//! Moving a block costs as much as reading all of it once, and pays only if the block is read again before it is
+//! evicted. So it moves when readers have taken more than its size from the device within one *window*: the time in
+//! which all devices together deliver as many bytes as the memory holds. A hot set that fits into memory moves up in
+//! its second pass. Scans and uniform reads of more data than that move nothing.
 
 /// Readers must take one part in this many more than the size, because the sectors of unaligned reads overlap.
 const MARGIN_PART: u64 = 8;

@@ -12,7 +12,8 @@ pub(super) const IDLE_TIMEOUT_MS: u64 = 60_000;
 pub(super) const REUSED_IDLE_TIMEOUT_MS: u64 = 600_000;
 
 impl Cache {
-    /// Whether a block is evicted because it seems idle. Only its shard can tell whether a client reads it through a mapping.
+    /// Whether a block is evicted because it seems idle. Only its shard can tell whether a client reads it through a
+    /// mapping.
     pub(crate) fn is_taken_for_idle(&self, id: EntryId) -> bool {
         self.entries.get(id).is_some_and(|entry| entry.is_taken_for_idle)
     }

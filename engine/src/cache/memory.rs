@@ -1,7 +1,8 @@
 //! The memory budget: who gets pages, which blocks make room, and who is refused.
 //!
-//! Pages are counted from their grant until a shard has really freed them, whoever uses them meanwhile. The sizes of blocks
-//! only estimate what an eviction will free: small blocks share pages, and a reply may still be sent from an evicted block.
+//! Pages are counted from their grant until a shard has really freed them, whoever uses them meanwhile. The sizes of
+//! blocks only estimate what an eviction will free: small blocks share pages, and a reply may still be sent from an
+//! evicted block.
 
 use super::Cache;
 use super::entries::{Class, Entry};
@@ -18,7 +19,8 @@ const CLIENT_TIMEOUT_MS: u64 = 5_000;
 const UNMAP_TIMEOUT_MS: u64 = 100;
 /// How long a read waits for evictions before it bypasses the cache.
 const READ_TIMEOUT_MS: u64 = 1_000;
-/// Blocks are evicted for waiting requests of at most one part in this many of the memory, so a long queue does not empty it.
+/// Blocks are evicted for waiting requests of at most one part in this many of the memory, so a long queue does not
+/// empty it.
 const DEMAND_PART: u64 = 8;
 /// Loads evict nothing while one part in this many of the memory is being fetched.
 const FETCHING_PART: u64 = 2;
@@ -292,8 +294,8 @@ impl Cache {
         !entry.has_unstored_bytes || self.fits_below(entry)
     }
 
-    /// Whether the next request may push pinned blocks to a device. An unpinned block that fits beside them may not: it waits
-    /// for the blocks that are being fetched, or else a parallel load would displace all pins.
+    /// Whether the next request may push pinned blocks to a device. An unpinned block that fits beside them may not: it
+    /// waits for the blocks that are being fetched, or else a parallel load would displace all pins.
     fn must_move_pins(&self) -> bool {
         let Some(read) = self.budget.reads.front().filter(|_| self.writers.admitted.is_empty()) else { return true };
         let entry = read.entry.and_then(|id| self.entries.get(id));
@@ -327,7 +329,8 @@ impl Cache {
 
     /// A write that cannot be spilled, and has nothing to wait for or has waited too long.
     pub(super) fn hopeless_write(&self) -> Option<Ticket> {
-        let (writers, totals) = (&self.writers, self.entries.memory());
+        let writers = &self.writers;
+        let totals = self.entries.memory();
         let oldest = writers.requests().min_by_key(|request| request.since_ms)?;
         if writers.is_deadlocked() && totals.of(Class::Mapped) == 0 {
             // One has to give up its pages: the one that began last.

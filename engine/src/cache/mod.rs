@@ -1,4 +1,5 @@
-//! Every decision about what a worker caches, in one state machine: events in, commands out, and no clock, randomness or I/O.
+//! Every decision about what a worker caches, in one state machine: events in, commands out, and no clock, randomness
+//! or I/O.
 //!
 //! ```text
 //!  shards:  Reserve, Inserted, Read, Removed ... -->|       |--> Grant, Evict, Spill ...     :shards
@@ -6,8 +7,8 @@
 //!  agent:   Rules, PathFreed, Listed, Tick       -->|       |
 //! ```
 //!
-//! There is one cache for all shards, because memory, devices and quotas belong to the worker: a share for each of 31 shards
-//! may be smaller than a block. Warm reads do not involve it; shards report them in batches.
+//! There is one cache for all shards, because memory, devices and quotas belong to the worker: a share for each of 31
+//! shards may be smaller than a block. Warm reads do not involve it; shards report them in batches.
 //!
 //! | file | decides |
 //! |---|---|

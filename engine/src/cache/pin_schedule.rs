@@ -33,7 +33,8 @@ impl PinSchedule {
     /// Begins a round if one is due. `view` is the version of the worker's view of the cluster.
     pub fn begin(&mut self, view: u64, state: PinState, now_ms: u64) -> Option<PinRound> {
         let (seen_view, seen) = self.seen.unzip();
-        let (is_new_view, seen) = (seen_view != Some(view), seen.unwrap_or_default());
+        let is_new_view = seen_view != Some(view);
+        let seen = seen.unwrap_or_default();
         let may_have_lost = is_new_view || state.losses != seen.losses;
         let changed_ms = match may_have_lost || state.arrivals != seen.arrivals || self.retry_ms > 0 {
             true => *self.changed_ms.get_or_insert(now_ms) + DELAY_MS,
@@ -59,7 +60,8 @@ impl PinSchedule {
 mod tests {
     use super::*;
 
-    /// Runs the next round, which takes `duration_ms`. Returns how long it was waited for, and whether it follows a loss.
+    /// Runs the next round, which takes `duration_ms`. Returns how long it was waited for, and whether it follows a
+    /// loss.
     fn next(
         schedule: &mut PinSchedule,
         view: u64,
@@ -76,7 +78,8 @@ mod tests {
 
     #[test]
     fn rounds_follow_changes_and_leave_pauses() {
-        let (schedule, mut state) = (&mut PinSchedule::default(), PinState::default());
+        let schedule = &mut PinSchedule::default();
+        let mut state = PinState::default();
         assert_eq!(next(schedule, 1, state, 0, true), (DELAY_MS, true));
         assert_eq!(next(schedule, 1, state, 0, true), (ROUND_INTERVAL_MS, false));
         state.arrivals += 1;

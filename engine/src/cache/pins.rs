@@ -1,7 +1,8 @@
 //! Limits the memory that pins take, and retires the blocks of versions that no path refers to any more.
 //!
-//! The cache learns that a version is gone in three ways: another version is cached at its path, the master reports that the
-//! path was deleted or renamed, or a listing of a pin lacks it. Its blocks then lose their pin, and are the next victims.
+//! The cache learns that a version is gone in three ways: another version is cached at its path, the master reports
+//! that the path was deleted or renamed, or a listing of a pin lacks it. Its blocks then lose their pin, and are the
+//! next victims.
 
 use super::Cache;
 use super::entries::Class;
@@ -60,7 +61,8 @@ impl Cache {
     /// The memory that pins may take. If the memory is smaller than four blocks, the part reserved for writers grows to
     /// fit a waiting writer's block.
     fn pinned_bytes_max(&self) -> u64 {
-        let (capacity, block) = (self.budget.capacity_bytes, u64::from(BLOCK_BYTES_DEFAULT));
+        let capacity = self.budget.capacity_bytes;
+        let block = u64::from(BLOCK_BYTES_DEFAULT);
         capacity.saturating_sub((capacity / WRITER_PART).min(block).max(self.writers.room_for_waiting(block)))
     }
 

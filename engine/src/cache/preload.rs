@@ -1,8 +1,8 @@
 //! Protects the blocks of a running `citius load`.
 //!
 //! To a policy a load looks like a scan, so it would evict the first blocks of the load for its last ones, and keep the
-//! popular blocks of yesterday. But the user has said what is needed next. So loaded blocks reach the policy only when the
-//! load is over, as blocks that were read three times. Until then they are evicted last, and the oldest first.
+//! popular blocks of yesterday. But the user has said what is needed next. So loaded blocks reach the policy only when
+//! the load is over, as blocks that were read three times. Until then they are evicted last, and the oldest first.
 
 use super::Cache;
 use super::entries::Class;

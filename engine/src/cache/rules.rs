@@ -105,7 +105,8 @@ impl Rules {
     #[cfg(test)]
     pub(super) fn validate(&self, entries: &BTreeMap<EntryId, Entry>) {
         for (number, rule) in self.rules.iter().enumerate() {
-            let (mut totals, mut ordered) = (Totals::default(), 0);
+            let mut totals = Totals::default();
+            let mut ordered = 0;
             for (id, entry) in entries.iter().filter(|(_, entry)| entry.counted_rules().contains(&number)) {
                 totals.count(entry, 1);
                 let is_ordered = rule.given.quota_bytes.is_some() && entry.class() == Class::Evictable;

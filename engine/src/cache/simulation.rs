@@ -1,7 +1,7 @@
 //! Random histories of a worker, against a simple model of its shards and devices.
 //!
-//! The model knows nothing of the cache's bookkeeping. It has plain tables of the blocks, pages and files that really exist,
-//! carries out commands late and in any order that threads allow, and checks each against these tables.
+//! The model knows nothing of the cache's bookkeeping. It has plain tables of the blocks, pages and files that really
+//! exist, carries out commands late and in any order that threads allow, and checks each against these tables.
 //!
 //! `CITIUS_CACHE_EVENTS` sets the number of events.
 
@@ -201,7 +201,8 @@ impl Simulation {
 
     /// Blocks lose their pin only while pins take the room of a writer, which may have to wait beside mapped blocks.
     fn check_pin_limit(&mut self) {
-        let (model, memory_bytes) = (&mut self.model, self.config.memory_bytes);
+        let model = &mut self.model;
+        let memory_bytes = self.config.memory_bytes;
         let over: BTreeSet<_> =
             model.blocks.keys().copied().filter(|id| self.cache.pin_refusal(*id).is_some()).collect();
         if !over.is_subset(&model.over_limit) {
@@ -219,7 +220,8 @@ impl Simulation {
         if writer.is_waiting || self.random.one_in(8) {
             return vec![Event::NotSpilled { writer: id, has_failed: !self.is_gentle && self.random.one_in(4) }];
         }
-        let (Writer { pages, pages_total, .. }, next) = (self.model.writers.remove(&id).unwrap(), self.number());
+        let Writer { pages, pages_total, .. } = self.model.writers.remove(&id).unwrap();
+        let next = self.number();
         self.model
             .writers
             .insert(WriterId(next), Writer { pages: 0, pages_total, is_waiting: false, is_spilled: true });
@@ -321,7 +323,8 @@ impl Simulation {
     }
 
     fn insert(&mut self, name: Name, pages: u64, arrival: Arrival) -> EntryId {
-        let (id, shard) = (EntryId(self.number()), ((name.file + u64::from(name.index)) % self.shards) as u16);
+        let id = EntryId(self.number());
+        let shard = ((name.file + u64::from(name.index)) % self.shards) as u16;
         let (retention, usage, is_written) = match arrival {
             Arrival::Fetched(_) => (Retention::Clean, Use::Waiting, false),
             Arrival::Written(_, retention) => (retention, Use::Idle, true),
@@ -389,7 +392,8 @@ impl Simulation {
             self.send(Event::WriteEnded(id));
         } else {
             writer.is_waiting = true;
-            let (is_new, spilled_pages) = (writer.pages == 0, writer.is_spilled.then_some(writer.pages_total));
+            let is_new = writer.pages == 0;
+            let spilled_pages = writer.is_spilled.then_some(writer.pages_total);
             let write = |claim_bytes| Purpose::Write { shard: 0, writer: id, claim_bytes };
             match spilled_pages {
                 Some(pages) => self.request(pages, write(0)),
@@ -583,7 +587,9 @@ fn run(seed: u64) -> Simulation {
 #[test]
 fn random_histories_agree_with_the_model() {
     let goal = std::env::var("CITIUS_CACHE_EVENTS").map_or(EVENTS_DEFAULT, |text| text.parse().unwrap());
-    let (mut events, mut seed, mut seen) = (0, 0, BTreeMap::<_, u64>::new());
+    let mut events = 0;
+    let mut seed = 0;
+    let mut seen = BTreeMap::<_, u64>::new();
     while events < goal {
         let simulation = run(seed);
         (events, seed) = (events + simulation.cache.events, seed + 1);

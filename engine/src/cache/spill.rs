@@ -1,8 +1,9 @@
 //! Which unfinished blocks leave memory for a file on the worker's disk.
 //!
-//! Waiting helps a writer only if others finish their blocks. A program with many open files finishes none before it has
-//! written all. So blocks whose writers pause are *spilled*: they go on in a file, and need memory again only when they are
-//! sealed. Writers that wait for an under-store are not spilled, because that wait is what slows them to its pace.
+//! Waiting helps a writer only if others finish their blocks. A program with many open files finishes none before it
+//! has written all. So blocks whose writers pause are *spilled*: they go on in a file, and need memory again only when
+//! they are sealed. Writers that wait for an under-store are not spilled, because that wait is what slows them to its
+//! pace.
 
 use super::Cache;
 use super::event::{Command, Refusal, Ticket, WriterId};

@@ -38,7 +38,9 @@ impl Rig {
         let devices =
             tiers.iter().enumerate().map(|(tier, mib)| DeviceLimits { tier, capacity_bytes: mib * MIB, eviction });
         let config = CacheConfig { memory_bytes: memory * MIB, memfds_max: 100, eviction, devices: devices.collect() };
-        let (cache, answers, spilled) = (Cache::new(&config), BTreeMap::new(), Vec::new());
+        let cache = Cache::new(&config);
+        let answers = BTreeMap::new();
+        let spilled = Vec::new();
         Self { cache, answers, numbers: 0, file_bytes: Some(BLOCK), spillable: None, spilled }
     }
 
@@ -179,7 +181,8 @@ fn a_refusal_says_what_holds_the_memory() {
 /// The hundredth open file once waited for 300 s, and each one before it for a turn.
 #[test]
 fn idle_blocks_are_spilled_for_further_files() {
-    let (mut rig, mut now_ms) = (Rig::spilling(256), 0);
+    let mut rig = Rig::spilling(256);
+    let mut now_ms = 0;
     for writer in 0..400 {
         rig.write(writer, 2);
         while rig.last_answer().is_none() {
@@ -263,7 +266,8 @@ fn blocks_without_a_name_go_first_and_not_to_disk() {
 
 #[test]
 fn renamed_blocks_stay_until_their_new_path_is_freed() {
-    let (mut rig, path) = (Rig::new(3 * 64 + 32, &[]), |path| FilePath::new(MountId(1), path));
+    let mut rig = Rig::new(3 * 64 + 32, &[]);
+    let path = |path| FilePath::new(MountId(1), path);
     for (key, name) in [(1, "d/kept"), (2, "d/deleted"), (3, "other")] {
         rig.load(key, name);
     }
@@ -419,7 +423,8 @@ fn a_speculative_load_displaces_only_idle_blocks() {
     rig.load(1, "read-twice");
     rig.send([Event::Read(EntryId(rig.numbers))]);
     rig.load(2, "read-once");
-    let (once_ms, twice_ms) = (idle::IDLE_TIMEOUT_MS, idle::REUSED_IDLE_TIMEOUT_MS);
+    let once_ms = idle::IDLE_TIMEOUT_MS;
+    let twice_ms = idle::REUSED_IDLE_TIMEOUT_MS;
     for (now_ms, is_granted, copies) in
         [(1, false, [1, 1]), (once_ms, true, [1, 0]), (twice_ms - 1, false, [1, 0]), (twice_ms, true, [0, 0])]
     {

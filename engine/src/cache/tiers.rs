@@ -1,8 +1,8 @@
 //! Moves between tiers: where a victim goes, and what makes room for it there.
 //!
-//! A block has at most one file. The file stays when the block is read into memory, so that evicting it again costs nothing,
-//! unless it has grown or its file is in a lower tier. Then a new file replaces the old one; this is how blocks move up from
-//! one disk tier to another.
+//! A block has at most one file. The file stays when the block is read into memory, so that evicting it again costs
+//! nothing, unless it has grown or its file is in a lower tier. Then a new file replaces the old one; this is how
+//! blocks move up from one disk tier to another.
 
 use super::Cache;
 use super::entries::{Class, Entry, Location, State};
@@ -79,7 +79,8 @@ impl Tiers {
 
 /// The space to reserve for the file of a copy. Its real size is known when it is written.
 fn file_bytes(entry: &Entry) -> u64 {
-    let (bytes, sector) = (entry.size.bytes, SECTOR_BYTES as u64);
+    let bytes = entry.size.bytes;
+    let sector = SECTOR_BYTES as u64;
     match entry.location {
         Location::Memory { .. } => bytes + (block_format::file_bytes(bytes) - bytes).next_multiple_of(sector),
         Location::Device(_) => bytes,
@@ -95,7 +96,8 @@ impl Cache {
 
     /// The devices below a copy that could make room for it, best tier first.
     fn devices_below(&self, entry: &Entry) -> impl Iterator<Item = (usize, &Device)> + Clone {
-        let (tier, bytes) = (self.tiers.below(entry.location), file_bytes(entry));
+        let tier = self.tiers.below(entry.location);
+        let bytes = file_bytes(entry);
         self.tiers.devices.iter().enumerate().filter(move |(number, device)| {
             device.tier >= tier && self.entries.device(*number).of(Class::Pinned) + bytes <= device.limit_bytes
         })
@@ -105,8 +107,8 @@ impl Cache {
         self.devices_below(entry).next().is_some()
     }
 
-    /// Chooses a device in the best tier: by the hash of the block and in proportion to capacity, so that a policy sees a
-    /// block return; but a device with free space before one without.
+    /// Chooses a device in the best tier: by the hash of the block and in proportion to capacity, so that a policy sees
+    /// a block return; but a device with free space before one without.
     fn choose_device(&self, entry: &Entry) -> Option<usize> {
         let tier = self.devices_below(entry).next()?.1.tier;
         let devices = self.devices_below(entry).take_while(|(_, device)| device.tier == tier);
@@ -294,7 +296,8 @@ impl Cache {
 
     /// Limits a device to the files that it has.
     pub(super) fn limit_device(&mut self, number: usize) {
-        let (totals, device) = (self.entries.device(number), &mut self.tiers.devices[number]);
+        let totals = self.entries.device(number);
+        let device = &mut self.tiers.devices[number];
         device.limit_bytes = device.limit_bytes.min(totals.all() - totals.of(Class::Draining));
         device.full_until_ms = self.now_ms + FULL_INTERVAL_MS;
     }

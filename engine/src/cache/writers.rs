@@ -1,13 +1,13 @@
 //! Admission of writers: who may grow an unfinished block next.
 //!
-//! The pages of an unfinished block cannot be evicted, and its final length is unknown. If writers just took pages, each
-//! could end up with a part of a block, and none could finish. If each reserved a whole block, two slow writers would lock
-//! everybody else out of 128 MiB. So there are two rules:
+//! The pages of an unfinished block cannot be evicted, and its final length is unknown. If writers just took pages,
+//! each could end up with a part of a block, and none could finish. If each reserved a whole block, two slow writers
+//! would lock everybody else out of 128 MiB. So there are two rules:
 //!
-//! - **Safety**, by the banker's algorithm (Dijkstra, EWD108): a writer gets pages only if it can still finish its block,
-//!   at once or after others that can.
-//! - **Turns**: a new block reserves its full size, but only for [`TURN_MS`]. Fast writers finish within their turn, so they
-//!   do not spread over all memory and then depend on a slow one. Slow writers keep only what they have written.
+//! - **Safety**, by the banker's algorithm (Dijkstra, EWD108): a writer gets pages only if it can still finish its
+//!   block, at once or after others that can.
+//! - **Turns**: a new block reserves its full size, but only for [`TURN_MS`]. Fast writers finish within their turn, so
+//!   they do not spread over all memory and then depend on a slow one. Slow writers keep only what they have written.
 //!   There are no turns while many writers are idle: a program that opens many files would wait a turn for each.
 
 use super::event::{Ticket, WriterId};
@@ -69,8 +69,8 @@ impl Writer {
     }
 }
 
-/// The unfinished blocks. Each has at most one request, which is first *queued*, then *admitted*, and then granted as soon as
-/// the pages are free.
+/// The unfinished blocks. Each has at most one request, which is first *queued*, then *admitted*, and then granted as
+/// soon as the pages are free.
 #[derive(Default)]
 pub(super) struct Writers {
     writers: BTreeMap<WriterId, Writer>,
@@ -129,8 +129,8 @@ impl Writers {
         self.queued.push_back(request);
     }
 
-    /// Admits the queued requests that both rules allow, in order. `room` is the memory that is free, evictable, draining or
-    /// in unfinished blocks.
+    /// Admits the queued requests that both rules allow, in order. `room` is the memory that is free, evictable,
+    /// draining or in unfinished blocks.
     pub(super) fn admit(&mut self, room: u64, now_ms: u64) {
         while let Some(at) = self.next_to_admit(room, now_ms) {
             let request = self.queued.remove(at).expect("a position in the queue");
@@ -147,7 +147,9 @@ impl Writers {
     fn next_to_admit(&self, room: u64, now_ms: u64) -> Option<usize> {
         let available = room.saturating_sub(self.held_bytes);
         // Computed only when memory is tight or a block begins.
-        let (reserved, idle, banks) = (OnceCell::new(), OnceCell::new(), OnceCell::new());
+        let reserved = OnceCell::new();
+        let idle = OnceCell::new();
+        let banks = OnceCell::new();
         let has_turn = |need: u64| {
             let in_turn = || self.writers.values().filter(|writer| now_ms < writer.turn_ends_ms);
             let reserved: u64 = *reserved.get_or_init(|| in_turn().map(|writer| writer.need(room)).sum());
@@ -236,7 +238,8 @@ impl Writers {
         self.queued.iter().filter(|request| matches!(self.writers[&request.writer].growth, Growth::InFrames { .. }))
     }
 
-    /// Chooses the writers that have been idle longest, until `bytes` are being spilled. Returns them with their shards.
+    /// Chooses the writers that have been idle longest, until `bytes` are being spilled. Returns them with their
+    /// shards.
     pub(super) fn begin_spills(&mut self, bytes: u64, idle_ms: u64, now_ms: u64) -> Vec<(u16, WriterId)> {
         let spilling = self.writers.values().filter(|writer| writer.is_spilling);
         let mut rest = bytes.saturating_sub(spilling.map(|writer| writer.held_bytes).sum());

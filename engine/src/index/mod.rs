@@ -1,7 +1,7 @@
 //! The index of a shard: which bytes of which blocks are in its memory, and where.
 //!
-//! - [`BlockIndex`]: the blocks of a shard, their valid grains and checksums, and fetches in flight. It is pure: it holds memory
-//!   as a value, and never touches it.
+//! - [`BlockIndex`]: the blocks of a shard, their valid grains and checksums, and fetches in flight. It is pure: it
+//!   holds memory as a value, and never touches it.
 //! - [`sector_crcs`], [`SectorCrcs`], [`verify_sectors`]: checksums of sectors, computed as bytes arrive.
 
 mod block_index;

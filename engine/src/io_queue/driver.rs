@@ -12,7 +12,8 @@ use std::time::Duration;
 pub enum IoEngine {
     /// io_uring, which submits all operations of an event-loop turn with one system call.
     IoUring,
-    /// epoll for sockets, and threads for disks and memory. It needs no locked memory, and every seccomp profile allows it.
+    /// epoll for sockets, and threads for disks and memory. It needs no locked memory, and every seccomp profile allows
+    /// it.
     Epoll,
 }
 
@@ -74,8 +75,8 @@ pub(super) trait Driver {
     /// Queues a request.
     ///
     /// # Safety
-    /// Its memory and its descriptor must stay valid, and its destination unused, until its completion is taken: for ever if the driver is
-    /// dropped before that.
+    /// Its memory and its descriptor must stay valid, and its destination unused, until its completion is taken: for
+    /// ever if the driver is dropped before that.
     unsafe fn push(&mut self, slot: u32, request: Request) -> io::Result<()>;
 
     /// Lets a request complete with `ECANCELED`, unless it is about to complete anyway.

@@ -3,7 +3,8 @@
 //! Invariant: a descriptor is armed only while a request waits for it, and that request keeps it open. So a reused
 //! descriptor number never gets an event of the file that had the number before.
 //!
-//! Budget: an `epoll_ctl` for each wait of a socket, and an `epoll_wait` for each turn of the shard. A call costs two wake-ups.
+//! Budget: an `epoll_ctl` for each wait of a socket, and an `epoll_wait` for each turn of the shard. A call costs two
+//! wake-ups.
 
 #![allow(unsafe_code)]
 
@@ -66,7 +67,8 @@ struct Threads(Option<Runtime>);
 
 impl Epoll {
     pub(super) fn new(entries: u32) -> io::Result<Self> {
-        let (epoll, eventfd) = (epoll::create(CreateFlags::CLOEXEC)?, new_eventfd()?);
+        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        let eventfd = new_eventfd()?;
         epoll::add(&epoll, &eventfd, EventData::new_u64(RESULTS_EVENT), EventFlags::IN)?;
         Ok(Self {
             epoll,
@@ -94,10 +96,8 @@ impl Epoll {
                 }
                 Request::Call(call) => {
                     let is_for_disk = matches!(call, Call::Read { .. } | Call::Write { .. } | Call::Fsync(_));
-                    let (threads, results) = (
-                        if is_for_disk { &self.disk_threads } else { &self.memory_threads },
-                        Arc::clone(&self.results),
-                    );
+                    let threads = if is_for_disk { &self.disk_threads } else { &self.memory_threads };
+                    let results = Arc::clone(&self.results);
                     // SAFETY: the caller of `push` keeps memory and descriptor until it has taken this result.
                     threads.run(move || results.add((slot, unsafe { execute(call) })));
                 }
@@ -117,8 +117,8 @@ impl Epoll {
         // taken.
         let fd = unsafe { BorrowedFd::borrow_raw(raw) };
         // The event bits of poll(2) and epoll are the same, so they need no conversion.
-        let (data, flags) =
-            (EventData::new_u64(raw as u64), EventFlags::from_bits_retain(wanted) | EventFlags::ONESHOT);
+        let data = EventData::new_u64(raw as u64);
+        let flags = EventFlags::from_bits_retain(wanted) | EventFlags::ONESHOT;
         let armed = match wanted {
             0 => epoll::delete(&self.epoll, fd),
             _ => match epoll::modify(&self.epoll, fd, data, flags) {
@@ -155,7 +155,8 @@ impl Epoll {
                 self.completions.extend(self.results.list.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
                 continue;
             }
-            let (fd, always) = (data.u64() as RawFd, (EventFlags::ERR | EventFlags::HUP).bits());
+            let fd = data.u64() as RawFd;
+            let always = (EventFlags::ERR | EventFlags::HUP).bits();
             self.watches.entry(fd).or_default().armed = 0;
             self.complete_polls(fd, |_, events| {
                 Some((flags.bits() & (events | always)) as i32).filter(|bits| *bits != 0)
@@ -195,7 +196,8 @@ impl Driver for Epoll {
 
     fn submit_and_wait(&mut self, timeout: Option<Duration>) {
         self.start_queued();
-        let (deadline, mut time_left) = (timeout.map(|time| Instant::now() + time), timeout);
+        let deadline = timeout.map(|time| Instant::now() + time);
+        let mut time_left = timeout;
         while self.completions.is_empty() && time_left != Some(Duration::ZERO) {
             self.wait(time_left);
             time_left = deadline.map(|at| at.saturating_duration_since(Instant::now()));

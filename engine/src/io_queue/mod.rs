@@ -263,8 +263,8 @@ impl IoHandle {
     /// Calls madvise(2) for `len` bytes at `start`, on another thread, and passes the result to `done`.
     ///
     /// # Safety
-    /// The bytes must be part of one mapping of a shared file that lives as long as a clone of `memory`. The advice must
-    /// not change their content.
+    /// The bytes must be part of one mapping of a shared file that lives as long as a clone of `memory`. The advice
+    /// must not change their content.
     ///
     /// # Errors
     /// If the operation is refused; `done` is then dropped without a call.

@@ -10,8 +10,8 @@
 //! The map has a bit for each sector, which is set for its own ones. A file of an earlier release has none, and shares
 //! all whole sectors of its base.
 //!
-//! Invariant: a base is linked before its block is written, and removed after it. So code that looks for the base first never takes
-//! a hole for content.
+//! Invariant: a base is linked before its block is written, and removed after it. So code that looks for the base first
+//! never takes a hole for content.
 
 use crate::block_format::Footer;
 use crate::index::{sector_crcs, sectors_of, verify_sectors};
@@ -174,7 +174,8 @@ struct Reader {
 impl Reader {
     fn open(path: &Path, block: BlockId, length: u32) -> io::Result<Self> {
         let base = if_there(File::open(base_of(path)))?;
-        let (file, footer) = (File::open(path)?, Footer { block, length });
+        let file = File::open(path)?;
+        let footer = Footer { block, length };
         let mut trailer = vec![0; footer.trailer_range().len()];
         file.read_exact_at(&mut trailer, length.into())?;
         let foreign = || io::Error::new(ErrorKind::InvalidData, "it does not hold this block");
@@ -245,7 +246,8 @@ mod tests {
 
     #[test]
     fn a_patched_block_outlives_its_source_and_shares_what_has_not_changed() {
-        let (folder, mut bytes) = (tempfile::tempdir().unwrap(), vec![9; 50_000]);
+        let folder = tempfile::tempdir().unwrap();
+        let mut bytes = vec![9; 50_000];
         let path = |version: u8| folder.path().join(version.to_string());
         write(&path(0), BLOCK, &bytes, &sector_crcs(&bytes)).unwrap();
         let long = 50_000 + UNSHARED_BYTES_MAX as u32;
@@ -279,7 +281,8 @@ mod tests {
 
     #[test]
     fn a_block_that_an_earlier_release_has_extended_shares_the_whole_sectors_of_its_base() {
-        let (folder, bytes) = (tempfile::tempdir().unwrap(), [9; 10_000]);
+        let folder = tempfile::tempdir().unwrap();
+        let bytes = [9; 10_000];
         let path = folder.path().join("block");
         write(&base_of(&path), BLOCK, &bytes[..9000], &sector_crcs(&bytes[..9000])).unwrap();
         write(&path, BLOCK, &[&[0; 8192], &bytes[8192..]].concat(), &sector_crcs(&bytes)).unwrap();

@@ -68,7 +68,8 @@ impl Journal {
                 drop(std::fs::remove_file(entry.path()));
             }
         }
-        let (table, append_slots) = (Mutex::new(table), Semaphore::new(APPENDS_MAX));
+        let table = Mutex::new(table);
+        let append_slots = Semaphore::new(APPENDS_MAX);
         Ok(Arc::new(Self { dir, runtime, table, append_slots, table_changed: Notify::new() }))
     }
 
@@ -86,7 +87,8 @@ impl Journal {
         if !self.lock().begin_append(block, content.as_ref().len() as u64)? {
             return Ok(());
         }
-        let (journal, content) = (Arc::clone(self), Arc::new(content));
+        let journal = Arc::clone(self);
+        let content = Arc::new(content);
         self.runtime.spawn(async move {
             while journal.try_append(block, Arc::clone(&content)).await == AppendEnd::Retry {
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -173,7 +175,8 @@ impl Journal {
             let mut file = self.write_step(move |_| block_file::create(&path)).await?;
             let mut crcs = SectorCrcs::with_capacity(length as usize);
             for piece in pieces(length) {
-                let (offset, bytes) = (u64::from(piece.start), read(piece).await?);
+                let offset = u64::from(piece.start);
+                let bytes = read(piece).await?;
                 crcs.push(&bytes);
                 file = self.write_step(move |_| block_file::write_piece(&file, &bytes, offset).map(|()| file)).await?;
             }

@@ -1,5 +1,5 @@
-//! Copies the files in journals out to plain files, without a worker or a master: the last resort when the log that knew their
-//! names is lost.
+//! Copies the files in journals out to plain files, without a worker or a master: the last resort when the log that
+//! knew their names is lost.
 
 use super::{block_file, parse_name};
 use citius_wire::{BlockId, FileKey};
@@ -16,8 +16,8 @@ pub struct RescuedFile {
     pub path: PathBuf,
     /// Its length in bytes.
     pub length: u64,
-    /// Whether a block is missing or damaged in all journals. Then the copy ends before that block. Blocks that are missing at
-    /// the end cannot be noticed.
+    /// Whether a block is missing or damaged in all journals. Then the copy ends before that block. Blocks that are
+    /// missing at the end cannot be noticed.
     pub has_gap: bool,
 }
 

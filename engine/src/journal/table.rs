@@ -169,7 +169,8 @@ mod tests {
     #[test]
     fn commit_with_sync_or_after_the_close_waits_for_the_disk() {
         for must_sync in [true, false] {
-            let (mut table, block) = (Table::default(), block(1, 0));
+            let mut table = Table::default();
+            let block = block(1, 0);
             table.begin_append(block, 5).unwrap();
             table.is_closed = !must_sync;
             assert_eq!(table.commit(block.file, must_sync), None);
@@ -193,7 +194,8 @@ mod tests {
 
     #[test]
     fn failed_append_is_retried_if_it_is_acknowledged_and_else_fails_the_write() {
-        let (mut table, full) = (Table::default(), Failure::new(Status::NoSpace, "full"));
+        let mut table = Table::default();
+        let full = Failure::new(Status::NoSpace, "full");
         assert_eq!(write(&mut table, 1, 1, 5), Some(Ok(())));
         assert_eq!(table.end_append(block(1, 0), Err(full.clone())), AppendEnd::Retry);
         assert_eq!(table.usage(), JournalUsage { unsynced_bytes: 5, failure: Some(full.clone()) });

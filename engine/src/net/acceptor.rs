@@ -133,7 +133,8 @@ impl Acceptor {
         let mut nonce = Nonce::default();
         getrandom::fill(&mut nonce)
             .map_err(|error| Failure::new(Status::Internal, format!("the kernel gives no random bytes: {error}")))?;
-        let (mut handshake, mut answer) = (ServerHandshake::new(&self.token, nonce).over(protection), Vec::new());
+        let mut handshake = ServerHandshake::new(&self.token, nonce).over(protection);
+        let mut answer = Vec::new();
         let client = timeout_at(deadline, authenticate(stream, &mut handshake))
             .await
             .unwrap_or_else(|_| Err(Failure::new(Status::Unavailable, "the handshake took too long")));

@@ -77,7 +77,8 @@ pub(crate) struct Connection {
 /// Serves a connection until it ends.
 pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
     let Accepted { socket, tls, transport, caller, permit } = accepted;
-    let (socket, tls) = (Rc::new(socket), tls.map(|tls| Rc::new(RefCell::new(*tls))));
+    let socket = Rc::new(socket);
+    let tls = tls.map(|tls| Rc::new(RefCell::new(*tls)));
     let mut stream = Stream::new(Rc::clone(&socket), tls.clone(), shard.io.clone(), shard.executor.clone());
     let connection = Rc::new(Connection {
         socket,
@@ -141,7 +142,8 @@ impl Connection {
             match prelude.kind {
                 Kind::Write | Kind::Unknown(_) => {
                     let write = (prelude.kind == Kind::Write).then(|| head.read::<Write>().ok()).flatten();
-                    let (id, length) = (prelude.request_id, prelude.payload_len as usize);
+                    let id = prelude.request_id;
+                    let length = prelude.payload_len as usize;
                     // Earlier replies must not wait for this payload.
                     self.send(shard);
                     if let Some(write) = write {
@@ -175,7 +177,8 @@ impl Connection {
 
     /// Answers a request at once, or starts a task if it has to wait. A panic fails only this request.
     fn dispatch(self: &Rc<Self>, shard: &Rc<Shard>, head: &Head<'_>) {
-        let (kind, id) = (head.prelude.kind, head.prelude.request_id);
+        let kind = head.prelude.kind;
+        let id = head.prelude.request_id;
         let outcome = catch_panic_sync(|| match kind {
             Kind::Read => self.read(shard, id, head),
             Kind::Get => self.get(shard, id, head),
@@ -514,14 +517,16 @@ impl Connection {
     ) where
         Work: Future<Output = ()> + 'static,
     {
-        // Boxed, because each future around it would double its size and copy it: an eighth of the time of a read from a disk.
+        // Boxed, because each future around it would double its size and copy it: an eighth of the time of a read from
+        // a disk.
         self.spawn_boxed(shard, kind, id, Box::pin(work(Rc::clone(self), Rc::clone(shard))));
     }
 
     /// The part of `spawn_task` that is not generic, so that it is compiled once and not for each kind of request.
     fn spawn_boxed(self: &Rc<Self>, shard: &Rc<Shard>, kind: Kind, id: u64, work: LocalBoxFuture<'static, ()>) {
         self.tasks.set(self.tasks.get() + 1);
-        let (this, own) = (Rc::clone(self), Rc::clone(shard));
+        let this = Rc::clone(self);
+        let own = Rc::clone(shard);
         let queue = match kind {
             Kind::Load | Kind::ReadAhead | Kind::Put | Kind::Patch | Kind::Seal => Queue::Background,
             _ => Queue::Reads,
@@ -602,7 +607,8 @@ impl Connection {
         }
         if self.try_send() == Progress::Blocked {
             self.is_blocked.set(true);
-            let (this, own) = (Rc::clone(self), Rc::clone(shard));
+            let this = Rc::clone(self);
+            let own = Rc::clone(shard);
             shard.executor.spawn(async move {
                 if catch_panic(this.send_rest(&own)).await.is_none() {
                     this.close();

@@ -329,7 +329,9 @@ mod tests {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
         let mut outbox = Outbox::default();
-        let (mut input, mut answered, mut next) = (FrameBuffer::new(64 << 10), 0, 0);
+        let mut input = FrameBuffer::new(64 << 10);
+        let mut answered = 0;
+        let mut next = 0;
         while answered < 50_000 {
             while outbox.queued_bytes() < 1 << 20 {
                 outbox.reply(Kind::Seal, next, &Done {});
@@ -361,7 +363,9 @@ mod tests {
             outbox.reply_descriptor(Kind::Map, id, &reply, file.try_clone().unwrap().into());
         }
         assert_eq!(outbox.queued_descriptors(), ANSWERS as usize);
-        let (mut input, mut answered, mut descriptors) = (FrameBuffer::new(256 << 10), 0, 0);
+        let mut input = FrameBuffer::new(256 << 10);
+        let mut answered = 0;
+        let mut descriptors = 0;
         while answered < ANSWERS {
             outbox.send(ours.as_fd()).unwrap();
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];

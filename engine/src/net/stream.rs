@@ -10,7 +10,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
-/// The TLS session of a connection, which its receiving and sending sides share. It is never borrowed while a task waits.
+/// The TLS session of a connection, which its receiving and sending sides share. It is never borrowed while a task
+/// waits.
 pub(crate) type SharedTls = Rc<RefCell<TlsSession>>;
 
 /// A connected TCP or Unix socket.

@@ -24,7 +24,8 @@ impl Shard {
         if !matches!(file.claims.origin, Origin::Writer { write_type: WriteType::AsyncThrough, .. }) {
             return Ok(());
         }
-        let (block, inbox) = (BlockId { file: file.claims.file, index }, Arc::clone(&self.inbox));
+        let block = BlockId { file: file.claims.file, index };
+        let inbox = Arc::clone(&self.inbox);
         let release = move || inbox.send_unbounded(ShardMessage::Staged { block, keep: true });
         self.journal.append(block, self.share_block(block)?, release)
     }
@@ -42,10 +43,12 @@ impl Shard {
 
     /// Answers [`Patch`].
     ///
-    /// Within one epoch no worker has restarted, so the source's blocks were written or verified by this process, and are not torn.
+    /// Within one epoch no worker has restarted, so the source's blocks were written or verified by this process, and
+    /// are not torn.
     ///
     /// # Errors
-    /// `InvalidArgument` if the files do not have the same holders, or the changes do not fit; the failure of the journal.
+    /// `InvalidArgument` if the files do not have the same holders, or the changes do not fit; the failure of the
+    /// journal.
     pub(crate) async fn patch(&self, file: &AttachedFile, request: Patch) -> Result<(), Failure> {
         let source = Claims::check(&request.source.capability, &self.view().keys, self.now_ms())?;
         let target = file.for_writing()?;
@@ -84,7 +87,8 @@ impl Shard {
         self.fetch_on_agent(offset, into, read).await
     }
 
-    /// Fills memory with what `read` returns on the agent's threads for each page of it, and returns it with its checksums.
+    /// Fills memory with what `read` returns on the agent's threads for each page of it, and returns it with its
+    /// checksums.
     pub(super) async fn fetch_on_agent<Read: Future<Output = Result<Bytes, Failure>> + Send>(
         &self,
         offset: u64,
@@ -110,7 +114,9 @@ impl Shard {
 
     /// Serves this worker's copy of a block to another worker, past the cache.
     pub(super) async fn read_own_copy(&self, file: &AttachedFile, wanted: &BlockRange) -> Result<ColdReply, Failure> {
-        let (claims, offset, length) = (Arc::clone(&file.claims), wanted.offset(), wanted.range.len() as u64);
+        let claims = Arc::clone(&file.claims);
+        let offset = wanted.offset();
+        let length = wanted.range.len() as u64;
         let read = move |worker_state: Arc<SharedWorkerState>| async move {
             let bytes = worker_state.read_own_copy(&claims, offset..offset + length).await?;
             Ok((crate::index::sector_crcs(&bytes), Vec::from(bytes)))

@@ -1,5 +1,5 @@
-//! A block in the index of a shard, with its entry in the cache. The types here report to the cache when they are created,
-//! changed and dropped, so no path through the driver can forget to.
+//! A block in the index of a shard, with its entry in the cache. The types here report to the cache when they are
+//! created, changed and dropped, so no path through the driver can forget to.
 
 use super::shared_cache::SharedCache;
 use crate::cache::{Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, Size, WriterId};
@@ -98,7 +98,8 @@ impl CacheLink {
         memory: &Memory,
         arrival: Arrival,
     ) -> Rc<CacheEntry> {
-        let (id, size) = (EntryId(self.shared.next_number()), size_of(memory));
+        let id = EntryId(self.shared.next_number());
+        let size = size_of(memory);
         let entry = Rc::new(CacheEntry {
             id,
             block: Cell::new(block),
@@ -169,8 +170,8 @@ pub(super) struct CacheEntry {
 }
 
 impl CacheEntry {
-    /// Records a read that ends at `end`. Reads that go on through the block are one use: otherwise a scan would look like
-    /// the most frequent use there is.
+    /// Records a read that ends at `end`. Reads that go on through the block are one use: otherwise a scan would look
+    /// like the most frequent use there is.
     pub(super) fn record_read(&self, end: u32) {
         let batch = self.link.batch.get();
         if end <= self.read_end.replace(end) && self.reread_in_batch.replace(batch) != batch {
@@ -189,7 +190,8 @@ impl CacheEntry {
     /// Counts bytes that a reader has got. Those that it gets twice can hide unused ones.
     pub(super) fn count_served(&self, bytes: usize) {
         self.served_bytes.update(|sum| sum + bytes as u64);
-        let (requests, bytes) = (self.unused.requests.get(), self.unused.bytes.get().min(bytes as u64));
+        let requests = self.unused.requests.get();
+        let bytes = self.unused.bytes.get().min(bytes as u64);
         for unused in [&self.unused, &self.link.unused] {
             unused.requests.update(|sum| sum - requests);
             unused.bytes.update(|sum| sum - bytes);
@@ -204,7 +206,8 @@ impl CacheEntry {
         u64::from(length) - self.served_bytes.take() % u64::from(length)
     }
 
-    /// Records the first read of a block, which may have been fetched ahead. Later reads that have to wait are no reuse.
+    /// Records the first read of a block, which may have been fetched ahead. Later reads that have to wait are no
+    /// reuse.
     pub(super) fn record_first_read(&self, end: u32) {
         self.read_end.update(|before| if before == 0 { end } else { before });
     }
@@ -263,8 +266,8 @@ impl CacheEntry {
         Hold(Rc::clone(self))
     }
 
-    /// Counts the block as draining while another thread reads it. The client of an under-store keeps staged parts until it
-    /// no longer has to send them again, and evicting them would free nothing.
+    /// Counts the block as draining while another thread reads it. The client of an under-store keeps staged parts
+    /// until it no longer has to send them again, and evicting them would free nothing.
     pub(super) fn share(self: &Rc<Self>) -> Share {
         self.change_retention(|| self.shares.update(|shares| shares + 1));
         Share(Rc::clone(self))

@@ -1,7 +1,7 @@
 //! Moves small blocks together, so that whole pages become free.
 //!
-//! Small blocks share pages. Evictions leave the popular, pinned and unpersisted ones scattered, and each of these would keep
-//! its page: 7 MiB of pins could hold 128 MiB.
+//! Small blocks share pages. Evictions leave the popular, pinned and unpersisted ones scattered, and each of these
+//! would keep its page: 7 MiB of pins could hold 128 MiB.
 
 use super::Shard;
 use super::cached_block::CachedBlock;

@@ -1,7 +1,7 @@
 //! A shard's part in the disk tiers: it reads from the files of blocks, and lends blocks in memory to the devices.
 //!
-//! A read from an open file costs one operation of the I/O queue and no copy: the device fills the buffer that the reply is sent
-//! from, or the page of the block. Every failure is a miss.
+//! A read from an open file costs one operation of the I/O queue and no copy: the device fills the buffer that the
+//! reply is sent from, or the page of the block. Every failure is a miss.
 
 use super::read::ColdReply;
 use super::shared_block::SharedBlocks;
@@ -101,7 +101,8 @@ impl Shard {
     async fn open_disk_file<'a>(&self, file: &'a DiskFile) -> Result<&'a (Rc<File>, Vec<u32>), DiskError> {
         let open = async || {
             let stopping = || DiskError::Busy(std::io::ErrorKind::BrokenPipe.into());
-            let (stored, runtime) = (Arc::clone(&file.stored), &self.worker_state().map_err(|_| stopping())?.runtime);
+            let stored = Arc::clone(&file.stored);
+            let runtime = &self.worker_state().map_err(|_| stopping())?.runtime;
             let opening = {
                 let _context = runtime.enter();
                 tokio::time::timeout(DEVICE_TIMEOUT, runtime.spawn_blocking(move || stored.file.open(&stored.folder)))
@@ -116,20 +117,23 @@ impl Shard {
         }
     }
 
-    /// Answers a read from a file that contains its range. The reader verifies the bytes; the shard does only if they were wrong once.
+    /// Answers a read from a file that contains its range. The reader verifies the bytes; the shard does only if they
+    /// were wrong once.
     pub(super) async fn serve_from_disk(
         &self,
         file: &DiskFile,
         wanted: &BlockRange,
         mode: ReadMode,
     ) -> Option<ColdReply> {
-        let (range, folder) = (&wanted.range, &file.stored.folder);
+        let range = &wanted.range;
+        let folder = &file.stored.folder;
         folder.served_bytes.fetch_add(range.len() as u64, Ordering::Relaxed);
         let read = async {
             let (descriptor, crcs) = self.open_disk_file(file).await?;
             let buffer = self.disk.buffers.take(range.len());
             let sectors = folder.read_async(&self.io, descriptor, buffer, u64::from(range.start)).await?;
-            let (bytes, crcs) = (sectors.split_at(range.len()).0, &crcs[sectors_of(range)]);
+            let bytes = sectors.split_at(range.len()).0;
+            let crcs = &crcs[sectors_of(range)];
             if mode == ReadMode::Refetch {
                 verify(bytes.bytes(), crcs)?;
             }
@@ -178,7 +182,8 @@ impl Shard {
     /// Lends the valid bytes of a block to a device. The block goes on serving meanwhile.
     pub(super) fn demote(&self, id: EntryId, to: Move) {
         let Some(cached) = self.indexed(id) else { return self.cache.shared.skip(&to) };
-        let (blocks, block) = (self.blocks.borrow(), cached.entry.block.get());
+        let blocks = self.blocks.borrow();
+        let block = cached.entry.block.get();
         let lend = |range: Range<u32>| {
             let crcs = blocks.lookup(block, range.start, range.end - range.start).ok()?.crcs.to_vec();
             let span = cached.memory.span(range.start as usize..range.end as usize);
@@ -191,9 +196,11 @@ impl Shard {
         }
     }
 
-    /// The blocks of a file on devices that this shard would read. Any shard could, but each block is to be reported once.
+    /// The blocks of a file on devices that this shard would read. Any shard could, but each block is to be reported
+    /// once.
     pub(super) fn own_stored_blocks(&self, file: &AttachedFile) -> Vec<(u32, Arc<StoredBlock>)> {
-        let (view, mut blocks) = (self.view(), self.cache.shared.stored_blocks(file.claims.file));
+        let view = self.view();
+        let mut blocks = self.cache.shared.stored_blocks(file.claims.file);
         let worker = self.worker_state.get().map(|worker_state| worker_state.worker);
         let member = view.ring.members.iter().position(|member| Some(member.worker) == worker);
         let shard_of = |index| member.map_or(0, |member| view.ring.copy_holder(member, file.claims.place, index).shard);
@@ -203,7 +210,8 @@ impl Shard {
 
     /// The blocks of a file, in all tiers.
     pub(crate) fn resident(&self, file: &AttachedFile) -> ResidentReply {
-        let (index, key) = (self.blocks.borrow(), file.claims.file);
+        let index = self.blocks.borrow();
+        let key = file.claims.file;
         let mut blocks = BTreeMap::<u32, ResidentBlock>::new();
         for stat in index.blocks_of(key) {
             let block = blocks.entry(stat.id.index).or_insert_with(|| absent(stat.id.index));

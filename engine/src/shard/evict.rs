@@ -1,7 +1,8 @@
 //! Takes blocks out of memory: because the cache says so, or because their file was freed, deleted or persisted.
 //!
-//! The pages of a block that a client maps cannot be freed. Such a block is *recalled*: clients learn of it and unmap it,
-//! and the shard sees from the kernel when the last one has. Until then it counts against the memory, and goes on serving.
+//! The pages of a block that a client maps cannot be freed. Such a block is *recalled*: clients learn of it and unmap
+//! it, and the shard sees from the kernel when the last one has. Until then it counts against the memory, and goes on
+//! serving.
 
 use super::AttachedFile;
 use super::cached_block::CachedBlock;
@@ -31,7 +32,8 @@ impl Shard {
         self.blocks.borrow().memory(block).filter(|cached| cached.entry.id == id).cloned()
     }
 
-    /// Carries out [`Command::Evict`](crate::cache::Command::Evict). A block that has left the index answers when it is dropped.
+    /// Carries out [`Command::Evict`](crate::cache::Command::Evict). A block that has left the index answers when it is
+    /// dropped.
     pub(super) fn evict(self: &Rc<Self>, id: EntryId) {
         let Some(cached) = self.indexed(id) else { return };
         if !cached.entry.can_evict() {
@@ -92,14 +94,16 @@ impl Shard {
     }
 
     async fn recall(self: &Rc<Self>, cached: &CachedBlock, inode: u64) {
-        let (entry, recalled) = (&cached.entry, &self.cache.shared.recalled);
+        let entry = &cached.entry;
+        let recalled = &self.cache.shared.recalled;
         recalled.send_modify(|recalled| {
             recalled.version += 1;
             recalled.inodes.push(inode);
         });
         let is_victim = self.indexed(entry.id).is_some() && !entry.is_in_file_map();
         let gives_up = Instant::now() + if is_victim { RECALL_TIMEOUT } else { Duration::ZERO };
-        let (mut interval, mut has_given_up) = (RECALL_INTERVAL_MIN, false);
+        let mut interval = RECALL_INTERVAL_MIN;
+        let mut has_given_up = false;
         while cached.memory.mapped_inode().is_some() {
             if Instant::now() >= gives_up && !std::mem::replace(&mut has_given_up, true) {
                 self.cache.send([Event::Mapped(entry.id)]);

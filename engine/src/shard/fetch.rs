@@ -126,8 +126,8 @@ impl Shard {
         Err(keeps_being_freed(file))
     }
 
-    /// Refuses a local file that another program is writing. Each piece of the read-ahead would find that out too, but only
-    /// after it has taken pages, and again for each read.
+    /// Refuses a local file that another program is writing. Each piece of the read-ahead would find that out too, but
+    /// only after it has taken pages, and again for each read.
     async fn check_cacheable(
         self: &Rc<Self>,
         file: &AttachedFile,
@@ -176,8 +176,8 @@ impl Shard {
         }))
     }
 
-    /// Gets all pages for a fetch at once, so that loads cannot each hold a part of their block and wait for the rest. Returns
-    /// the range to fetch.
+    /// Gets all pages for a fetch at once, so that loads cannot each hold a part of their block and wait for the rest.
+    /// Returns the range to fetch.
     async fn take_pages(
         &self,
         hold: &Hold,
@@ -331,7 +331,8 @@ impl Shard {
         purpose: Use,
     ) -> Result<Fetched, Failure> {
         let mut span = into()?;
-        let (length, mount) = (span.len(), file.claims.mount);
+        let length = span.len();
+        let mount = file.claims.mount;
         let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.claims)));
         if file.is_pending() {
             return self.fetch_unpersisted(file, offset, span).await;
@@ -389,8 +390,8 @@ impl Shard {
     /// Checks that an open file still shows the version that the reader wants.
     ///
     /// # Errors
-    /// `VersionChanged`; `NoSpace` if the bytes are for the cache and the file is being written by another program. Readers
-    /// then bypass the cache, as they do when it is full.
+    /// `VersionChanged`; `NoSpace` if the bytes are for the cache and the file is being written by another program.
+    /// Readers then bypass the cache, as they do when it is full.
     fn check_open(&self, file: &AttachedFile, open: &OpenFile, purpose: Use) -> Result<(), Failure> {
         match open.check().inspect_err(|_| self.files.close(file.claims.file))? {
             Stability::Changing if purpose == Use::Cache => Err(Failure::new(
@@ -410,7 +411,9 @@ impl Shard {
     ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
         let length = into.len();
         let mut crcs = SectorCrcs::with_capacity(length);
-        let (mut rest, mut done, mut at) = (into, Vec::new(), 0);
+        let mut rest = into;
+        let mut done = Vec::new();
+        let mut at = 0;
         while at < length {
             self.executor.step(length - at).await;
             let read = self.io.read_at(Fd::from(&open.descriptor), rest, offset + at as u64);
@@ -448,7 +451,9 @@ impl Shard {
         }
         let token = file.token.clone().ok_or_else(|| no_source_failure(file, BlockId { file: key, index: 0 }))?;
         let (sender, receiver) = oneshot::channel();
-        let (path, wanted, opener) = (file.path.clone(), token, Arc::clone(store));
+        let path = file.path.clone();
+        let wanted = token;
+        let opener = Arc::clone(store);
         self.worker_state()?.runtime.spawn(async move {
             // The reader may have disconnected.
             drop(sender.send(opener.open_local(&path, &wanted).await));
@@ -458,7 +463,8 @@ impl Shard {
             .map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
             .map_err(|error| changed_if_missing(file, &error))?;
         let Some((descriptor, version)) = opened else { return Ok(None) };
-        let (store, path) = (Arc::clone(store), file.path.clone());
+        let store = Arc::clone(store);
+        let path = file.path.clone();
         let open = Rc::new(OpenFile { store, path, version, descriptor: Rc::new(descriptor) });
         if self.files.insert(key, Rc::clone(&open)) {
             let this = Rc::clone(self);

@@ -23,8 +23,8 @@ pub(crate) struct OpenFile {
 }
 
 impl OpenFile {
-    /// Checks that the file still has this version, and whether its bytes may be cached. Call it after a read, before the
-    /// bytes are used.
+    /// Checks that the file still has this version, and whether its bytes may be cached. Call it after a read, before
+    /// the bytes are used.
     ///
     /// # Errors
     /// `VersionChanged`.
@@ -70,7 +70,8 @@ impl OpenFiles {
         self.files.borrow_mut().remove(&key);
     }
 
-    /// Removes files that were not used for [`IDLE_MAX`], for the caller to close. Also returns whether others are left.
+    /// Removes files that were not used for [`IDLE_MAX`], for the caller to close. Also returns whether others are
+    /// left.
     pub(crate) fn take_idle(&self) -> (Vec<Rc<OpenFile>>, bool) {
         let mut files = self.files.borrow_mut();
         let idle = files.extract_if(|_, (_, used)| used.elapsed() >= IDLE_MAX).map(|(_, (file, _))| file).collect();

@@ -253,7 +253,8 @@ mod tests {
         let capability = claims(1).sign(&key);
         let keys = [key];
         let mut handles = Handles::default();
-        let (a, b) = (handles.attach(&capability, &keys, 0).unwrap(), handles.attach(&capability, &keys, 0).unwrap());
+        let a = handles.attach(&capability, &keys, 0).unwrap();
+        let b = handles.attach(&capability, &keys, 0).unwrap();
         assert_ne!(a, b);
         assert!(handles.get(a, 99).is_ok());
         assert_eq!(handles.get(a, 100).err().unwrap().status, Status::CapabilityExpired);

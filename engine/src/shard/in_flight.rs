@@ -94,7 +94,8 @@ mod tests {
         assert!(in_flight.waiter(BLOCK).is_none());
         in_flight.start(BLOCK);
         in_flight.start(BLOCK);
-        let (first, second) = (in_flight.waiter(BLOCK).unwrap(), in_flight.waiter(BLOCK).unwrap());
+        let first = in_flight.waiter(BLOCK).unwrap();
+        let second = in_flight.waiter(BLOCK).unwrap();
         let mut first = Box::pin(first.finished());
         assert!(first.as_mut().now_or_never().is_none());
         in_flight.finish(BLOCK, Ok(()));

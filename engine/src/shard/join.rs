@@ -13,8 +13,8 @@
 //! copies, only these blocks give up their old memory. The blocks that this worker owns also keep their separate
 //! memory.
 //!
-//! Rejected: fetching into one memfd from the start. It could not be sealed before the last block has arrived, so no client could map
-//! the others, and files that are never passed through would lose eviction by blocks.
+//! Rejected: fetching into one memfd from the start. It could not be sealed before the last block has arrived, so no
+//! client could map the others, and files that are never passed through would lose eviction by blocks.
 
 use super::map::no_descriptor;
 use super::memory::failure_of;

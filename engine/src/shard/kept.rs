@@ -1,7 +1,8 @@
-//! A shard's part in memory that outlives the process: it records its clean blocks, and verifies those of the previous worker.
+//! A shard's part in memory that outlives the process: it records its clean blocks, and verifies those of the previous
+//! worker.
 //!
-//! A block that was taken over enters the index only when it is verified, so warm reads know nothing of all this. A background
-//! task verifies one block after the other, and a reader who needs one earlier verifies it at once.
+//! A block that was taken over enters the index only when it is verified, so warm reads know nothing of all this. A
+//! background task verifies one block after the other, and a reader who needs one earlier verifies it at once.
 
 use super::Shard;
 use super::cached_block::CachedBlock;
@@ -50,7 +51,9 @@ impl Shard {
             return;
         };
         let Some((memfd, slot)) = memory.hold_in(keeper) else { return };
-        let (place, file, serial) = (entry.place, entry.file.clone(), keeper.next_number());
+        let place = entry.place;
+        let file = entry.file.clone();
+        let serial = keeper.next_number();
         let Some(record) = keeper.record(&Label { block, length: stat.length, place, file, serial, memfd, slot })
         else {
             return;
@@ -104,7 +107,8 @@ impl Shard {
         });
     }
 
-    /// If a block waits for its verification, verifies it, moves it into the index unless it is damaged, and returns true.
+    /// If a block waits for its verification, verifies it, moves it into the index unless it is damaged, and returns
+    /// true.
     pub(super) async fn verify_kept(&self, block: BlockId) -> bool {
         let Some(kept) = self.kept.unverified.borrow().get(&block).cloned() else { return false };
         let verify = async || {
@@ -141,7 +145,8 @@ impl Shard {
     }
 
     fn insert_verified(&self, Unverified { label, memory, .. }: &Unverified, ranges: CachedRanges) {
-        let (mut blocks, block) = (self.blocks.borrow_mut(), label.block);
+        let mut blocks = self.blocks.borrow_mut();
+        let block = label.block;
         if blocks.stat(block).is_some() {
             return;
         }

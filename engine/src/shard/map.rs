@@ -16,7 +16,8 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A file that was changed or renamed a moment ago is cached only after it has rested. Other clients may free memory meanwhile.
+/// A file that was changed or renamed a moment ago is cached only after it has rested. Other clients may free memory
+/// meanwhile.
 const REST_INTERVAL: Duration = Duration::from_millis(25);
 const REST_ATTEMPTS: usize = 3;
 /// Attempts to export a block before it is freed again, or while another task fetches it.
@@ -106,8 +107,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Loads a block for a client that wants the whole file, and may therefore wait until a changed file has rested. Readers
-    /// bypass the cache instead.
+    /// Loads a block for a client that wants the whole file, and may therefore wait until a changed file has rested.
+    /// Readers bypass the cache instead.
     async fn load_rested(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
@@ -173,13 +174,15 @@ impl Shard {
     }
 
     fn mark_exported(&self, hold: &Hold, length: u32, offset: u64) -> Option<Mapped> {
-        let (mut blocks, block) = (self.blocks.borrow_mut(), hold.block.get());
+        let mut blocks = self.blocks.borrow_mut();
+        let block = hold.block.get();
         blocks.set_exported(block);
         Some(Mapped { length, crcs: blocks.crcs(block)?.to_vec(), offset })
     }
 
     fn complete_memory(&self, hold: &Hold) -> Option<(Memory, u32)> {
-        let (blocks, block) = (self.blocks.borrow(), hold.block.get());
+        let blocks = self.blocks.borrow();
+        let block = hold.block.get();
         blocks.crcs(block)?;
         Some((self.indexed(hold.id)?.memory, blocks.stat(block)?.length))
     }

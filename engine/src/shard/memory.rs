@@ -34,13 +34,16 @@ impl Shard {
     /// Runs an allocation, and requests the pages that it lacks.
     ///
     /// # Errors
-    /// `NoSpace` if the cache or the system refuses them; `Conflict` if they are for a block that must be spilled instead.
+    /// `NoSpace` if the cache or the system refuses them; `Conflict` if they are for a block that must be spilled
+    /// instead.
     pub(super) async fn with_pages<T>(
         &self,
         purpose: Purpose,
         allocate: impl AsyncFn() -> Result<T, MemError>,
     ) -> Result<T, Failure> {
-        let (mut waiting, mut granted, mut refusals) = (None, 0, 0);
+        let mut waiting = None;
+        let mut granted = 0;
+        let mut refusals = 0;
         loop {
             // An allocation gets only the pages that were granted for it.
             self.return_pages();
@@ -74,10 +77,11 @@ impl Shard {
         }
     }
 
-    /// Gives the free pages of the pool back to the cache, and tells it of recycled ones. Returns whether there was anything
-    /// to tell, which may have woken a task.
+    /// Gives the free pages of the pool back to the cache, and tells it of recycled ones. Returns whether there was
+    /// anything to tell, which may have woken a task.
     pub(super) fn return_pages(&self) -> bool {
-        let (free, recycled) = (self.pool.take_free_pages(), self.pool.take_newly_recycled());
+        let free = self.pool.take_free_pages();
+        let recycled = self.pool.take_newly_recycled();
         if free + recycled == 0 {
             return false;
         }
@@ -111,8 +115,9 @@ impl Shard {
         wait.await.map_err(|_| stopping())
     }
 
-    /// If `attempt` finds the memory full of unpersisted files, asks the master once which files were deleted, and tries again.
-    /// Normally the worker learns this with its next heartbeat, which is too late for a user who deletes a file to make room.
+    /// If `attempt` finds the memory full of unpersisted files, asks the master once which files were deleted, and
+    /// tries again. Normally the worker learns this with its next heartbeat, which is too late for a user who deletes a
+    /// file to make room.
     ///
     /// # Errors
     /// The failure of the last attempt.

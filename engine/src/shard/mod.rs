@@ -218,7 +218,8 @@ impl Shard {
         let pool = PagePool::new(io.handle(), &config.grant);
         let eventfd = new_eventfd()?;
         let duplicate = || eventfd.try_clone();
-        let (inbox_eventfd, executor) = (duplicate()?, Executor::new(duplicate()?));
+        let inbox_eventfd = duplicate()?;
+        let executor = Executor::new(duplicate()?);
         let blocks_max = Limits::of_process().blocks_max(u32::from(config.shards));
         let shard = Self {
             executor,

@@ -12,7 +12,9 @@ impl Shard {
     pub(crate) async fn put(self: &Rc<Self>, request: Put) -> Result<FileKey, Failure> {
         let Put { capability, incarnation, must_sync, content, closing } = request;
         let file = Rc::new(AttachedFile::check(&capability, &self.view().keys, self.now_ms())?);
-        let (claims, worker_state, length) = (file.for_writing()?, self.worker_state()?, content.len());
+        let claims = file.for_writing()?;
+        let worker_state = self.worker_state()?;
+        let length = content.len();
         if incarnation != worker_state.incarnation {
             let words = format!("the worker was restarted while {} was written: write the file again", claims.path);
             return Err(Failure::new(Status::Aborted, words));

@@ -20,7 +20,8 @@ use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{Failure, Kind, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
 use std::rc::Rc;
 
-/// A hot block moves into memory in steps of this size, one at a time, so that it does not fill the queue of its device.
+/// A hot block moves into memory in steps of this size, one at a time, so that it does not fill the queue of its
+/// device.
 const PROMOTE_STEP_BYTES: u32 = 512 << 10;
 
 /// A warm read that was located and not yet answered.
@@ -184,7 +185,9 @@ impl Shard {
             return Some(answer);
         }
         if mode == ReadMode::Cache && self.cache.shared.record_read(&disk_file.stored, wanted.range.len() as u64) {
-            let (this, file, block) = (Rc::clone(self), Rc::clone(file), wanted.clone());
+            let this = Rc::clone(self);
+            let file = Rc::clone(file);
+            let block = wanted.clone();
             let ranges = disk_file.stored.file.ranges.clone();
             self.executor.spawn_in(Queue::Background, async move {
                 let mut _hold = None;

@@ -91,7 +91,8 @@ impl SharedBlocks {
         if shared.len() >= self.shared_max {
             return None;
         }
-        let (returned, eventfd) = (Arc::new(AtomicBool::new(false)), Arc::clone(&self.eventfd));
+        let returned = Arc::new(AtomicBool::new(false));
+        let eventfd = Arc::clone(&self.eventfd);
         let block =
             SharedBlock { start: span.as_ptr(), length: span.len(), crcs, returned: Arc::clone(&returned), eventfd };
         shared.push((Box::new((span, guard)), returned));
@@ -126,7 +127,8 @@ mod tests {
     #[test]
     fn verify_detects_corruption() {
         let shared_blocks = SharedBlocks::new(SHARED_BLOCKS_MAX, new_eventfd().unwrap());
-        let (good, mut bytes) = (vec![7; 10_000], vec![7; 10_000]);
+        let good = vec![7; 10_000];
+        let mut bytes = vec![7; 10_000];
         bytes[9_000] ^= 1;
         let block = shared_blocks.share(Span::from(bytes), sector_crcs(&good).into(), ()).unwrap();
         assert_eq!(block.verify(), Err(2));

@@ -1,7 +1,7 @@
 //! The worker's [`Cache`] behind its lock, and the delivery of its commands to shards, devices and waiting tasks.
 //!
-//! The lock is taken for a miss, for each page of a write and for an eviction; never for a read from memory or from an open
-//! file of a device. Nothing blocks under it.
+//! The lock is taken for a miss, for each page of a write and for an eviction; never for a read from memory or from an
+//! open file of a device. Nothing blocks under it.
 
 use super::join_schedule::JoinSchedule;
 use super::{ShardInbox, ShardMessage};
@@ -97,7 +97,8 @@ impl Drop for Reservation<'_> {
 
 /// Start and stop.
 impl SharedCache {
-    /// Creates an empty cache, and locks the folders of its devices. [`SharedCache::restore`] must follow before it is used.
+    /// Creates an empty cache, and locks the folders of its devices. [`SharedCache::restore`] must follow before it is
+    /// used.
     ///
     /// # Errors
     /// If a folder is unsuitable. A broken disk is only taken out of use.
@@ -107,7 +108,8 @@ impl SharedCache {
         memory_bytes: u64,
         memfds_max: u64,
     ) -> Result<Arc<Self>> {
-        let (mut devices, mut disks) = (Vec::new(), Vec::new());
+        let mut devices = Vec::new();
+        let mut disks = Vec::new();
         for (number, tier) in tiers.iter().enumerate() {
             for device in &tier.devices {
                 devices.push(DeviceLimits {
@@ -115,7 +117,8 @@ impl SharedCache {
                     capacity_bytes: device.capacity_bytes,
                     eviction: tier.eviction,
                 });
-                let (tier, config) = (tier.name.clone(), device.clone());
+                let tier = tier.name.clone();
+                let config = device.clone();
                 disks.push(Disk {
                     tier,
                     config,
@@ -151,8 +154,8 @@ impl SharedCache {
         Ok(this)
     }
 
-    /// Starts the devices, with the blocks that they have of this cluster: keys mean nothing in another. Blocks while their
-    /// indexes are read.
+    /// Starts the devices, with the blocks that they have of this cluster: keys mean nothing in another. Blocks while
+    /// their indexes are read.
     pub(crate) fn restore(self: &Arc<Self>, cluster: ClusterId) {
         let mut found = Vec::new();
         for (device, disk) in self.disks.iter().enumerate() {
@@ -171,7 +174,8 @@ impl SharedCache {
             }
         }
         for (device, Record { file, block, mount, path }) in found {
-            let (mut state, id) = (self.lock(), EntryId(self.next_number()));
+            let mut state = self.lock();
+            let id = EntryId(self.next_number());
             let bytes = self.add_stored(&mut state, id, device, file);
             self.handle(&mut state, [Event::Restored { id, device, block, file: FilePath::new(mount, &path), bytes }]);
         }
@@ -245,7 +249,8 @@ impl SharedCache {
     }
 
     pub(super) fn reserve(self: &Arc<Self>, bytes: u64, purpose: Purpose) -> Reservation<'_> {
-        let (ticket, (sender, answer)) = (Ticket(self.next_number()), oneshot::channel());
+        let ticket = Ticket(self.next_number());
+        let (sender, answer) = oneshot::channel();
         let mut state = self.lock();
         state.waiters.insert(ticket, sender);
         self.handle(&mut state, [Event::Reserve { ticket, bytes, purpose }]);
@@ -342,7 +347,8 @@ impl SharedCache {
 
     /// Has a device write the file of a block of `length` bytes.
     pub(super) fn store(self: &Arc<Self>, to: Move, length: u32, memory: Vec<Piece>) {
-        let (this, Move { target, device, older }) = (Arc::clone(self), to);
+        let this = Arc::clone(self);
+        let Move { target, device, older } = to;
         let done = Box::new(move |file: Option<BlockFile>| {
             let mut state = this.lock();
             let bytes = file.map(|file| this.add_stored(&mut state, target, device, file));
@@ -359,7 +365,8 @@ impl SharedCache {
 
     /// Returns the size of the file.
     fn add_stored(&self, state: &mut State, id: EntryId, device: usize, file: BlockFile) -> u64 {
-        let (bytes, folder) = (file.disk_bytes(), Arc::clone(&self.device(device).folder));
+        let bytes = file.disk_bytes();
+        let folder = Arc::clone(&self.device(device).folder);
         let block =
             StoredBlock { id, file, folder, is_deleted: AtomicBool::new(false), device, heat: Mutex::default() };
         state.stored.insert(id, Arc::new(block));
@@ -387,7 +394,8 @@ impl SharedCache {
     /// Logs an error of a device, and returns what it means for the cache.
     fn classify(&self, device: usize, error: &DiskError) -> Option<Event> {
         let disk = &self.disks[device];
-        let (tier, path) = (&disk.tier, disk.config.path.display());
+        let tier = &disk.tier;
+        let path = disk.config.path.display();
         match error {
             DiskError::Failed(_) => {
                 disk.failure.set(error.to_string()).ok()?;

@@ -3,8 +3,8 @@
 //! ```text
 //! in memory --the cache says so--> in a file --Write--> appended --Seal--> read back, verified, in the index
 //! ```
-//! A file holds only bytes that are not acknowledged, so it is never synced, and a worker removes all of them when it starts.
-//! It is open only during an operation: thousands of spilled blocks take no descriptors.
+//! A file holds only bytes that are not acknowledged, so it is never synced, and a worker removes all of them when it
+//! starts. It is open only during an operation: thousands of spilled blocks take no descriptors.
 
 use super::Shard;
 use super::write::{OpenBlock, Storage, stopping, write_aborted};
@@ -82,8 +82,8 @@ impl Drop for SpillFile {
 }
 
 impl Shard {
-    /// Carries out [`Command::Spill`](crate::cache::Command::Spill). It takes no lock, so the writer may go on meanwhile; the
-    /// block then stays in memory.
+    /// Carries out [`Command::Spill`](crate::cache::Command::Spill). It takes no lock, so the writer may go on
+    /// meanwhile; the block then stays in memory.
     pub(super) async fn spill_idle(&self, writer: WriterId) {
         let is_idle = |block: &BlockId| !self.writes.is_locked(*block);
         if let Some((block, memory, written)) = self.writes.in_memory(writer).filter(|(block, ..)| is_idle(block)) {
@@ -100,7 +100,8 @@ impl Shard {
         self.cache.send([Event::NotSpilled { writer, has_failed: false }]);
     }
 
-    /// Spills a block that the caller has locked, or begins it in a file if `is_new`. Returns `None` if the disk refuses.
+    /// Spills a block that the caller has locked, or begins it in a file if `is_new`. Returns `None` if the disk
+    /// refuses.
     ///
     /// # Errors
     /// `Aborted` if its file was aborted meanwhile.
@@ -160,7 +161,8 @@ impl Shard {
         let mut open = self.writes.open.borrow_mut();
         let open = open.get_mut(&block).ok_or_else(|| write_aborted(claims))?;
         if crcs != open.crcs.clone().finish() {
-            let (index, path) = (block.index, &claims.path);
+            let index = block.index;
+            let path = &claims.path;
             let message = format!("block {index} of {path} was damaged on the worker's disk: write the file again");
             return Err(Failure::new(Status::Corrupt, message));
         }

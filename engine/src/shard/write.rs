@@ -299,7 +299,8 @@ impl Shard {
         // Most scratch files come in one frame.
         let is_short =
             short.is_none() && (next.end < SHORT_BLOCK_BYTES_MAX || block.index == 0 && self.is_scratch(claims));
-        let (length, write) = (if is_short { next.end } else { claims.block_bytes as usize }, self.cache.begin_write());
+        let length = if is_short { next.end } else { claims.block_bytes as usize };
+        let write = self.cache.begin_write();
         let purpose = write.purpose(if is_short { 0 } else { length });
         let memory = self.new_block_memory(claims, block, purpose, length, next.end).await?;
         let storage = Storage::Memory(memory.clone(), write);
@@ -345,7 +346,8 @@ impl Shard {
         self.with_pages(purpose, unless_aborted).await?.ok_or_else(|| write_aborted(claims))
     }
 
-    /// Ends the requests of an aborted file that wait for memory. They would keep its pages and their place in the queue.
+    /// Ends the requests of an aborted file that wait for memory. They would keep its pages and their place in the
+    /// queue.
     pub(super) fn abort_waiting_writes(&self, file: FileKey) {
         let mut locked = self.writes.locked.borrow_mut();
         let count =
@@ -356,7 +358,8 @@ impl Shard {
         }
     }
 
-    /// Drops the unsealed blocks whose connections have ended. Other writers would otherwise wait for the lease of a killed one.
+    /// Drops the unsealed blocks whose connections have ended. Other writers would otherwise wait for the lease of a
+    /// killed one.
     pub(crate) fn drop_abandoned_writes(&self) {
         for (block, _) in self.writes.handles.borrow_mut().extract_if(|_, handle| handle.strong_count() == 0) {
             self.writes.open.borrow_mut().remove(&block);

@@ -79,11 +79,13 @@ impl Catalog {
         Ok(Arc::new(Self { mapping: MmapRaw::map_raw(memfd)?, cells }))
     }
 
-    /// Returns the intact records if they belong to `cluster`, and erases all others. Call it once, before the first `add`.
+    /// Returns the intact records if they belong to `cluster`, and erases all others. Call it once, before the first
+    /// `add`.
     pub(super) fn open(self: &Arc<Self>, cluster: ClusterId) -> Vec<(Label, Record)> {
         let words = self.words();
         let is_same_cluster = load_bytes(words, cluster.0.len()).is_some_and(|stored| stored == cluster.0);
-        let (mut records, mut cell) = (Vec::new(), CLUSTER_WORDS);
+        let mut records = Vec::new();
+        let mut cell = CLUSTER_WORDS;
         loop {
             let size = words[cell + CELL_WORDS].load(Relaxed) as usize;
             if !size.is_power_of_two() || size <= LABEL || cell + size >= words.len() {
@@ -114,7 +116,8 @@ impl Catalog {
     }
 
     fn allocate(&self, size: usize) -> Option<usize> {
-        let (words, mut cells) = (self.words(), self.cells());
+        let words = self.words();
+        let mut cells = self.cells();
         if let Some(cell) = cells.by_size[size.ilog2() as usize].pop() {
             return Some(cell);
         }
@@ -140,8 +143,8 @@ impl Catalog {
     }
 
     fn words(&self) -> &[AtomicU32] {
-        // SAFETY: the words are mapped until the catalog is dropped, and the memfd never shrinks. They begin at a page, and
-        // are accessed only as atomics.
+        // SAFETY: the words are mapped until the catalog is dropped, and the memfd never shrinks. They begin at a page,
+        // and are accessed only as atomics.
         unsafe { core::slice::from_raw_parts(self.mapping.as_mut_ptr().cast(), self.mapping.len() / WORD_BYTES) }
     }
 
@@ -192,7 +195,8 @@ impl Label {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (key, rest) = bytes.split_first_chunk()?;
-        let ((long, _), (short, _)) = (rest.as_chunks(), rest.get(24..)?.as_chunks());
+        let (long, _) = rest.as_chunks();
+        let (short, _) = rest.get(24..)?.as_chunks();
         let [place, memfd, serial] = long.first_chunk()?.map(u64::from_le_bytes);
         let [slot, length, index, mount] = short.first_chunk()?.map(u32::from_le_bytes);
         let file = FilePath::new(MountId(mount), str::from_utf8(rest.get(40..)?).ok()?);

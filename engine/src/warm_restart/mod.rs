@@ -1,5 +1,5 @@
-//! Memory that outlives the worker process. A second process, the [keeper](citius_keeper), holds a duplicate of each memfd with clean blocks,
-//! and of a catalog of these blocks. The next worker in the same home takes them over.
+//! Memory that outlives the worker process. A second process, the [keeper](citius_keeper), holds a duplicate of each
+//! memfd with clean blocks, and of a catalog of these blocks. The next worker in the same home takes them over.
 //!
 //! ```text
 //!  shards --Hold, Release--> thread --socket pair--> keeper --<home>/keeper.sock--> next worker
@@ -11,8 +11,8 @@
 //! | `catalog` | where each block is, and its checksums |
 //! | `takeover` | chooses the blocks that stay, and their shards |
 //!
-//! `tier/mem/kept.rs` turns the memfds into blocks again, and `shard/kept.rs` verifies them. An orderly stop saves nothing, so
-//! it takes the same path as a crash. A shard never blocks on the keeper.
+//! `tier/mem/kept.rs` turns the memfds into blocks again, and `shard/kept.rs` verifies them. An orderly stop saves
+//! nothing, so it takes the same path as a crash. A shard never blocks on the keeper.
 
 mod catalog;
 mod takeover;
@@ -76,7 +76,8 @@ pub(crate) struct HeldMemfd {
 }
 
 impl Keeper {
-    /// Starts a keeper, and moves the memfds of the previous one to it: so they also survive a start that fails. Blocks.
+    /// Starts a keeper, and moves the memfds of the previous one to it: so they also survive a start that fails.
+    /// Blocks.
     pub(crate) fn start(config: &KeeperConfig, memory_bytes: u64) -> io::Result<Option<Takeover>> {
         let (link, mut memfds) = match config {
             KeeperConfig::Standalone(home) => Link::connect(home, FORMAT)?,

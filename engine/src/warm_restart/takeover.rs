@@ -31,8 +31,8 @@ impl Takeover {
         self.memfds.values().map(hugepages_in).sum()
     }
 
-    /// Keeps the newest blocks of `cluster` that fit into `grant`. Blocks while the others are freed. Also returns the pages of
-    /// the joined files, which are in no share.
+    /// Keeps the newest blocks of `cluster` that fit into `grant`. Blocks while the others are freed. Also returns the
+    /// pages of the joined files, which are in no share.
     pub(crate) fn divide(
         self,
         cluster: ClusterId,
@@ -55,7 +55,8 @@ impl Takeover {
         let mut shares: Vec<_> = (0..shards).map(empty).collect();
         let mut joined = BTreeMap::new();
         for (label, record) in records {
-            let (id, shard) = (label.memfd, shard_of(&label));
+            let id = label.memfd;
+            let shard = shard_of(&label);
             if let Some((_, memfd)) = memfds.extract_if(id..=id, |_, memfd| memfd.is_joined(&label)).next() {
                 joined.extend(memfd.into_joined(grant.backing, &mut pages_left).map(|file| (id, file)));
             }
@@ -76,8 +77,8 @@ impl Takeover {
     }
 }
 
-/// The shard of each memfd. If the number of shards has changed, the objects of a slab segment belong to several, and the one
-/// with the most bytes gets it.
+/// The shard of each memfd. If the number of shards has changed, the objects of a slab segment belong to several, and
+/// the one with the most bytes gets it.
 fn owners(records: &[(Label, Record)], shard_of: impl Fn(&Label) -> u16) -> BTreeMap<MemfdId, u16> {
     let mut bytes = BTreeMap::<MemfdId, BTreeMap<u16, u64>>::new();
     for (label, _) in records {

@@ -24,7 +24,8 @@ use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 const BATCHES: u64 = 100;
 /// One receive, one send, and one call that submits the next wait and sleeps. epoll takes two for that.
 const CALLS_PER_BATCH: u64 = 3;
-/// Shorter copies are headers, and moves of values, for which an unoptimised build calls memcpy, too. They are not counted.
+/// Shorter copies are headers, and moves of values, for which an unoptimised build calls memcpy, too. They are not
+/// counted.
 const PAYLOAD_BYTES_MIN: usize = READ_BYTES as usize * 3 / 4;
 /// Bytes of one read.
 const READ_BYTES: u32 = 4096;

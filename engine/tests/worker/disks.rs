@@ -58,8 +58,9 @@ impl Rig {
 
     /// Reads and compares, and returns the bytes that came from the under-store.
     fn read_range(&self, file: usize, mode: ReadMode, range: std::ops::Range<usize>) -> u64 {
-        let (mut peer, (claims, bytes), before) =
-            (self.cluster.tcp(), &self.files[file], self.cluster.worker_counters());
+        let mut peer = self.cluster.tcp();
+        let (claims, bytes) = &self.files[file];
+        let before = self.cluster.worker_counters();
         let handle = peer.attach(claims);
         assert!(
             peer.read_as(mode, handle, range.start as u64, range.len() as u32).unwrap() == bytes[range],
@@ -140,7 +141,8 @@ fn a_restart_keeps_blocks_and_forgets_freed_ones() {
     let mut peer = rig.cluster.tcp();
     let handle = peer.attach(&rig.files[0].0);
     assert_eq!(peer.ask(&Free { handle }).unwrap().bytes as usize, FILE_BYTES);
-    let (orphan, foreign) = (rig.folder().join("00000000000000aa"), rig.folder().join("notes"));
+    let orphan = rig.folder().join("00000000000000aa");
+    let foreign = rig.folder().join("notes");
     rig.cluster.restart(|_| [&orphan, &foreign].into_iter().for_each(|path| std::fs::write(path, "x").unwrap()));
     assert_eq!([0, 1, 4].map(|file| rig.read(file, ReadMode::NoCache) as usize), [FILE_BYTES, 0, 0]);
     rig.cluster.restart(|config| config.tiers[0].devices[0].capacity_bytes = 5 << 20);
@@ -199,7 +201,8 @@ fn an_index_that_is_torn_at_any_byte_loses_only_its_tail() {
 fn fail_every_nth_operation(fault: Fault) {
     let mut rig = Rig::new(4, &[], &[FILE_BYTES; 4]);
     for n in 1.. {
-        let (faults, root) = (Arc::new(Faults::every(n, fault)), tempfile::tempdir_in(rig.disks.path()).unwrap());
+        let faults = Arc::new(Faults::every(n, fault));
+        let root = tempfile::tempdir_in(rig.disks.path()).unwrap();
         rig.cluster.restart(|config| config.tiers = tiers(root.path(), &[3, 5], Some(&faults)));
         rig.load(0..4);
         rig.read(0, ReadMode::Cache);
@@ -251,7 +254,9 @@ fn a_device_that_fails_is_reported_and_the_next_tier_takes_over() {
 #[test]
 fn pending_blocks_of_an_unusual_size_stay_off_the_devices() {
     let rig = Rig::new(4, &[64], &[]);
-    let (mut peer, bytes, length) = (rig.cluster.tcp(), noise(2 * MIB, 1), 2 * MIB as u32);
+    let mut peer = rig.cluster.tcp();
+    let bytes = noise(2 * MIB, 1);
+    let length = 2 * MIB as u32;
     let writing = Claims { block_bytes: length, ..rig.cluster.writing(1, WriteType::AsyncThrough) };
     let handle = peer.attach(&writing);
     for index in 0..6 {

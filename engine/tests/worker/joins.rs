@@ -51,10 +51,12 @@ fn inode(file: &File) -> u64 {
 
 #[test]
 fn a_joined_file_is_the_memory_of_its_blocks() {
-    let (cluster, bytes) = (Cluster::start(), noise(LENGTH, 1));
+    let cluster = Cluster::start();
+    let bytes = noise(LENGTH, 1);
     let mut peer = cluster.unix();
     let handle = cache(&cluster, &mut peer, "f", &bytes);
-    let (file, second) = (join(&mut peer, handle), &bytes[BLOCK_BYTES as usize..]);
+    let file = join(&mut peer, handle);
+    let second = &bytes[BLOCK_BYTES as usize..];
     assert!(content(&file) == bytes && peer.read(handle, BLOCK_BYTES.into(), 4096).unwrap() == second[..4096]);
     assert_eq!((inode(&join(&mut peer, handle)), cluster.counters().memory_used_bytes), (inode(&file), JOINED_BYTES));
     let writable = File::options().write(true).open(format!("/proc/self/fd/{}", file.as_raw_fd()));
@@ -111,7 +113,8 @@ fn a_file_that_was_mapped_as_a_whole_is_joined_at_its_next_open() {
 
 #[test]
 fn incomplete_corrupt_and_too_large_files_are_not_joined() {
-    let (cluster, bytes) = (Cluster::start(), unique_noise(LENGTH));
+    let cluster = Cluster::start();
+    let bytes = unique_noise(LENGTH);
     let mut peer = cluster.unix();
     let handle = peer.attach(&cluster.put("incomplete", &noise(LENGTH, 2)));
     peer.ask(&ReadAhead { handle, offset: 0, length: 1 << 20 }).unwrap();
@@ -157,7 +160,8 @@ fn old_blocks_and_a_freed_file_count_while_they_are_open() {
     let mut peer = cluster.unix();
     let handle = cache(&cluster, &mut peer, "f", &noise(LENGTH, 4));
     peer.ask(&Map { handle, index: 0, mode: MapMode::Resident, accepts_offset: true }).unwrap();
-    let (block, file) = (peer.descriptor(), join(&mut peer, handle));
+    let block = peer.descriptor();
+    let file = join(&mut peer, handle);
     // Reopen the file, as FUSE passthrough does.
     let reopened = File::open(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap();
     drop(file);

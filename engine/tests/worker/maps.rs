@@ -57,10 +57,13 @@ fn map(peer: &mut Peer, handle: Handle, index: u32, expected: &[u8]) -> (Mapping
 #[test]
 fn blocks_and_small_objects_are_mapped_and_cannot_be_changed() {
     let cluster = Cluster::start();
-    let (large, small) = (noise(BLOCK_BYTES as usize + 5000, 1), noise(5000, 2));
-    let (large_claims, small_claims) = (cluster.put("large", &large), cluster.put("small", &small));
+    let large = noise(BLOCK_BYTES as usize + 5000, 1);
+    let small = noise(5000, 2);
+    let large_claims = cluster.put("large", &large);
+    let small_claims = cluster.put("small", &small);
     let mut peer = cluster.unix();
-    let (large_handle, small_handle) = (peer.attach(&large_claims), peer.attach(&small_claims));
+    let large_handle = peer.attach(&large_claims);
+    let small_handle = peer.attach(&small_claims);
     // The object is in the slab first, beside bytes of others.
     assert!(peer.read(small_handle, 0, 5000).unwrap() == small);
     let whole = BLOCK_BYTES as usize;
@@ -174,7 +177,8 @@ fn resident_map_returns_only_complete_blocks() {
 #[test]
 fn copies_blocks_of_other_workers_only_if_asked() {
     let cluster = Cluster::start_with_heartbeat(20);
-    let (block_bytes, count) = (2 << 20, 8);
+    let block_bytes = 2 << 20;
+    let count = 8;
     let content = noise(block_bytes * count, 9);
     let claims = Claims { block_bytes: block_bytes as u32, ..cluster.put("shared", &content) };
     let ring = cluster.add_member();
@@ -210,10 +214,8 @@ fn loads_blocks_one_by_one_if_they_do_not_fit_together() {
         let loads: Vec<_> = all_claims
             .iter()
             .map(|claims| {
-                let (mut peer, warm) = (
-                    cluster.unix(),
-                    Load { capability: claims.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested },
-                );
+                let mut peer = cluster.unix();
+                let warm = Load { capability: claims.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested };
                 scope.spawn(move || peer.ask(&warm))
             })
             .collect();

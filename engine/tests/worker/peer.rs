@@ -91,7 +91,8 @@ impl Peer {
 
     /// Sends many requests at once.
     pub(crate) fn send_all<R: Request>(&mut self, requests: impl IntoIterator<Item = R>) {
-        let (mut bytes, mut encoder) = (Vec::new(), Encoder::default());
+        let mut bytes = Vec::new();
+        let mut encoder = Encoder::default();
         for request in requests {
             encoder.request(&mut bytes, self.next_id, &request, 0);
             self.next_id += 1;

@@ -231,7 +231,8 @@ fn refuses_blocks_of_other_owners_with_the_ring() {
     let mut peer = cluster.tcp();
     let handle = peer.attach(&late);
     peer.read(handle, 0, 1).ok();
-    let (mut own, mut foreign) = (0, 0);
+    let mut own = 0;
+    let mut foreign = 0;
     for place in 0..32 {
         let mut claims = claims.clone();
         claims.place = Place(place);

@@ -71,7 +71,8 @@ fn refused_write_discards_its_payload() {
 fn concurrent_retry_of_a_write_is_refused() {
     let cluster = Cluster::start();
     let claims = cluster.writing(3, WriteType::MustCache);
-    let (mut first, mut second) = (cluster.tcp(), cluster.tcp());
+    let mut first = cluster.tcp();
+    let mut second = cluster.tcp();
     let handles = (first.attach(&claims), second.attach(&claims));
     let bytes = noise(MIB, 3);
     // The first client stops in the middle of its payload.
@@ -209,9 +210,11 @@ fn scattered_small_blocks_are_moved_together() {
     const SMALL: u32 = 128 << 10;
     let cluster = Cluster::start();
     let mut peer = cluster.tcp();
-    let (kept, staged) = (cluster.writing(1, WriteType::MustCache), cluster.writing(2, WriteType::CacheThrough));
-    let (kept, staged, offset) =
-        (peer.attach(&kept), peer.attach(&staged), |index| u64::from(index) * u64::from(BLOCK_BYTES));
+    let kept = cluster.writing(1, WriteType::MustCache);
+    let staged = cluster.writing(2, WriteType::CacheThrough);
+    let kept = peer.attach(&kept);
+    let staged = peer.attach(&staged);
+    let offset = |index| u64::from(index) * u64::from(BLOCK_BYTES);
     for index in 0..512_u32 {
         let (handle, bytes) = if index % 16 == 0 {
             (kept, noise(SMALL as usize, index.into()))

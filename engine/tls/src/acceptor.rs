@@ -51,9 +51,9 @@ impl Acceptor {
         Self { mode: TlsMode::of_process(), files: None, issued: Arc::new(Issued::new(token, names)) }
     }
 
-    /// Runs the TLS handshake of an RPC connection, if its client begins one. The result is for the handshake of the token, which
-    /// refuses a connection that lacks TLS. A client that is silent until the deadline counts as plain, so that it can be told why
-    /// it is refused.
+    /// Runs the TLS handshake of an RPC connection, if its client begins one. The result is for the handshake of the
+    /// token, which refuses a connection that lacks TLS. A client that is silent until the deadline counts as plain, so
+    /// that it can be told why it is refused.
     ///
     /// # Errors
     /// If the connection breaks, or the handshake fails or misses the deadline.

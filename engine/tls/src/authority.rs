@@ -1,5 +1,5 @@
-//! The certificate authority of a cluster. Its key is derived from the cluster's token, so every server has it without storing
-//! or sending it, and its certificate is the same everywhere, byte for byte.
+//! The certificate authority of a cluster. Its key is derived from the cluster's token, so every server has it without
+//! storing or sending it, and its certificate is the same everywhere, byte for byte.
 //!
 //! The keys are ECDSA on P-256, because browsers accept no Ed25519.
 
@@ -41,7 +41,8 @@ impl Authority {
 
     /// Makes a new key, and a certificate for these host names and addresses. The chain ends with the authority's own.
     pub(crate) fn issue(&self, names: Vec<String>, now: SystemTime) -> Result<Identity, Error> {
-        let (own, key) = (self.parameters(), KeyPair::generate()?);
+        let own = self.parameters();
+        let key = KeyPair::generate()?;
         let mut server = CertificateParams::new(names)?;
         server.distinguished_name = common_name("Citius server".to_owned());
         (server.not_before, server.not_after) = ((now - BACKDATING).into(), (now + LIFETIME).into());
@@ -119,7 +120,8 @@ mod tests {
         let provider = rustls::crypto::ring::default_provider().into();
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
         let is_valid = |token: &Token, name: &str, at: Duration| {
-            let (name, at) = (name.try_into().unwrap(), UnixTime::since_unix_epoch(at));
+            let name = name.try_into().unwrap();
+            let at = UnixTime::since_unix_epoch(at);
             verifier.verify_server_cert(&chain(token)[0], &[], &name, &[], at).is_ok()
         };
         for name in ["node1", "bucket.s3.example", "10.0.0.1"] {

@@ -71,16 +71,19 @@ mod tests {
     #[test]
     fn replaced_files_are_used_once_both_fit() {
         let folder = tempfile::tempdir().unwrap();
-        let (certificate, key) = (folder.path().join("certificate"), folder.path().join("key"));
+        let certificate = folder.path().join("certificate");
+        let key = folder.path().join("key");
         let issue = || Authority::of(&Token([1; 32])).unwrap().issue(Vec::new(), SystemTime::now()).unwrap();
         let write = |file: &Path, label: &str, der: &[u8]| {
             let text = format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64_STANDARD.encode(der));
             std::fs::write(file, text).unwrap();
         };
-        let (old, new) = (issue(), issue());
+        let old = issue();
+        let new = issue();
         write(&certificate, "CERTIFICATE", &old.chain[0]);
         write(&key, "PRIVATE KEY", old.key.secret_der());
-        let (files, start) = (CertificateFiles::open(&certificate, &key).unwrap(), Instant::now());
+        let files = CertificateFiles::open(&certificate, &key).unwrap();
+        let start = Instant::now();
         let first = files.get(start);
 
         write(&certificate, "CERTIFICATE", &new.chain[0]);

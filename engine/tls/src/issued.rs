@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn renews_after_a_day_or_if_the_clock_goes_back_and_keeps_few() {
-        let (issued, start) = (Issued::new(&Token([1; 32]), []), SystemTime::now());
+        let issued = Issued::new(&Token([1; 32]), []);
+        let start = SystemTime::now();
         let at = |now| issued.get([10, 0, 0, 1].into(), now).unwrap().http;
         let first = at(start);
         assert!(Arc::ptr_eq(&first, &at(start + RENEWAL_INTERVAL / 2)));

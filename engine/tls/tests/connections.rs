@@ -38,7 +38,8 @@ async fn server(mode: TlsMode) -> SocketAddr {
         acceptor.mode = mode;
         let (mut stream, protection) = acceptor.accept_rpc(socket, Instant::now() + TIMEOUT).await?;
         let mut handshake = ServerHandshake::new(&TOKEN, [2; 32]).over(protection);
-        let (mut input, mut output) = (FrameBuffer::new(HELLO_FRAME_BYTES_MAX), Vec::new());
+        let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);
+        let mut output = Vec::new();
         loop {
             match handshake.advance(&mut input, &mut output) {
                 Ok(None) => stream.write_all(&std::mem::take(&mut output)).await?,

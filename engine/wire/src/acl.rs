@@ -118,8 +118,8 @@ impl Acl {
         Self(vec![entry(AclTag::Owner, 6), entry(AclTag::OwningGroup, 3), entry(AclTag::Other, 0)])
     }
 
-    /// Decodes the extended attribute in which Linux keeps an ACL: the version 2 as a u32, and a tag u16, rights u16 and an id u32 for each
-    /// entry. The functions give the names of ids. `None` if it is malformed.
+    /// Decodes the extended attribute in which Linux keeps an ACL: the version 2 as a u32, and a tag u16, rights u16
+    /// and an id u32 for each entry. The functions give the names of ids. `None` if it is malformed.
     pub fn from_linux(
         value: &[u8],
         mut user: impl FnMut(u32) -> String,
@@ -321,7 +321,8 @@ impl Permissions {
     pub fn change(mut self, AclChange { access, default }: &AclChange) -> Result<Self, Failure> {
         if access.strip {
             // Apply the mask before it is removed, so that the group gains no rights.
-            let (mask, mode) = (self.access.mode(), self.access.entries_of_mode().mode());
+            let mask = self.access.mode();
+            let mode = self.access.entries_of_mode().mode();
             self.access = Acl::of_mode(mode & mask);
         }
         self.access.edit(access)?;

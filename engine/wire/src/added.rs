@@ -1,15 +1,16 @@
 //! Fields that are added to a message without a new protocol version.
 //!
-//! An rkyv archive has a fixed layout, so an added field takes no room in it. Its value travels in a table in front of the
-//! archive, where a reader that does not know it never looks:
+//! An rkyv archive has a fixed layout, so an added field takes no room in it. Its value travels in a table in front of
+//! the archive, where a reader that does not know it never looks:
 //!
 //! ```text
 //!  header with Flags::ADDED: | length u32 | table: rkyv archive of a vector of entries | zeros | archive of the message |
 //! ```
 //!
-//! An entry has the number of its field, and its occurrence: a field of `FileInfo` occurs once for each entry of a listing.
-//! Writer and reader count alike, because rkyv visits a message in the same order in both directions. A default value has no
-//! entry, and a message without entries has no table. So it has the bytes, and the cost, that it had before the field.
+//! An entry has the number of its field, and its occurrence: a field of `FileInfo` occurs once for each entry of a
+//! listing. Writer and reader count alike, because rkyv visits a message in the same order in both directions. A
+//! default value has no entry, and a message without entries has no table. So it has the bytes, and the cost, that it
+//! had before the field.
 
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;

@@ -59,7 +59,8 @@ impl Time {
     }
 }
 
-/// Attributes of a file or directory. `None` means that the attribute was never set; in a change, that it stays as it is.
+/// Attributes of a file or directory. `None` means that the attribute was never set; in a change, that it stays as it
+/// is.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
     /// Name of the owner.

@@ -225,7 +225,8 @@ mod tests {
 
     #[test]
     fn accepts_capability_signed_with_any_of_the_keys() {
-        let (old, new) = (MacKey([1; 32]), MacKey([2; 32]));
+        let old = MacKey([1; 32]);
+        let new = MacKey([2; 32]);
         let keys = [new.clone(), old.clone()];
         for key in [&old, &new] {
             assert_eq!(Claims::check(&claims().sign(key), &keys, 999), Ok(claims()));

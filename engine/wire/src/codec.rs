@@ -299,7 +299,8 @@ impl FrameBuffer {
     /// Any [`FrameError`]; the caller must close the connection.
     pub fn next_frame(&mut self) -> Result<Option<(Head<'_>, &[u8])>, FrameError> {
         let Some(prelude) = self.peek_prelude()? else { return Ok(None) };
-        let (head_bytes, frame_bytes) = (PRELUDE_BYTES + prelude.header_len as usize, prelude.frame_bytes());
+        let head_bytes = PRELUDE_BYTES + prelude.header_len as usize;
+        let frame_bytes = prelude.frame_bytes();
         if self.buffered() < frame_bytes {
             return Ok(None);
         }
@@ -338,7 +339,8 @@ impl FrameBuffer {
         match self.bytes[self.start..self.end].first_chunk::<PRELUDE_BYTES>() {
             Some(bytes) => {
                 let prelude = Prelude::parse(bytes)?;
-                let (bytes, limit) = (prelude.frame_bytes(), self.frame_bytes_max);
+                let bytes = prelude.frame_bytes();
+                let limit = self.frame_bytes_max;
                 if bytes > limit { Err(FrameError::FrameLength { bytes, limit }) } else { Ok(Some(prelude)) }
             }
             None => Ok(None),
@@ -381,7 +383,8 @@ mod tests {
         let bytes = frame(9, &Write { handle: Handle(1), offset: 2 }, b"payload");
         let head_bytes = bytes.len() - b"payload".len();
         for cut in 0..bytes.len() {
-            let (mut heads, mut frames) = (FrameBuffer::new(32), FrameBuffer::new(32));
+            let mut heads = FrameBuffer::new(32);
+            let mut frames = FrameBuffer::new(32);
             receive(&mut heads, &bytes[..cut]);
             receive(&mut frames, &bytes[..cut]);
             assert!(frames.next_frame().unwrap().is_none(), "{cut}");
@@ -407,7 +410,8 @@ mod tests {
         for capacity in [32, 100, 4096, stream.len()] {
             for step in [1, 7, 63, 64, 65, 1000, stream.len()] {
                 let mut buffer = FrameBuffer::new(capacity);
-                let (mut rest, mut next) = (&stream[..], 0);
+                let mut rest = &stream[..];
+                let mut next = 0;
                 while !rest.is_empty() {
                     let spare = buffer.spare();
                     let count = spare.len().min(step).min(rest.len());
@@ -430,7 +434,9 @@ mod tests {
         let mut buffer = FrameBuffer::new(64);
         let mut bytes = frame(1, &Write { handle: Handle(1), offset: 0 }, &payload);
         bytes.extend(frame(2, &read(7), &[]));
-        let (mut rest, mut taken, mut payload_len) = (&bytes[..], Vec::new(), None);
+        let mut rest = &bytes[..];
+        let mut taken = Vec::new();
+        let mut payload_len = None;
         while taken.len() < payload.len() {
             let spare = buffer.spare();
             let count = spare.len().min(rest.len());
@@ -490,7 +496,8 @@ mod tests {
             assert!(buffer.bytes.len() <= 128, "{} bytes", buffer.bytes.len());
             result
         };
-        let (header_max, payload_max) = (HEADER_BYTES_MAX as u32, PAYLOAD_BYTES_MAX as u64);
+        let header_max = HEADER_BYTES_MAX as u32;
+        let payload_max = PAYLOAD_BYTES_MAX as u64;
         assert_eq!(announce(u32::MAX, 0), Err(FrameError::HeaderLength(u32::MAX)));
         assert_eq!(announce(header_max + 16, 0), Err(FrameError::HeaderLength(header_max + 16)));
         assert_eq!(announce(16, u64::MAX), Err(FrameError::PayloadLength(u64::MAX)));

@@ -62,8 +62,8 @@ impl Request for Attach {
     type Reply = Attached;
 }
 
-/// A [`Read`] of all of a small file, which carries its capability instead of a handle. That saves the round trip of an [`Attach`]
-/// that no second read would use. The reply is that of the `Read`, also in its [`Kind`].
+/// A [`Read`] of all of a small file, which carries its capability instead of a handle. That saves the round trip of an
+/// [`Attach`] that no second read would use. The reply is that of the `Read`, also in its [`Kind`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Get {
     /// The file.
@@ -132,9 +132,11 @@ pub enum ReadMode {
     Resident = 4,
     /// Like `Cache`, but also moves a block that is on disk to memory at once.
     Promote = 5,
-    /// Like `NoCache`, whoever owns the block. A worker that cannot use the under-store reads through another one this way.
+    /// Like `NoCache`, whoever owns the block. A worker that cannot use the under-store reads through another one this
+    /// way.
     Relay = 6,
-    /// Like `Relay`, for a worker that caches the bytes: those of a file that is being changed are refused with `NoSpace`.
+    /// Like `Relay`, for a worker that caches the bytes: those of a file that is being changed are refused with
+    /// `NoSpace`.
     RelayToCache = 7,
     /// Reads an extra copy, and waits for bytes that are on their way. Others are `NotFound`, until enough of the block
     /// has been asked for: a worker with room to spare then copies it.
@@ -337,14 +339,14 @@ impl Request for Publish {
     type Reply = Published;
 }
 
-/// Writes all of a small file. It stands for [`Attach`], [`Write`] and [`Seal`], and then for [`Publish`] or [`Commit`] if the
-/// write type needs one. The reply has a new key only if the file was published. It can be repeated.
+/// Writes all of a small file. It stands for [`Attach`], [`Write`] and [`Seal`], and then for [`Publish`] or [`Commit`]
+/// if the write type needs one. The reply has a new key only if the file was published. It can be repeated.
 #[derive(Archive, Serialize, Deserialize, Clone)]
 pub struct Put {
     /// The capability from `create`.
     pub capability: Vec<u8>,
-    /// The run of the worker in the ring of the file. A later one refuses the request: it cannot know whether this one has
-    /// published the file.
+    /// The run of the worker in the ring of the file. A later one refuses the request: it cannot know whether this one
+    /// has published the file.
     pub incarnation: Incarnation,
     /// As [`Commit::must_sync`].
     pub must_sync: bool,
@@ -551,7 +553,8 @@ pub enum MapMode {
     CopyIfRoom = 4,
 }
 
-/// Answers [`Map`]. The descriptor is sent with this frame: a sealed memfd of the block or of its whole file, which never changes.
+/// Answers [`Map`]. The descriptor is sent with this frame: a sealed memfd of the block or of its whole file, which
+/// never changes.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Mapped {
     /// Bytes in the block. A memfd of one block consists of whole pages, and is zero after these bytes.
@@ -568,8 +571,8 @@ impl Request for Map {
     type Reply = Mapped;
 }
 
-/// Requests a read-only descriptor of a sealed memfd with exactly the bytes of a file, which the worker has verified. It goes to the
-/// shard that has block 0. Unix socket only.
+/// Requests a read-only descriptor of a sealed memfd with exactly the bytes of a file, which the worker has verified.
+/// It goes to the shard that has block 0. Unix socket only.
 ///
 /// Nothing is fetched, and no copy is awaited: the reply is `NotFound` unless the blocks are joined in such a memfd. If
 /// the worker has them all in memory, it then begins to join them, or answers `NoSpace`.
@@ -610,8 +613,8 @@ impl Request for MapWrite {
     type Reply = Done;
 }
 
-/// Asks which blocks the worker wants its clients to unmap. A long poll: the reply comes when that list has another version
-/// than `seen`. Unix socket only.
+/// Asks which blocks the worker wants its clients to unmap. A long poll: the reply comes when that list has another
+/// version than `seen`. Unix socket only.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct Recall {
     /// The version of the last reply; 0 at first.

@@ -15,9 +15,9 @@
 //! - the client token cannot answer a client that uses the cluster's token;
 //! - a hello that is meant for a worker opens no connection to a master, because the MAC covers the [`Target`].
 //!
-//! Inside TLS the MACs also cover the [`ChannelBinding`], so they cannot be relayed to another connection. On a plain connection
-//! nothing ties later frames to the handshake: a program that relays it to a real server of the same target can read and change
-//! the rest.
+//! Inside TLS the MACs also cover the [`ChannelBinding`], so they cannot be relayed to another connection. On a plain
+//! connection nothing ties later frames to the handshake: a program that relays it to a real server of the same target
+//! can read and change the rest.
 //!
 //! The hello is sent before the server has proven anything, so it must hold no secret, even inside TLS.
 
@@ -31,8 +31,8 @@ use core::net::IpAddr;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::io;
 
-/// The longest frame of a handshake, so that a peer without the token cannot use up memory. The longest is a welcome that
-/// names all masters.
+/// The longest frame of a handshake, so that a peer without the token cannot use up memory. The longest is a welcome
+/// that names all masters.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4 << 10;
 /// The longest name of a user, as on Linux.
 pub const USER_BYTES_MAX: usize = 256;
@@ -314,7 +314,8 @@ impl ServerHandshake {
     /// client once it has proven a token; `input` is empty then. Until then `input` accepts only short frames.
     ///
     /// # Errors
-    /// `Unauthenticated` for a wrong token, missing TLS or a request before the handshake; `Protocol` for invalid bytes.
+    /// `Unauthenticated` for a wrong token, missing TLS or a request before the handshake; `Protocol` for invalid
+    /// bytes.
     pub fn advance(&mut self, input: &mut FrameBuffer, output: &mut Vec<u8>) -> Result<Option<Authenticated>, Failure> {
         input.limit_frames(HELLO_FRAME_BYTES_MAX);
         let Some((head, _)) = input.next_frame()? else { return Ok(None) };
@@ -327,7 +328,8 @@ impl ServerHandshake {
                 let message = format!("the name of the user is longer than {USER_BYTES_MAX} bytes");
                 return Err(Failure::new(Status::Protocol, message));
             }
-            let (binding, start) = (self.protection.binding()?, output.len());
+            let binding = self.protection.binding()?;
+            let start = output.len();
             Encoder::default().reply::<Hello>(output, request_id, &Ok(Challenge { nonce: self.nonce }));
             self.challenged = Some((hello, Transcript::of(head.header, header_from(output, start), binding)));
             check_turn(input)?;
@@ -395,7 +397,8 @@ impl Authenticated {
     }
 }
 
-/// A hash of the headers of hello and challenge as they were sent, so that it covers fields that one side does not know.
+/// A hash of the headers of hello and challenge as they were sent, so that it covers fields that one side does not
+/// know.
 #[derive(Debug)]
 struct Transcript(blake3::Hash);
 

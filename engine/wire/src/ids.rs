@@ -120,8 +120,9 @@ id_number! {
     Epoch(u64)
 }
 id_number! {
-    /// Identifies a file or directory through renames and new versions, until it is deleted or a rename replaces it. Under-stores
-    /// have no such id, so the log keeps it, and only for paths whose id was asked for. Numbers are never reused.
+    /// Identifies a file or directory through renames and new versions, until it is deleted or a rename replaces it.
+    /// Under-stores have no such id, so the log keeps it, and only for paths whose id was asked for. Numbers are never
+    /// reused.
     StableId(u64)
 }
 id_number! {

@@ -1,4 +1,5 @@
-//! The traffic of the interfaces that serve other programs. Workers cannot count it, because mapped reads never reach them.
+//! The traffic of the interfaces that serve other programs. Workers cannot count it, because mapped reads never reach
+//! them.
 
 use crate::added::Added;
 use rkyv::{Archive, Deserialize, Serialize};

@@ -1,8 +1,9 @@
 //! Metadata leases (Gray and Cheriton, 1989), under a short session as in volume leases (Yin and others, 1999).
 //!
-//! A *lease* lets a client cache the entries of one directory, for seconds or minutes. The client uses its cache only while its
-//! *session* is live, which is for [`SESSION_TERM`] after it has sent a poll whose recalls it has carried out. So a silent client
-//! delays a change by at most [`SESSION_TIMEOUT`], and an idle one sends nothing and keeps its cache.
+//! A *lease* lets a client cache the entries of one directory, for seconds or minutes. The client uses its cache only
+//! while its *session* is live, which is for [`SESSION_TERM`] after it has sent a poll whose recalls it has carried
+//! out. So a silent client delays a change by at most [`SESSION_TIMEOUT`], and an idle one sends nothing and keeps its
+//! cache.
 
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};

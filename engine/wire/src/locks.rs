@@ -1,7 +1,8 @@
 //! Advisory locks of `flock` and `fcntl`, across hosts.
 //!
-//! A holder, such as a POSIX mount, settles conflicts between its own processes. For each file it tells the master all of their
-//! locks at once, and repeats that to renew its lease. After the lease, the locks stay until another holder wants them.
+//! A holder, such as a POSIX mount, settles conflicts between its own processes. For each file it tells the master all
+//! of their locks at once, and repeats that to renew its lease. After the lease, the locks stay until another holder
+//! wants them.
 
 use crate::ids::ClientId;
 use core::time::Duration;

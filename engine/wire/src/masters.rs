@@ -1,8 +1,8 @@
 //! Several masters: their membership, and how clients and workers find the leader.
 //!
 //! A master sends a [`LeaderHint`] as the payload of its [`Welcome`](crate::Welcome), and closes all connections when
-//! leader or members change. So a connection is either to the leader or about to break, and no request needs to know about
-//! leaders.
+//! leader or members change. So a connection is either to the leader or about to break, and no request needs to know
+//! about leaders.
 //!
 //! The hint also names the cluster. A process stays with the first one that it meets: an address at which anything else
 //! answers later is unreachable.
@@ -44,7 +44,8 @@ pub enum MastersOperation {
     Health,
     /// Has a follower try to reach under-stores and workers. Returns [`MastersOutcome::Unreached`].
     Probe(Vec<ProbeTarget>),
-    /// Reads a backup of the state, which is taken when its first piece is requested. Returns [`MastersOutcome::Backup`].
+    /// Reads a backup of the state, which is taken when its first piece is requested. Returns
+    /// [`MastersOutcome::Backup`].
     Backup {
         /// A random number that the reader has chosen for this backup.
         id: u64,
@@ -154,7 +155,8 @@ impl LeaderHint {
             return format!("leader\n\n\n{rest}").into_bytes();
         }
         let role = if self.is_leader { "leader" } else { "follower" };
-        let (leader, masters) = (self.leader.as_deref().unwrap_or_default(), self.masters.join(","));
+        let leader = self.leader.as_deref().unwrap_or_default();
+        let masters = self.masters.join(",");
         format!("{role}\n{leader}\n{masters}\n{rest}").into_bytes()
     }
 
@@ -164,7 +166,8 @@ impl LeaderHint {
         let is_leader = lines.next() != Some("follower");
         let mut addresses =
             || lines.next().unwrap_or_default().split(',').filter(|text| is_address(text)).map(str::to_owned);
-        let (leader, masters) = (addresses().next(), addresses().take(MASTERS_MAX).collect());
+        let leader = addresses().next();
+        let masters = addresses().take(MASTERS_MAX).collect();
         let cluster = lines.next().and_then(ClusterId::from_hex);
         let log_format = lines.next().and_then(|line| line.parse().ok()).unwrap_or(0);
         Self { is_leader, leader, masters, cluster, log_format }
@@ -249,8 +252,8 @@ impl KnownMasters {
     /// Records the payload of a master's welcome.
     ///
     /// # Errors
-    /// `NotLeader` if that master does not lead. The message is for the case that no other does. `Unavailable` if it leads
-    /// another cluster.
+    /// `NotLeader` if that master does not lead. The message is for the case that no other does. `Unavailable` if it
+    /// leads another cluster.
     pub fn learn(&mut self, from: &str, payload: &[u8]) -> Result<(), Failure> {
         let LeaderHint { is_leader, leader, masters, cluster, .. } = LeaderHint::decode(payload);
         if let Some((own, other)) = self.cluster.zip(cluster).filter(|(own, other)| own != other) {
@@ -323,7 +326,8 @@ mod tests {
 
     #[test]
     fn followers_with_a_stale_hint_do_not_hide_the_leader() {
-        let (mut known, mut tried) = (KnownMasters::new("b:1"), Vec::new());
+        let mut known = KnownMasters::new("b:1");
+        let mut tried = Vec::new();
         while let Some(address) = known.next(&tried) {
             match address.as_str() {
                 "dead:1" => known.demote(&address),

@@ -264,8 +264,9 @@ pub enum Operation {
         /// Only files that entered the backlog until this time count; see [`BacklogInfo::now_ms`].
         until_ms: u64,
     },
-    /// Looks up the key that a recent write has now: it gets a new one when it is persisted or recomputed. Returns [`Outcome::Persisted`].
-    /// Fails with `FileBusy` while the write goes on, with `Aborted` if it was aborted, and with `NotFound` if it is unknown.
+    /// Looks up the key that a recent write has now: it gets a new one when it is persisted or recomputed. Returns
+    /// [`Outcome::Persisted`]. Fails with `FileBusy` while the write goes on, with `Aborted` if it was aborted, and
+    /// with `NotFound` if it is unknown.
     PersistedKey {
         /// The key that it was written under.
         file: FileKey,
@@ -283,8 +284,8 @@ pub enum Operation {
     Job(Box<JobOperation>),
     /// An operation on lineage records.
     Lineage(Box<LineageOperation>),
-    /// Asks what a [`crate::PersistJob`] may replace. Returns [`Outcome::Intent`], or [`Outcome::Done`] if it may replace
-    /// anything.
+    /// Asks what a [`crate::PersistJob`] may replace. Returns [`Outcome::Intent`], or [`Outcome::Done`] if it may
+    /// replace anything.
     PersistCondition {
         /// The id of the attempt.
         attempt: FileKey,
@@ -296,9 +297,9 @@ pub enum Operation {
         /// Milliseconds since 1970.
         time_ms: u64,
     },
-    /// Asks why a request is not answered. Returns [`Outcome::Progressing`] if the operation of this client that has the same
-    /// serial has just made progress. Otherwise fails with `Busy` and the reason if an operation waits for the lock on its path,
-    /// or returns [`Outcome::Done`].
+    /// Asks why a request is not answered. Returns [`Outcome::Progressing`] if the operation of this client that has
+    /// the same serial has just made progress. Otherwise fails with `Busy` and the reason if an operation waits for the
+    /// lock on its path, or returns [`Outcome::Done`].
     WaitReason {
         /// The first path of that operation.
         path: String,
@@ -344,10 +345,11 @@ pub enum Operation {
     Object(Box<ObjectOperation>),
     /// Adds to the counters of an interface. Returns [`Outcome::Done`].
     ReportTraffic(Box<InterfaceTraffic>),
-    /// Opens the content of an open file where it is now. Returns [`Outcome::Opened`], or fails with `NotFound` unless a rename has
-    /// moved it lately.
+    /// Opens the content of an open file where it is now. Returns [`Outcome::Opened`], or fails with `NotFound` unless
+    /// a rename has moved it lately.
     OpenMoved(Box<OpenVersion>),
-    /// Opens this path if that needs no request to its under-store. Returns [`Outcome::Opened`], or else [`Outcome::Done`].
+    /// Opens this path if that needs no request to its under-store. Returns [`Outcome::Opened`], or else
+    /// [`Outcome::Done`].
     OpenIfCached(String),
     /// Drops the cached metadata that a message of an under-store names. Returns [`Outcome::Done`].
     ReportEvents {
@@ -652,7 +654,8 @@ pub struct FileInfo {
     pub kind: EntryKind,
     /// Length of a file in bytes; 0 for a directory.
     pub length: u64,
-    /// Time of the last change in milliseconds since 1970, according to the under-store or the log, or as a user set it.
+    /// Time of the last change in milliseconds since 1970, according to the under-store or the log, or as a user set
+    /// it.
     pub modified_ms: u64,
     /// The version of a file. All zeros for a directory, and in a reply to `list` if the under-store lists no versions.
     pub version: FileKey,

@@ -1,4 +1,5 @@
-//! The calls that object protocols need besides those on files: properties, conditions, multipart uploads and access keys.
+//! The calls that object protocols need besides those on files: properties, conditions, multipart uploads and access
+//! keys.
 
 use crate::acl::Permissions;
 use crate::added::Added;
@@ -39,8 +40,8 @@ pub type Properties = Vec<(String, String)>;
 pub enum ObjectOperation {
     /// A change that needs only the log.
     Change(ObjectChange),
-    /// Deletes a file, but no directory. It fails with `FileBusy` instead of aborting a write, and with `PermissionDenied`
-    /// below a symbolic link, as do the next two.
+    /// Deletes a file, but no directory. It fails with `FileBusy` instead of aborting a write, and with
+    /// `PermissionDenied` below a symbolic link, as do the next two.
     DeleteFile(String, Expected),
     /// Deletes an empty directory, but no file.
     DeleteDirectory(String),
@@ -125,7 +126,8 @@ pub enum ObjectOutcome {
     Keys(Vec<AccessKey>),
 }
 
-/// The file that a change expects at its path. It fails with `NotFound` if there is none, and with `VersionChanged` for another.
+/// The file that a change expects at its path. It fails with `NotFound` if there is none, and with `VersionChanged` for
+/// another.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expected {
     /// There is no condition.

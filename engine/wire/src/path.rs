@@ -151,8 +151,8 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// Whether an absolute path is short and has no NUL, no empty name and no name that starts with a dot. [`normalize`] would
-/// return it unchanged. This is true of nearly all paths, and is checked for 16 bytes at a time.
+/// Whether an absolute path is short and has no NUL, no empty name and no name that starts with a dot. [`normalize`]
+/// would return it unchanged. This is true of nearly all paths, and is checked for 16 bytes at a time.
 fn is_plain(text: &str) -> bool {
     const STEP: usize = 16;
     let bytes = text.as_bytes();

@@ -248,7 +248,8 @@ mod tests {
     #[test]
     fn load_follows_weight_and_shards_are_even() {
         let ring = ring(&[1, 1, 2]);
-        let (mut members, mut shards) = ([0; 3], [0; 3]);
+        let mut members = [0; 3];
+        let mut shards = [0; 3];
         for i in 0..40_000_u32 {
             let owner = ring.owner(Place(u64::from(i) * 77), i % 5).unwrap();
             members[owner.member] += 1;
@@ -277,9 +278,11 @@ mod tests {
 
     #[test]
     fn join_moves_blocks_only_to_the_new_worker() {
-        let (before, after) = (ring(&[5, 5]), ring(&[5, 5, 5]));
+        let before = ring(&[5, 5]);
+        let after = ring(&[5, 5, 5]);
         for i in 0..10_000 {
-            let (old, new) = (before.owner(Place(i), 0).unwrap(), after.owner(Place(i), 0).unwrap());
+            let old = before.owner(Place(i), 0).unwrap();
+            let new = after.owner(Place(i), 0).unwrap();
             assert!(new.member == old.member || new.member == 2);
             assert_eq!(after.owner_before(after.members[2].worker, Place(i), 0), Some(old));
         }

@@ -1,7 +1,7 @@
 //! A string that must not leak: the value of a mount option, which may be a key.
 //!
-//! It is wiped from memory when dropped, never printed, and compared in constant time. On the wire and in the log it is an
-//! ordinary string, because both are readable only by those who may know it.
+//! It is wiped from memory when dropped, never printed, and compared in constant time. On the wire and in the log it is
+//! an ordinary string, because both are readable only by those who may know it.
 
 use core::fmt;
 
@@ -45,7 +45,8 @@ impl Drop for Secret {
 
 impl PartialEq for Secret {
     fn eq(&self, other: &Self) -> bool {
-        let (ours, theirs) = (self.0.as_bytes(), other.0.as_bytes());
+        let ours = self.0.as_bytes();
+        let theirs = other.0.as_bytes();
         let differing = ours.iter().zip(theirs).fold(0, |differing, (our, their)| differing | (our ^ their));
         ours.len() == theirs.len() && core::hint::black_box(differing) == 0
     }

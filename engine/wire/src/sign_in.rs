@@ -1,7 +1,8 @@
 //! Signing in: an identity that another system vouches for is exchanged for an ordinary token that ends by itself.
 //!
-//! It is the only request of a connection to [`Target::SignIn`](crate::Target::SignIn). A caller without a token makes the handshake with
-//! [`SIGN_IN_TOKEN`], which proves nothing to either side, so it must check the master's certificate before it sends a secret.
+//! It is the only request of a connection to [`Target::SignIn`](crate::Target::SignIn). A caller without a token makes
+//! the handshake with [`SIGN_IN_TOKEN`], which proves nothing to either side, so it must check the master's certificate
+//! before it sends a secret.
 
 use crate::codec::Request;
 use crate::frame::Kind;
@@ -54,7 +55,8 @@ impl SignIn {
     /// Builds the request for an ID token, or returns `None` if the text does not look like a JSON Web Token.
     /// Surrounding white space is ignored.
     pub fn with_id_token(text: &str) -> Option<Self> {
-        let (text, is_base64) = (text.trim(), |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        let text = text.trim();
+        let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let has_form = text.len() <= ID_TOKEN_BYTES_MAX && text.split('.').count() == 3 && text.bytes().all(is_base64);
         has_form.then(|| Self::IdToken(text.into()))
     }

@@ -212,7 +212,8 @@ mod tests {
                 has_acl: length % 103 == 0,
                 own: Default::default(),
             };
-            let (mut direct, mut general) = (vec![9], vec![9]);
+            let mut direct = vec![9];
+            let mut general = vec![9];
             stat.reply(&mut Encoder::default(), &mut direct, FileInfo { path: String::new(), ..info.clone() });
             Encoder::default().reply::<Batch>(
                 &mut general,

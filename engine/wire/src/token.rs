@@ -1,8 +1,9 @@
-//! Tokens: both sides of a connection prove one first. The cluster's token gives all rights; it is stored in `<home>/token`,
-//! readable by its owner only. The client token is derived from it, for machines whose programs only read and write
-//! files.
+//! Tokens: both sides of a connection prove one first. The cluster's token gives all rights; it is stored in
+//! `<home>/token`, readable by its owner only. The client token is derived from it, for machines whose programs only
+//! read and write files.
 //!
-//! The token of a user is derived from it too, so every server can check one, and neither the log nor a backup has a secret of it:
+//! The token of a user is derived from it too, so every server can check one, and neither the log nor a backup has a
+//! secret of it:
 //!
 //! ```text
 //!  0        4      12                                         32
@@ -42,7 +43,8 @@ pub enum Role {
     Administrator,
 }
 
-/// 32 random bytes, written to a file as 64 hexadecimal digits. Its `Debug` output hides them, and no message can contain it.
+/// 32 random bytes, written to a file as 64 hexadecimal digits. Its `Debug` output hides them, and no message can
+/// contain it.
 #[derive(Clone)]
 pub struct Token(pub [u8; 32]);
 
@@ -83,7 +85,8 @@ impl Token {
         [(Role::Administrator, self.clone()), (Role::Client, other)]
     }
 
-    /// The role of a peer that shows `presented` to a server with this cluster's token; `None` if it is no token of the cluster.
+    /// The role of a peer that shows `presented` to a server with this cluster's token; `None` if it is no token of the
+    /// cluster.
     pub fn role_of(&self, presented: &Self) -> Option<Role> {
         self.accepted(presented.id()).into_iter().find(|(_, token)| token.matches(presented)).map(|(role, _)| role)
     }

@@ -50,8 +50,8 @@ pub const fn wastes_pages(length: usize) -> bool {
     length + length / 10 < length.next_multiple_of(PAGE_BYTES)
 }
 
-/// Whether a worker packs a block into pages that it shares with others. Short ones are packed even if they fill their pages, because
-/// a memfd for each would exhaust descriptors.
+/// Whether a worker packs a block into pages that it shares with others. Short ones are packed even if they fill their
+/// pages, because a memfd for each would exhaust descriptors.
 pub const fn is_packed(length: usize) -> bool {
     length < 4 * PAGE_BYTES || wastes_pages(length)
 }

@@ -57,7 +57,8 @@ fn counts_allocations() {
 #[test]
 fn encoding_a_read_reply_allocates_nothing() {
     let crcs = [0xdead_beef_u32; 1024];
-    let (mut encoder, mut out) = (Encoder::default(), Vec::new());
+    let mut encoder = Encoder::default();
+    let mut out = Vec::new();
     // The reply to a 1 MiB read contains 256 checksums; the longest reply contains 1,024.
     for sectors in [1, 256, 1024] {
         let count = steady_allocations(|| {
@@ -72,7 +73,9 @@ fn encoding_a_read_reply_allocates_nothing() {
 #[test]
 fn encoding_and_decoding_a_request_allocates_nothing() {
     let read = Read { handle: Handle(1), length: 4096, offset: 8192, mode: ReadMode::Cache };
-    let (mut encoder, mut out, mut buffer) = (Encoder::default(), Vec::new(), FrameBuffer::new(4096));
+    let mut encoder = Encoder::default();
+    let mut out = Vec::new();
+    let mut buffer = FrameBuffer::new(4096);
     let mut offsets = 0;
     let count = steady_allocations(|| {
         out.clear();

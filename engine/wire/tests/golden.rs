@@ -1,6 +1,6 @@
-//! Golden bytes: all builds with one `PROTOCOL_VERSION` must encode every message to the same bytes. If they change, the
-//! protocol has changed and needs another version. A new kind of message, a variant at the end of an enum, or an `Added` field
-//! changes no bytes of the others: it gets a sample of its own.
+//! Golden bytes: all builds with one `PROTOCOL_VERSION` must encode every message to the same bytes. If they change,
+//! the protocol has changed and needs another version. A new kind of message, a variant at the end of an enum, or an
+//! `Added` field changes no bytes of the others: it gets a sample of its own.
 //!
 //! The four most important messages are written out below; a sample of every message is a file in `tests/golden`. To
 //! write these files again, run `CITIUS_WRITE_GOLDEN=1 cargo test -p citius-wire --test golden`.

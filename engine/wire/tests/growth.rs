@@ -101,7 +101,8 @@ fn a_newer_reader_sees_defaults() {
 
 #[test]
 fn added_fields_arrive_and_leave_nothing_in_the_encoder() {
-    let (mut encoder, mut frames) = (Encoder::default(), Vec::new());
+    let mut encoder = Encoder::default();
+    let mut frames = Vec::new();
     (0..2).for_each(|_| encoder.encode(&mut frames, Kind::List, Flags::REPLY, 7, &newest_page(), 0));
     encoder.encode(&mut frames, Kind::List, Flags::REPLY, 7, &older_page(), 0);
     assert_eq!(frames, [frame(&newest_page()), frame(&newest_page()), frame(&older_page())].concat());

@@ -44,12 +44,13 @@ struct Recording {
 }
 
 fn record(client_token: Token, server_token: &Token) -> Recording {
-    let (mut client, mut server) =
-        (client(client_token, Target::Master, 1), ServerHandshake::new(server_token, [2; 32]));
+    let mut client = client(client_token, Target::Master, 1);
+    let mut server = ServerHandshake::new(server_token, [2; 32]);
     let hello = to_client(&mut client, &[]);
     let challenge = to_server(&mut server, &hello);
     let proof = to_client(&mut client, &challenge);
-    let (verdict, mut last) = (finish_server(&mut server, &proof), Vec::new());
+    let verdict = finish_server(&mut server, &proof);
+    let mut last = Vec::new();
     match &verdict {
         Ok(peer) => peer.welcome(Welcome { shards: 3, ..Welcome::default() }, b"hint", &mut last),
         Err(failure) => server.refuse(failure, &mut last),
@@ -119,7 +120,8 @@ fn the_client_token_cannot_answer_an_administrator() {
 /// A program at the address of a dead worker passes the handshake on to a master.
 #[test]
 fn a_relay_cannot_change_the_target() {
-    let (mut victim, mut master) = (client(TOKEN, Target::Shard(0), 1), ServerHandshake::new(&TOKEN, [2; 32]));
+    let mut victim = client(TOKEN, Target::Shard(0), 1);
+    let mut master = ServerHandshake::new(&TOKEN, [2; 32]);
     to_client(&mut victim, &[]);
     let changed = to_client(&mut client(Token([0; 32]), Target::Master, 1), &[]);
     let proof = to_client(&mut victim, &to_server(&mut master, &changed));
@@ -175,7 +177,8 @@ fn a_handshake_has_golden_bytes() {
 /// worker gave up.
 #[test]
 fn a_refusal_that_crosses_the_proof_keeps_its_status() {
-    let (mut client, mut server) = (client(TOKEN, Target::Master, 1), ServerHandshake::new(&TOKEN, [2; 32]));
+    let mut client = client(TOKEN, Target::Master, 1);
+    let mut server = ServerHandshake::new(&TOKEN, [2; 32]);
     let challenge = to_server(&mut server, &to_client(&mut client, &[]));
     to_client(&mut client, &challenge);
     let mut refusal = Vec::new();
@@ -205,7 +208,8 @@ fn a_proof_is_valid_only_in_its_own_tls_session() {
 #[test]
 fn a_connection_that_lacks_tls_gets_no_challenge() {
     let mut client = client(TOKEN, Target::Master, 1);
-    let (mut server, mut output) = (ServerHandshake::new(&TOKEN, [2; 32]).over(Protection::Missing), Vec::new());
+    let mut server = ServerHandshake::new(&TOKEN, [2; 32]).over(Protection::Missing);
+    let mut output = Vec::new();
     let failure = server.advance(&mut received(&to_client(&mut client, &[])), &mut output).unwrap_err();
     server.refuse(&failure, &mut output);
     let failure = finish_client(&mut client, &output).unwrap_err();

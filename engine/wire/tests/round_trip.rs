@@ -28,7 +28,8 @@ fn every_kind_has_samples_of_request_and_reply() {
 /// Sets each byte of each header to extreme values and corrects the checksum, as an attacker would.
 #[test]
 fn damaged_headers_with_a_valid_checksum_cause_no_panic() {
-    let (mut accepted, mut refused) = (0, 0);
+    let mut accepted = 0;
+    let mut refused = 0;
     for (_, frame) in samples() {
         let prelude = Prelude::parse(frame.first_chunk().unwrap()).unwrap();
         let head_bytes = PRELUDE_BYTES + prelude.header_len as usize;
@@ -181,7 +182,8 @@ proptest! {
     /// `ReadReplyView`, which the shard encodes, and `ReadReply`, which the client decodes, have the same format.
     #[test]
     fn read_reply_view_encodes_like_read_reply(offset: u64, crcs in vec(any::<u32>(), 0..1_100)) {
-        let (mut view, mut owned) = (Vec::new(), Vec::new());
+        let mut view = Vec::new();
+        let mut owned = Vec::new();
         let mut encoder = Encoder::default();
         encoder.encode(&mut view, Kind::Read, Flags::REPLY, 3, &ReadReplyView { offset, crcs: &crcs }, 9);
         let reply = ReadReply { offset, crcs: crcs.into() };

@@ -74,8 +74,8 @@ pub(crate) unsafe fn array<'a, T>(pointer: *const T, count: usize, name: &str) -
 /// An array to write to. It may be NULL if it is empty.
 ///
 /// # Safety
-/// `pointer` is NULL or points to memory for `count` elements, which nothing else uses for `'a`. Any bytes must be a valid
-/// `T`.
+/// `pointer` is NULL or points to memory for `count` elements, which nothing else uses for `'a`. Any bytes must be a
+/// valid `T`.
 pub(crate) unsafe fn array_mut<'a, T>(pointer: *mut T, count: usize, name: &str) -> Result<&'a mut [T], Failure> {
     if count == 0 {
         return Ok(&mut []);
@@ -126,7 +126,8 @@ pub(crate) unsafe fn write_struct<T: SizedStruct>(pointer: *mut T, value: &T, na
     // SAFETY: The caller's promise is the same.
     let size = unsafe { struct_size(pointer, name) }?;
     let bytes = pointer.cast::<u8>();
-    let (start, end) = (size_of::<usize>(), size.min(size_of::<T>()));
+    let start = size_of::<usize>();
+    let end = size.min(size_of::<T>());
     // SAFETY: Both structs have at least `end` bytes and the program's has `size`; `struct_size` stays as it is.
     unsafe {
         core::ptr::copy_nonoverlapping((&raw const *value).cast::<u8>().add(start), bytes.add(start), end - start);

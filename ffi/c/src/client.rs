@@ -6,8 +6,8 @@ use citius_client::{Client, Config, Location};
 use core::ffi::{c_char, c_int};
 use core::time::Duration;
 
-/// The version of this interface, and the number at the end of the library's SONAME. It changes only if programs must be
-/// compiled again.
+/// The version of this interface, and the number at the end of the library's SONAME. It changes only if programs must
+/// be compiled again.
 pub const CITIUS_API_VERSION: u32 = 1;
 
 /// A connection to one cluster. A program needs only one, for all its threads.
@@ -19,8 +19,8 @@ pub struct CitiusClient(pub(crate) Client);
 pub struct CitiusConnectOptions {
     /// sizeof(citius_connect_options).
     pub struct_size: usize,
-    /// Home directory of a Citius that runs on this machine. Default: the environment variable CITIUS_HOME, or citius in
-    /// the user's data directory.
+    /// Home directory of a Citius that runs on this machine. Default: the environment variable CITIUS_HOME, or citius
+    /// in the user's data directory.
     pub home: *const c_char,
     /// HOST:PORT of the master. Default: CITIUS_MASTER, or the master that runs in the home directory.
     pub master: *const c_char,

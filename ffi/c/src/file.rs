@@ -63,8 +63,8 @@ pub unsafe extern "C" fn citius_size(file: *const CitiusFile) -> i64 {
     })
 }
 
-/// Reads up to length bytes, starting at offset. Returns the number of bytes read, which is less than length only at the
-/// end of the file, and 0 past it. Reading bytes that this process has mapped takes no system call.
+/// Reads up to length bytes, starting at offset. Returns the number of bytes read, which is less than length only at
+/// the end of the file, and 0 past it. Reading bytes that this process has mapped takes no system call.
 ///
 /// Errors: -ESTALE if the file was replaced; open it again. -ETIMEDOUT, -ENOTCONN, -EIO.
 ///
@@ -79,14 +79,15 @@ pub unsafe extern "C" fn citius_pread(file: *const CitiusFile, buffer: *mut c_vo
     })
 }
 
-/// Reads many ranges of a file at once, from all workers that have them in parallel. Unlike preadv(2), each range has an
-/// offset of its own. Buffers must not overlap. Returns the total number of bytes read; a range that reaches past the end
-/// of the file is filled only up to there.
+/// Reads many ranges of a file at once, from all workers that have them in parallel. Unlike preadv(2), each range has
+/// an offset of its own. Buffers must not overlap. Returns the total number of bytes read; a range that reaches past
+/// the end of the file is filled only up to there.
 ///
 /// Errors: as citius_pread().
 ///
 /// # Safety
-/// `file` must be a handle that was not freed, or NULL; `ranges` must have `count` elements with valid buffers, or be NULL.
+/// `file` must be a handle that was not freed, or NULL; `ranges` must have `count` elements with valid buffers, or be
+/// NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_preadv(file: *const CitiusFile, ranges: *const CitiusRange, count: usize) -> i64 {
     call(|| {
@@ -117,11 +118,11 @@ fn check_disjoint(ranges: &[CitiusRange]) -> Result<(), Failure> {
     if overlaps { Err(Failure::invalid("the buffers of two ranges overlap")) } else { Ok(()) }
 }
 
-/// Maps a whole file into contiguous, read-only memory, which all processes of the machine share. Nothing is copied. What
-/// the worker of this machine does not hold, it fetches first.
+/// Maps a whole file into contiguous, read-only memory, which all processes of the machine share. Nothing is copied.
+/// What the worker of this machine does not hold, it fetches first.
 ///
-/// The bytes never change, and stay valid until citius_unmap(), even after the file or the client is closed, the file is
-/// deleted, or the worker ends.
+/// The bytes never change, and stay valid until citius_unmap(), even after the file or the client is closed, the file
+/// is deleted, or the worker ends.
 ///
 /// Errors: -EOPNOTSUPP if no worker runs on this machine. -ENOSPC if the file does not fit into the worker's memory.
 /// citius_pread() works in both cases. Otherwise as citius_pread().

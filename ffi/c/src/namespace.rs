@@ -130,7 +130,8 @@ pub unsafe extern "C" fn citius_stat(client: *const CitiusClient, path: *const c
     })
 }
 
-/// Starts to list a directory, in the order of names. The entries are fetched in pages, so a directory may have any size.
+/// Starts to list a directory, in the order of names. The entries are fetched in pages, so a directory may have any
+/// size.
 ///
 /// # Safety
 /// Pointers must be valid or NULL.
@@ -151,8 +152,8 @@ pub unsafe extern "C" fn citius_list(
     })
 }
 
-/// Returns 1 and the next entry of a directory, or 0 after the last one. name is valid until the next call with this listing.
-/// info may be NULL.
+/// Returns 1 and the next entry of a directory, or 0 after the last one. name is valid until the next call with this
+/// listing. info may be NULL.
 ///
 /// Errors: -ENOENT, -ENOTDIR. The listing ends after an error.
 ///
@@ -198,7 +199,8 @@ pub unsafe extern "C" fn citius_list_close(listing: *mut CitiusListing) {
     unsafe { free(listing) };
 }
 
-/// Creates a directory. If parents is not 0, also creates missing parent directories, and succeeds if the directory exists.
+/// Creates a directory. If parents is not 0, also creates missing parent directories, and succeeds if the directory
+/// exists.
 ///
 /// Errors: -EEXIST, -ENOENT if the parent directory does not exist.
 ///
@@ -302,7 +304,8 @@ pub unsafe extern "C" fn citius_unmount(client: *const CitiusClient, path: *cons
 
 /// Loads a file into the memory of its workers, and returns when it is there.
 ///
-/// Errors: -ENOSPC if the file does not fit, or if another program wrote it a moment ago; otherwise as citius_open() and citius_pread().
+/// Errors: -ENOSPC if the file does not fit, or if another program wrote it a moment ago; otherwise as citius_open()
+/// and citius_pread().
 ///
 /// # Safety
 /// Pointers must be valid or NULL.

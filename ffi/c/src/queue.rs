@@ -15,7 +15,8 @@ pub const CITIUS_QUEUE_THREADS_MAX: u32 = 256;
 /// Threads of a queue that asks for 0.
 const THREADS_DEFAULT: u32 = 4;
 
-/// A queue of asynchronous reads, used like io_uring: submit a batch of reads, do something else, and take the completions.
+/// A queue of asynchronous reads, used like io_uring: submit a batch of reads, do something else, and take the
+/// completions.
 ///
 /// All submitted reads are in flight at once, and none waits for another. A fixed number of threads copy their
 /// bytes. Bytes that are already mapped into this process are faster read by citius_pread(): the
@@ -64,8 +65,8 @@ impl AsMut<[u8]> for LentBuffer {
     }
 }
 
-/// Creates a queue for up to entries reads, from their submission until their completions are taken. threads is the number
-/// of threads that copy bytes, 0 for 4.
+/// Creates a queue for up to entries reads, from their submission until their completions are taken. threads is the
+/// number of threads that copy bytes, 0 for 4.
 ///
 /// Errors: -EAGAIN or -EMFILE if the system has no thread or descriptor left.
 ///
@@ -92,14 +93,14 @@ pub unsafe extern "C" fn citius_queue_create(entries: u32, threads: u32, queue: 
     })
 }
 
-/// Submits reads, and returns without waiting for them. Returns how many were accepted, always the first ones. The others did
-/// not fit: take completions, and submit them again.
+/// Submits reads, and returns without waiting for them. Returns how many were accepted, always the first ones. The
+/// others did not fit: take completions, and submit them again.
 ///
 /// Errors: -EAGAIN if none fits, -EINVAL if any has an invalid argument. Then none was accepted.
 ///
 /// # Safety
-/// `queue` must be a handle that was not freed, or NULL; `reads` must have `count` elements, or be NULL. Their buffers must
-/// stay valid and unused until the completions are taken or the queue is closed.
+/// `queue` must be a handle that was not freed, or NULL; `reads` must have `count` elements, or be NULL. Their buffers
+/// must stay valid and unused until the completions are taken or the queue is closed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_queue_submit(queue: *mut CitiusQueue, reads: *const CitiusRead, count: usize) -> i64 {
     call(|| {
@@ -124,9 +125,9 @@ pub unsafe extern "C" fn citius_queue_submit(queue: *mut CitiusQueue, reads: *co
     })
 }
 
-/// Takes up to count completions, in the order in which the reads ended, and returns their number. Waits for the first one:
-/// up to timeout_ms milliseconds, without limit if it is negative, not at all if it is 0. Returns 0 if the time is over, or
-/// if no read is left to wait for.
+/// Takes up to count completions, in the order in which the reads ended, and returns their number. Waits for the first
+/// one: up to timeout_ms milliseconds, without limit if it is negative, not at all if it is 0. Returns 0 if the time is
+/// over, or if no read is left to wait for.
 ///
 /// If a read failed, citius_last_error() is about the last one that did among those returned.
 ///
@@ -162,8 +163,8 @@ pub unsafe extern "C" fn citius_queue_wait(
     })
 }
 
-/// Returns a descriptor that is readable while there are completions to take, for poll(2) and epoll(7). It belongs to the
-/// queue: neither read nor close it. With edge-triggered notification, take completions until there are none.
+/// Returns a descriptor that is readable while there are completions to take, for poll(2) and epoll(7). It belongs to
+/// the queue: neither read nor close it. With edge-triggered notification, take completions until there are none.
 ///
 /// # Safety
 /// `queue` must be a handle that was not freed, or NULL.

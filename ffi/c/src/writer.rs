@@ -58,8 +58,8 @@ pub unsafe extern "C" fn citius_create(
     unsafe { open(client, path, options, writer, false) }
 }
 
-/// Opens a file to append to it, write anywhere in it or truncate it. It is created if it is missing, and emptied if overwrite is
-/// set. The changes wait in TMPDIR. options may be NULL.
+/// Opens a file to append to it, write anywhere in it or truncate it. It is created if it is missing, and emptied if
+/// overwrite is set. The changes wait in TMPDIR. options may be NULL.
 ///
 /// Errors: as citius_create().
 ///
@@ -116,8 +116,8 @@ fn write_type(number: u32) -> Result<WriteType, Failure> {
     }
 }
 
-/// Appends bytes to a file. Returns length: it writes all bytes or fails. After a failure, all later calls with this writer
-/// fail too.
+/// Appends bytes to a file. Returns length: it writes all bytes or fails. After a failure, all later calls with this
+/// writer fail too.
 ///
 /// Errors: -ENOSPC, -ECANCELED if the file was deleted meanwhile, -ETIMEDOUT, -ENOTCONN, -EIO.
 ///
@@ -180,11 +180,11 @@ pub unsafe extern "C" fn citius_writer_sync(writer: *mut CitiusWriter) -> c_int 
     })
 }
 
-/// Completes a file and frees the writer, also if it fails. When this returns 0, the data is where the write type requires
-/// it, and readers see the file.
+/// Completes a file and frees the writer, also if it fails. When this returns 0, the data is where the write type
+/// requires it, and readers see the file.
 ///
-/// Errors: as citius_write(); -EBUSY if another client has changed a file that this one has not only appended to. The file is
-/// then not acknowledged.
+/// Errors: as citius_write(); -EBUSY if another client has changed a file that this one has not only appended to. The
+/// file is then not acknowledged.
 ///
 /// # Safety
 /// `writer` must be a handle that was not freed, or NULL.

@@ -28,11 +28,11 @@ const TYPES: [(&str, &str); 14] = [
 const INTRODUCTION: &str = "\
 // The C library of Citius. Guide: docs/c.md. Generated from ffi/c; do not edit.
 //
-// - Functions return 0 or more if they succeed, and a negative errno number if they fail. citius_last_error() then has the
-//   message. Arguments that are NULL, and others that cannot be right, are refused with -EINVAL.
+// - Functions return 0 or more if they succeed, and a negative errno number if they fail. citius_last_error() then has
+//   the message. Arguments that are NULL, and others that cannot be right, are refused with -EINVAL.
 // - Strings are UTF-8 and end with a NUL. Paths are absolute, as the citius command shows them.
-// - Every handle can be used by any number of threads at the same time, until one of them frees it. Objects live on as long
-//   as others need them, so handles can be freed in any order.
+// - Every handle can be used by any number of threads at the same time, until one of them frees it. Objects live on as
+//   long as others need them, so handles can be freed in any order.
 // - Structs that begin with struct_size must have it set to their sizeof, and all other fields to 0 or a value.
 // - A child of fork() must connect anew, and must not use handles of its parent.";
 

@@ -29,8 +29,8 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection to one Citius cluster, for async code. It works with every executor.
 ///
-/// Cloning is cheap, and all clones share connections, mapped blocks and counters. Any number of calls can be in flight at
-/// the same time, and none waits for another; a program needs only one client per cluster.
+/// Cloning is cheap, and all clones share connections, mapped blocks and counters. Any number of calls can be in flight
+/// at the same time, and none waits for another; a program needs only one client per cluster.
 ///
 /// Dropping a future cancels its call, like a time limit: a change may still take effect.
 #[derive(Clone)]

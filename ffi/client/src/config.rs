@@ -62,22 +62,22 @@ pub struct Config {
     /// interval also in calls that have no write type, such as lookups and changes of times. Default: false.
     pub is_async_through: bool,
     /// Time limit of a call, including its retries. Default: 30 s. A call with many parts, such as a read of many
-    /// blocks, gets the full time again whenever a part completes. So does the delete or rename of a directory, while its
-    /// under-store makes progress.
+    /// blocks, gets the full time again whenever a part completes. So does the delete or rename of a directory, while
+    /// its under-store makes progress.
     pub timeout: Duration,
     /// Time limit of calls that wait for whole blocks to reach or leave an under-store: mapping or loading a block,
     /// writing, closing a writer. Default: 600 s. The larger of this and [`Config::timeout`] applies.
     pub transfer_timeout: Duration,
-    /// A shorter time limit for a writer that waits for its turn: for room in the backlog, or in the memory of a worker.
-    /// Default: `None`, which leaves it to [`Config::transfer_timeout`].
+    /// A shorter time limit for a writer that waits for its turn: for room in the backlog, or in the memory of a
+    /// worker. Default: `None`, which leaves it to [`Config::transfer_timeout`].
     pub wait_timeout: Option<Duration>,
     /// Is told why a call waits: before each retry, and about once a second while it waits for memory or for a locked
     /// path. Default: `None`.
     pub on_wait: Option<WaitObserver>,
     /// Time limit of one attempt to connect, including authentication. Default: 5 s.
     pub connect_timeout: Duration,
-    /// The connections on which the client insists on TLS. Default: the environment variable `CITIUS_TLS`, or else those that
-    /// leave the machine.
+    /// The connections on which the client insists on TLS. Default: the environment variable `CITIUS_TLS`, or else
+    /// those that leave the machine.
     pub tls: TlsMode,
     /// Whether to use the Unix sockets of workers on the same host. Default: [`Local::Auto`].
     pub local: Local,
@@ -86,13 +86,13 @@ pub struct Config {
     /// Whether to map blocks of local workers into this process. Default: true. Otherwise their data is read and
     /// written through the Unix socket.
     pub map: bool,
-    /// The read type of the files that this client opens, unless [`Client::open_with`](crate::Client::open_with) names one.
-    /// Default: `None`, which is that of each file's mount.
+    /// The read type of the files that this client opens, unless [`Client::open_with`](crate::Client::open_with) names
+    /// one. Default: `None`, which is that of each file's mount.
     pub read_type: Option<ReadType>,
     /// Number of blocks that stay mapped, not counting those held by a [`View`](crate::View). Default: 256; at least 1.
     pub mapped_blocks_max: usize,
-    /// Number of names whose metadata is cached under leases; each takes about 500 bytes. Default: 131,072. With 0, every stat,
-    /// open and listing asks the master. Changes through Citius are seen at once in both cases.
+    /// Number of names whose metadata is cached under leases; each takes about 500 bytes. Default: 131,072. With 0,
+    /// every stat, open and listing asks the master. Changes through Citius are seen at once in both cases.
     pub cached_names_max: usize,
     /// Whether the master may answer listings from its cache, within the sync interval of their mount. Default: true.
     pub cached_listings: bool,
@@ -104,8 +104,8 @@ pub struct Config {
     /// Whether all threads and short listings share one connection to the master. That suits a client which runs on
     /// every host of a large cluster. Default: false.
     pub shares_master_connection: bool,
-    /// The clock, the sockets and the executor of background tasks. Default: [`System`], which suits every program, whether it
-    /// has an async runtime or not.
+    /// The clock, the sockets and the executor of background tasks. Default: [`System`], which suits every program,
+    /// whether it has an async runtime or not.
     pub runtime: &'static dyn Runtime,
 }
 

@@ -35,16 +35,16 @@ pub struct Location {
     pub home: Option<PathBuf>,
     /// `HOST:PORT` of a master, or several with commas between them.
     pub master: Option<String>,
-    /// File with the token. It may also be an [`Identity`]: a socket, or a file with an ID token, which needs the environment
-    /// variable `CITIUS_CA_FILE`.
+    /// File with the token. It may also be an [`Identity`]: a socket, or a file with an ID token, which needs the
+    /// environment variable `CITIUS_CA_FILE`.
     pub token_file: Option<PathBuf>,
     /// The token itself, which comes before `token_file`.
     pub token: Option<Token>,
 }
 
 impl Location {
-    /// Takes missing parts from the environment variables `CITIUS_HOME`, `CITIUS_MASTER` and `CITIUS_TOKEN_FILE`, and then the
-    /// default home.
+    /// Takes missing parts from the environment variables `CITIUS_HOME`, `CITIUS_MASTER` and `CITIUS_TOKEN_FILE`, and
+    /// then the default home.
     #[must_use]
     pub fn or_environment(self) -> Self {
         self.or_variables(|name| env::var_os(name))
@@ -115,8 +115,9 @@ impl Endpoint {
         Ok(Self::new(Self::master_in(home)?, Self::token_from_file(&home.join(TOKEN_FILE))?))
     }
 
-    /// Fetches the certificate of the cluster's authority, in DER, from the first master that proves the token. HTTPS clients need
-    /// it to trust the web UI, the HTTP API and the S3 endpoint. Blocks for up to `timeout` for each master.
+    /// Fetches the certificate of the cluster's authority, in DER, from the first master that proves the token. HTTPS
+    /// clients need it to trust the web UI, the HTTP API and the S3 endpoint. Blocks for up to `timeout` for each
+    /// master.
     ///
     /// # Errors
     /// `Unavailable` or `TimedOut` if no master answers; `Unauthenticated` if the token is not the cluster's.

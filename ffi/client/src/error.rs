@@ -43,7 +43,8 @@ impl Error {
 
     /// The error for a failure on the connection to `address`.
     pub(crate) fn from_fault(fault: Fault, address: &str) -> Self {
-        let (status, message) = (fault.status(), fault.describe(address));
+        let status = fault.status();
+        let message = fault.describe(address);
         Self(Arc::new(Detail {
             status,
             message,

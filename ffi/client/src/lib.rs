@@ -1,7 +1,8 @@
 //! The Rust client of Citius.
 //!
-//! [`AsyncClient`] works with every async runtime. [`Client`] is the same client for code that has none: every call blocks the
-//! calling thread, which may be any thread, until the call succeeds, fails or times out (see [`Config::timeout`]).
+//! [`AsyncClient`] works with every async runtime. [`Client`] is the same client for code that has none: every call
+//! blocks the calling thread, which may be any thread, until the call succeeds, fails or times out (see
+//! [`Config::timeout`]).
 //!
 //! ```no_run
 //! use citius_client::{Client, Config, CreateOptions, Endpoint};

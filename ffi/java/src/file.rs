@@ -11,8 +11,8 @@ use std::cell::RefCell;
 const READ_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a vectored read that are requested from the workers at the same time.
 const VECTORED_BYTES_MAX: usize = 32 << 20;
-/// Bytes of each range that a vectored read requests first. The client then maps the blocks that a worker of this host holds,
-/// and the rest of the range is copied from there.
+/// Bytes of each range that a vectored read requests first. The client then maps the blocks that a worker of this host
+/// holds, and the rest of the range is copied from there.
 const PROBE_BYTES: usize = 256 << 10;
 
 thread_local! {
@@ -68,14 +68,15 @@ pub fn read_direct<'local>(
 ) -> i32 {
     call(env, &class, |env| {
         let file = handles::get::<File>(file)?;
-        let (offset, length) = (offset.max(0) as usize, length.max(0) as usize);
+        let offset = offset.max(0) as usize;
+        let length = length.max(0) as usize;
         let capacity = env.get_direct_buffer_capacity(&target)?;
         if offset > capacity || length > capacity - offset {
             return Err(Failure::new(Exception::Io, "the range is not within the buffer"));
         }
         let address = env.get_direct_buffer_address(&target)?;
-        // SAFETY: The range is within the buffer, which `target` keeps alive until this function returns, and whose bytes
-        // are initialised. As for every read in Java, the program must not use them meanwhile.
+        // SAFETY: The range is within the buffer, which `target` keeps alive until this function returns, and whose
+        // bytes are initialised. As for every read in Java, the program must not use them meanwhile.
         let buffer = unsafe { core::slice::from_raw_parts_mut(address.add(offset), length) };
         Ok(file.read_at(buffer, position as u64)? as i32)
     })
@@ -94,7 +95,9 @@ pub fn read_ranges<'local>(
     call(env, &class, |env| {
         let file = handles::get::<File>(file)?;
         let count = targets.len(env)?;
-        let (mut starts, mut at, mut sizes) = (vec![0; count], vec![0; count], vec![0; count]);
+        let mut starts = vec![0; count];
+        let mut at = vec![0; count];
+        let mut sizes = vec![0; count];
         positions.get_region(env, 0, &mut starts)?;
         offsets.get_region(env, 0, &mut at)?;
         lengths.get_region(env, 0, &mut sizes)?;
@@ -207,10 +210,11 @@ fn copy_mapped(
     if offset > capacity || length > capacity - offset {
         return Err(Failure::new(Exception::Io, "the range is not within the array"));
     }
-    let (env, array) = (env.get_raw(), target.as_raw());
-    // SAFETY: `env` is that of this thread, and `array` a local reference. Until the elements are released, there is no other call
-    // of the Java VM, and nothing waits: the collector may be stopped meanwhile. `jni`'s own wrapper would create a reference to
-    // the whole array, of which other threads may read into other parts.
+    let env = env.get_raw();
+    let array = target.as_raw();
+    // SAFETY: `env` is that of this thread, and `array` a local reference. Until the elements are released, there is no
+    // other call of the Java VM, and nothing waits: the collector may be stopped meanwhile. `jni`'s own wrapper would
+    // create a reference to the whole array, of which other threads may read into other parts.
     unsafe {
         let elements = ((**env).v1_2.GetPrimitiveArrayCritical)(env, array, core::ptr::null_mut());
         if elements.is_null() {

@@ -1,8 +1,8 @@
 //! The native half of the Hadoop file system: functions that Java calls, over the Rust client.
 //!
-//! Each function implements a `native` method of `org.citius.hadoop.Native`, where it is documented. Java names clients,
-//! files and writers by numbers, which are looked up in a table: a number that was released is an error, never a dangling
-//! pointer.
+//! Each function implements a `native` method of `org.citius.hadoop.Native`, where it is documented. Java names
+//! clients, files and writers by numbers, which are looked up in a table: a number that was released is an error, never
+//! a dangling pointer.
 //!
 //! | file | contents |
 //! |---|---|

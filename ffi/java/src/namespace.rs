@@ -96,7 +96,8 @@ pub fn rename<'local>(
     overwrite: bool,
 ) {
     call(env, &class, |env| {
-        let (from, to) = (from.try_to_string(env)?, to.try_to_string(env)?);
+        let from = from.try_to_string(env)?;
+        let to = to.try_to_string(env)?;
         handles::get::<Client>(client)?.rename(&from, &to, overwrite).map_err(placing)
     })
 }

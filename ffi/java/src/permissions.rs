@@ -54,10 +54,13 @@ pub fn change_acl<'local>(
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn access<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, rights: i32) {
     call(env, &class, |env| {
-        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        let client = handles::get::<Client>(client)?;
+        let path = path.try_to_string(env)?;
         // Only the path itself is checked here. The master checks the directories above it in `permissions`.
-        let (found, user) = (client.permissions(&path).map_err(finding)?, client.whoami()?);
-        let (name, wanted) = (&user.name, rights as u8);
+        let found = client.permissions(&path).map_err(finding)?;
+        let user = client.whoami()?;
+        let name = &user.name;
+        let wanted = rights as u8;
         let refusal = if wanted & WRITE != 0 && user.role < UserRole::Writer {
             format!("{name} has the role {}, and writing {path} needs the role writer", user.role.name())
         } else if allows(&found, &user, wanted) {
@@ -78,7 +81,8 @@ pub fn is_superuser<'local>(env: EnvUnowned<'local>, class: JClass<'local>, clie
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn set_mode<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, mode: i32) {
     call(env, &class, |env| {
-        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        let client = handles::get::<Client>(client)?;
+        let path = path.try_to_string(env)?;
         let old = match client.stat(&path) {
             Ok(info) if info.kind == EntryKind::Directory => info.attributes.and_then(|set| set.mode),
             // Ignore `NotFound`: `stat` does not see a file that is being written, but its mode can still be set.
@@ -118,7 +122,8 @@ pub(crate) fn initial_attributes(mode: i32) -> Attributes {
     Attributes::of_mode(mode.try_into().ok())
 }
 
-/// The permissions of the nearest directory that exists. In an object store, new parents may appear only with their file.
+/// The permissions of the nearest directory that exists. In an object store, new parents may appear only with their
+/// file.
 fn permissions_above(client: &Client, path: &str) -> Result<Permissions, Error> {
     let mut directory = NamespacePath::parse(path)?;
     loop {

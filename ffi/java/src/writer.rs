@@ -28,7 +28,8 @@ pub fn create<'local>(
 ) -> i64 {
     call(env, &class, |env| {
         let options = CreateOptions { overwrite, parents, ..options(optional_text(env, &write_type)?)? };
-        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        let client = handles::get::<Client>(client)?;
+        let path = path.try_to_string(env)?;
         let create = |attributes| BlockingDraft::create(&client, &path, options, attributes);
         let created = match create(initial_attributes(mode)) {
             // The file of another owner keeps its mode, as with open(2).
@@ -51,7 +52,8 @@ pub fn edit<'local>(
 ) -> i64 {
     call(env, &class, |env| {
         let options = options(optional_text(env, &write_type)?)?;
-        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        let client = handles::get::<Client>(client)?;
+        let path = path.try_to_string(env)?;
         let opened = BlockingDraft::open(&client, &path, OpenMode::Existing, options, SpoolSpace::temporary())?;
         Ok(handles::keep(SharedWriter::new(Some(opened))))
     })
@@ -80,7 +82,8 @@ pub fn write<'local>(
         let shared = handles::get::<SharedWriter>(writer)?;
         let mut writer = shared.lock();
         let writer = writer.as_mut().ok_or_else(closed)?;
-        let (mut offset, mut left) = (offset, length.max(0) as usize);
+        let mut offset = offset;
+        let mut left = length.max(0) as usize;
         let mut piece = vec![0_i8; left.min(PIECE_BYTES)];
         while left > 0 {
             let piece = &mut piece[..left.min(PIECE_BYTES)];

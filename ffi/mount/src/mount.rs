@@ -93,7 +93,9 @@ fn mount_device(dir: &Path, options: &MountOptions) -> io::Result<File> {
     let device = open_device()?;
     let checks = if options.callers.common_ids().is_none() { ",default_permissions" } else { "" };
     let common = [checks, if options.allows_others { ",allow_other" } else { "" }].concat();
-    let (descriptor, user, group) = (device.as_raw_fd(), geteuid(), getegid());
+    let descriptor = device.as_raw_fd();
+    let user = geteuid();
+    let group = getegid();
     let data = format!("fd={descriptor},rootmode=40000,user_id={user},group_id={group}{common}");
     let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
     flags.set(MsFlags::MS_RDONLY, options.is_read_only);
@@ -102,7 +104,8 @@ fn mount_device(dir: &Path, options: &MountOptions) -> io::Result<File> {
         Err(Errno::EPERM) => {}
         mounted => return Ok(mounted.map(|()| device).inspect(|_| raise_read_ahead(dir))?),
     }
-    let (source, access) = (options.source.replace([',', '\\'], "_"), if options.is_read_only { "ro" } else { "rw" });
+    let source = options.source.replace([',', '\\'], "_");
+    let access = if options.is_read_only { "ro" } else { "rw" };
     let programs = if options.is_noexec { "noexec" } else { "exec" };
     mount_without_root(dir, &format!("fsname={source},subtype=citius,noatime,{access},{programs}{common}"))
 }
@@ -137,7 +140,8 @@ pub fn device_number(dir: &Path) -> Option<String> {
 
 /// The directories at which Citius is mounted.
 pub(crate) fn mounted_directories() -> Vec<PathBuf> {
-    let (all, kind) = (std::fs::read("/proc/self/mountinfo").unwrap_or_default(), format!(" - {FILE_SYSTEM} "));
+    let all = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let kind = format!(" - {FILE_SYSTEM} ");
     let unescape =
         |dir: &str| dir.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\");
     let directory = |line: &str| Some(unescape(line.split(' ').nth(4)?).into());

@@ -1,4 +1,5 @@
-//! Keeps a mount alive while its server is replaced. As long as some process holds /dev/fuse, callers wait instead of failing.
+//! Keeps a mount alive while its server is replaced. As long as some process holds /dev/fuse, callers wait instead of
+//! failing.
 //!
 //! A server gets the device as its standard input, the saved nodes as its standard output, and the folder of its drafts
 //! and the number of its mount in environment variables.
@@ -228,8 +229,10 @@ fn spawn(program: &OsStr, template: &Command, [device, nodes]: [&OwnedFd; 2], dr
 /// As [`Server::new`] and [`Server::run`].
 #[boxed]
 pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
-    let (mut terminate, mut upgrade) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
-    let (device, nodes) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut upgrade = signal(SignalKind::hangup())?;
+    let device = io::stdin().as_fd().try_clone_to_owned()?;
+    let nodes = io::stdout().as_fd().try_clone_to_owned()?;
     rustix::fs::fcntl_get_seals(&nodes).map_err(|_| io::Error::other("only `citius fuse` starts this process"))?;
     let drafts_dir = PathBuf::from(std::env::var_os(DRAFTS_VARIABLE).unwrap_or_default());
     let session = Session { device, nodes, number: std::env::var(NUMBER_VARIABLE).ok() };
@@ -263,8 +266,8 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
     server.wait_for_backlog().await
 }
 
-/// Whether a server has died, but cannot end: a thread of it waits in a notification for a call that only the next server can answer.
-/// Linux 7.3 ends that wait at a fatal signal; older kernels may not.
+/// Whether a server has died, but cannot end: a thread of it waits in a notification for a call that only the next
+/// server can answer. Linux 7.3 ends that wait at a fatal signal; older kernels may not.
 fn is_stuck(server: &Child) -> bool {
     let state = |task: &Path| std::fs::read_to_string(task.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next();
     let process = PathBuf::from(format!("/proc/{}", server.id()));

@@ -18,8 +18,10 @@ pub(crate) fn of_source(error: Error, location: &Path) -> object_store::Error {
 
 /// The error for an object that was to be written.
 pub(crate) fn of_target(error: Error, location: &Path) -> object_store::Error {
-    let (status, is_denied) = (error.status(), error.io_kind() == ErrorKind::PermissionDenied);
-    let (path, source) = (location.to_string(), error.into());
+    let status = error.status();
+    let is_denied = error.io_kind() == ErrorKind::PermissionDenied;
+    let path = location.to_string();
+    let source = error.into();
     match status {
         Status::NotFound => object_store::Error::NotFound { path, source },
         Status::AlreadyExists => object_store::Error::AlreadyExists { path, source },

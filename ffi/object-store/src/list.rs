@@ -1,7 +1,7 @@
 //! Listings. A prefix is a directory; one that is missing or is a file has no objects.
 //!
-//! A recursive listing goes depth first through several directories at a time. It returns the objects of one directory in
-//! the order of their names, and the directories in no fixed order.
+//! A recursive listing goes depth first through several directories at a time. It returns the objects of one directory
+//! in the order of their names, and the directories in no fixed order.
 
 use crate::error::{is_absent, of_source};
 use crate::store::CitiusStore;
@@ -117,7 +117,8 @@ fn may_contain_later(directory: &Path, offset: &Path) -> bool {
 
 /// Returns a name that the listing of `directory` can start after without missing any object that follows `offset`.
 ///
-/// The name in `offset` itself will not do: the directory `a` comes before the name `a.b`, but its object `a/x` comes after it.
+/// The name in `offset` itself will not do: the directory `a` comes before the name `a.b`, but its object `a/x` comes
+/// after it.
 fn last_skipped_name<'a>(directory: &Path, offset: &'a Path) -> &'a str {
     let offset: &str = offset.as_ref();
     let rest = if directory.is_root() { Some(offset) } else { offset.strip_prefix(&format!("{directory}/")) };
@@ -131,7 +132,8 @@ fn last_skipped_name<'a>(directory: &Path, offset: &'a Path) -> &'a str {
 mod tests {
     use super::*;
 
-    /// Compares both shortcuts with the plain order of locations, for names with characters before and after the delimiter.
+    /// Compares both shortcuts with the plain order of locations, for names with characters before and after the
+    /// delimiter.
     #[test]
     fn an_offset_skips_no_later_object() {
         let names = ["a", "a b", "a.b", "a.", "a0", "ab", "ab.c", "abc", "b", "-", "é", "éé"];
@@ -140,7 +142,8 @@ mod tests {
         for offset in offsets.map(parse) {
             let skipped = last_skipped_name(&Path::from("d"), &offset);
             for name in names {
-                let (entry, below) = (parse(format!("d/{name}")), parse(format!("d/{name}/z")));
+                let entry = parse(format!("d/{name}"));
+                let below = parse(format!("d/{name}/z"));
                 assert!(name > skipped || (entry <= offset && below <= offset), "{name} after {offset}");
                 assert_eq!(may_contain_later(&entry, &offset), below > offset, "{name} after {offset}");
             }

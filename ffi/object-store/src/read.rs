@@ -1,7 +1,7 @@
 //! Reads. Bytes are a view of a worker's memory where the client finds that worthwhile, and a copy otherwise.
 //!
-//! All bytes of a call are of one version of the file. A get reads its first chunk before it returns, so that it can start
-//! again if the file is replaced meanwhile. Only later chunks can fail for that reason.
+//! All bytes of a call are of one version of the file. A get reads its first chunk before it returns, so that it can
+//! start again if the file is replaced meanwhile. Only later chunks can fail for that reason.
 
 use crate::error::{failure, of_source};
 use crate::list::object_meta;
@@ -31,7 +31,8 @@ impl CitiusStore {
             let meta = object_meta(location.clone(), &file.info());
             let range = selected_range(options, &meta)?;
             let first = read_chunk(&file, range.clone()).await.map_err(|error| of_source(error, location))?;
-            let (rest, location) = (range.start + first.len() as u64..range.end, location.clone());
+            let rest = range.start + first.len() as u64..range.end;
+            let location = location.clone();
             let rest = chunks(file, rest).map_err(move |error| of_source(error, &location));
             let first = Some(first).filter(|first| !first.is_empty()).map(Ok);
             Ok(get_result(meta, range, stream::iter(first).chain(rest).boxed()))
@@ -52,7 +53,8 @@ impl CitiusStore {
         location: &Path,
         read: impl Fn(AsyncFile) -> Read,
     ) -> Result<T> {
-        let (path, mut versions) = (self.path(location), 1);
+        let path = self.path(location);
+        let mut versions = 1;
         loop {
             let file = self.client.open(&path).await.map_err(|error| of_source(error, location))?;
             match read(file).await {
@@ -113,13 +115,15 @@ async fn read_chunk(file: &AsyncFile, range: Range<u64>) -> Result<Bytes, Error>
 async fn read_ranges(file: &AsyncFile, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, Error> {
     let info = file.info();
     let block_bytes = u64::from(info.block_bytes);
-    let (mut results, mut copies) = (vec![Bytes::new(); ranges.len()], Vec::new());
+    let mut results = vec![Bytes::new(); ranges.len()];
+    let mut copies = Vec::new();
     for (index, range) in ranges.iter().enumerate() {
         if range.start == range.end {
             continue;
         }
         let Range { start, end } = resolve(&GetRange::Bounded(range.clone()), info.length)?;
-        let (length, is_in_one_block) = ((end - start) as usize, start / block_bytes == (end - 1) / block_bytes);
+        let length = (end - start) as usize;
+        let is_in_one_block = start / block_bytes == (end - 1) / block_bytes;
         if is_in_one_block && let Some(view) = file.view_if_worthwhile(start, length).await? {
             results[index] = Bytes::from_owner(view);
         } else {

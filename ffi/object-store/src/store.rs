@@ -20,8 +20,8 @@ const DELETES_IN_FLIGHT_MAX: usize = 32;
 
 /// The files of a Citius cluster as an [`ObjectStore`]. It needs no particular async runtime, and cloning is cheap.
 ///
-/// Directories are created as needed, are never objects, and stay when they are emptied. `PutMode::Update` and attributes
-/// are `NotImplemented`, old versions are `NotSupported`, and tags are ignored.
+/// Directories are created as needed, are never objects, and stay when they are emptied. `PutMode::Update` and
+/// attributes are `NotImplemented`, old versions are `NotSupported`, and tags are ignored.
 ///
 /// Large reads on a worker's host return [`Bytes`] that point into the worker's memory. The worker cannot reuse that
 /// block's memory while they exist, so copy data that you keep for long.

@@ -51,7 +51,8 @@ pub(crate) struct Upload {
 
 impl Upload {
     pub(crate) async fn start(store: &CitiusStore, location: &Path) -> Result<Self, Error> {
-        let (client, options) = (&store.client, store.create_options(true));
+        let client = &store.client;
+        let options = store.create_options(true);
         let (writer, temporary) = match client.create(&store.path(location), options).await {
             Err(error) if error.status() == Status::FileBusy => {
                 let number = TEMPORARY_NEXT.fetch_add(1, Ordering::Relaxed);
@@ -95,7 +96,8 @@ impl MultipartUpload for Upload {
         };
         let part = part.boxed().shared();
         self.parts.0.lock().push_back(part.clone());
-        let (parts, location) = (Arc::clone(&self.parts), self.location.clone());
+        let parts = Arc::clone(&self.parts);
+        let location = self.location.clone();
         async move { parts.write_through(&part).await.map_err(|error| of_target(error, &location)) }.boxed()
     }
 

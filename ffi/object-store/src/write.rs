@@ -28,7 +28,8 @@ impl CitiusStore {
         if from == to {
             return onto_itself(to, overwrite);
         }
-        let (path, options) = (self.path(to), self.create_options(overwrite));
+        let path = self.path(to);
+        let options = self.create_options(overwrite);
         let copied = self.client.in_turn(|| Box::pin(self.client.copy(&source, &path, options, |_| true))).await;
         copied.map(drop).map_err(|error| of_target(exclusive_conflict(error, overwrite), to))
     }
@@ -39,7 +40,8 @@ impl CitiusStore {
         if from == to {
             return onto_itself(to, overwrite);
         }
-        let (from_path, to_path) = (self.path(from), self.path(to));
+        let from_path = self.path(from);
+        let to_path = self.path(to);
         let mut renamed = self.rename_file(&from_path, &to_path, overwrite).await;
         if renamed.as_ref().is_err_and(|error| error.status() == Status::NotFound) {
             self.make_parent(to).await.map_err(|error| of_target(error, to))?;

@@ -8,8 +8,8 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::slice;
 
-/// From this length on, `bytes` objects come from `calloc`. It leaves fresh pages untouched, whereas zeroing gigabytes would
-/// hold the interpreter's lock, and delay signals, for seconds.
+/// From this length on, `bytes` objects come from `calloc`. It leaves fresh pages untouched, whereas zeroing gigabytes
+/// would hold the interpreter's lock, and delay signals, for seconds.
 const CALLOC_BYTES_MIN: usize = 1 << 20;
 
 /// The memory of an object that supports the buffer protocol. The object cannot resize or free it while this lives.
@@ -29,8 +29,8 @@ impl Buffer {
     pub(crate) fn bytes(&self) -> &[u8] {
         match self.0.len_bytes() {
             0 => &[],
-            // SAFETY: the exporter keeps this many contiguous bytes valid until the buffer is released. Python code that
-            // changes them during a call gets an undefined mixture of old and new bytes, as with any file object.
+            // SAFETY: the exporter keeps this many contiguous bytes valid until the buffer is released. Python code
+            // that changes them during a call gets an undefined mixture of old and new bytes, as with any file object.
             count => unsafe { slice::from_raw_parts(self.0.buf_ptr().cast(), count) },
         }
     }
@@ -67,8 +67,8 @@ pub(crate) fn new_bytes<'py>(
         objects.push((length, object));
     }
     let slices = objects.iter().zip(&mut short).map(|((length, object), short)| match object {
-        // SAFETY: the object was just created with this length, so no other reference to it or to its bytes exists. `objects`
-        // keeps it alive. Python allows to write to a new `bytes` object through this pointer.
+        // SAFETY: the object was just created with this length, so no other reference to it or to its bytes exists.
+        // `objects` keeps it alive. Python allows to write to a new `bytes` object through this pointer.
         Some(object) => unsafe {
             slice::from_raw_parts_mut(ffi::PyBytes_AsString(object.as_ptr()).cast::<u8>(), *length)
         },

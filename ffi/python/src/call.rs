@@ -1,4 +1,5 @@
-//! Calls of the Rust client: without the interpreter's lock, interrupted by signals, and with errors and panics as Python exceptions.
+//! Calls of the Rust client: without the interpreter's lock, interrupted by signals, and with errors and panics as
+//! Python exceptions.
 
 use citius_client::{Error, Status, interruptible};
 use pyo3::exceptions::PyOSError;
@@ -12,8 +13,8 @@ thread_local! {
     static RAISED: RefCell<Option<PyErr>> = const { RefCell::new(None) };
 }
 
-/// Runs `action` while other Python threads run. A panic is raised as an `OSError`. If a signal handler raises an exception,
-/// such as `KeyboardInterrupt`, that ends the action and is raised instead of its result.
+/// Runs `action` while other Python threads run. A panic is raised as an `OSError`. If a signal handler raises an
+/// exception, such as `KeyboardInterrupt`, that ends the action and is raised instead of its result.
 pub(crate) fn call<T: Send>(py: Python<'_>, action: impl FnOnce() -> Result<T, Error> + Send) -> PyResult<T> {
     let outcome = py.detach(|| interruptible(run_signal_handlers, || catch_unwind(AssertUnwindSafe(action))));
     if let Some(raised) = RAISED.take() {

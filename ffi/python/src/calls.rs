@@ -70,12 +70,15 @@ impl Calls {
         self.event.0.as_raw_fd()
     }
 
-    /// Drives the calls without waiting. Returns those that have ended, each with its number and its value or exception.
+    /// Drives the calls without waiting. Returns those that have ended, each with its number and its value or
+    /// exception.
     fn poll(&self, py: Python<'_>) -> PyResult<Vec<(u64, Py<PyAny>)>> {
-        let (state, waker) = (self.state()?, Waker::from(Arc::clone(&self.event)));
+        let state = self.state()?;
+        let waker = Waker::from(Arc::clone(&self.event));
         let ended = call(py, || {
             let _ = rustix::io::read(&self.event.0, &mut [0; size_of::<u64>()]);
-            let (mut state, mut ended) = (state.lock(), Vec::new());
+            let mut state = state.lock();
+            let mut ended = Vec::new();
             while let Poll::Ready(Some(result)) = state.running.poll_next_unpin(&mut Context::from_waker(&waker)) {
                 ended.extend(result.filter(|(number, _)| state.cancellers.remove(number).is_some()));
             }
@@ -138,7 +141,8 @@ impl Calls {
     {
         let mut state = self.state()?.lock();
         state.last_number += 1;
-        let (number, (call, canceller)) = (state.last_number, abortable(call(state.client.clone())));
+        let number = state.last_number;
+        let (call, canceller) = abortable(call(state.client.clone()));
         state.running.push(call.map(move |result| Some((number, result.ok()?))).boxed());
         state.cancellers.insert(number, canceller);
         self.event.wake_by_ref();
@@ -153,7 +157,8 @@ async fn read_slice(client: &AsyncClient, path: &str, start: Option<i64>, end: O
     let file = client.open(path).await?;
     let length = file.len();
     let offset = |at: i64| u64::try_from(at).unwrap_or_else(|_| length.saturating_add_signed(at)).min(length);
-    let (start, end) = (start.map_or(0, offset), end.map_or(length, offset));
+    let start = start.map_or(0, offset);
+    let end = end.map_or(length, offset);
     let mut bytes = vec![0; end.saturating_sub(start) as usize];
     file.read_exact_at(&mut bytes, start).await.map(|()| bytes)
 }

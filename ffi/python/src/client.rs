@@ -143,12 +143,15 @@ impl Client {
         self.call(py, |client| client.copy(&client.open(&source)?, &target, options, &|_| true).map(drop))
     }
 
-    /// Loads a file, or all files below a directory, into the memory of the workers. Returns the number of bytes that stayed in the cache.
+    /// Loads a file, or all files below a directory, into the memory of the workers. Returns the number of bytes that
+    /// stayed in the cache.
     fn load(&self, py: Python<'_>, path: PathText) -> PyResult<u64> {
         self.call(py, |client| {
-            let (paths, before) = (files_below(client, &path)?, client.eviction_mark());
+            let paths = files_below(client, &path)?;
+            let before = client.eviction_mark();
             let mut files = paths.iter();
-            let (mut bytes, mut failure) = (0, None);
+            let mut bytes = 0;
+            let mut failure = None;
             client.load_all(
                 LOAD_BLOCKS_MAX,
                 |_| files.next(),

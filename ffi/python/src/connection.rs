@@ -10,8 +10,8 @@ use pyo3::{PyResult, Python};
 pub(crate) struct Connection {
     endpoint: Endpoint,
     config: Config,
-    /// Locked only by threads that are attached to the interpreter, and never during a call. `os.fork` runs in such a thread,
-    /// so the lock is free in the forked process.
+    /// Locked only by threads that are attached to the interpreter, and never during a call. `os.fork` runs in such a
+    /// thread, so the lock is free in the forked process.
     client: Mutex<ProcessOwned<Client>>,
 }
 

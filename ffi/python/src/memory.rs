@@ -9,8 +9,8 @@ use std::ffi::c_int;
 
 /// A whole file in read-only memory, which all processes of the machine share.
 ///
-/// Supports the buffer protocol. The memory stays valid as long as this object or any buffer, array or tensor made of it
-/// exists.
+/// Supports the buffer protocol. The memory stays valid as long as this object or any buffer, array or tensor made of
+/// it exists.
 #[pyclass(frozen, module = "citius")]
 pub(crate) struct MappedFile(FileMap);
 
@@ -40,10 +40,11 @@ impl MappedFile {
             return Err(PyBufferError::new_err("the view is null"));
         }
         let bytes: &[u8] = &slf.get().0;
-        let (start, length) = (bytes.as_ptr().cast_mut().cast(), bytes.len() as ffi::Py_ssize_t);
+        let start = bytes.as_ptr().cast_mut().cast();
+        let length = bytes.len() as ffi::Py_ssize_t;
         let is_read_only = 1;
-        // SAFETY: the caller passes a valid view, in which this function stores a new reference to the object. That keeps the
-        // map alive until the view is released. Read-only buffers are never written through the pointer.
+        // SAFETY: the caller passes a valid view, in which this function stores a new reference to the object. That
+        // keeps the map alive until the view is released. Read-only buffers are never written through the pointer.
         let status = unsafe { ffi::PyBuffer_FillInfo(view, slf.as_ptr(), start, length, is_read_only, flags) };
         if status == 0 { Ok(()) } else { Err(PyErr::fetch(slf.py())) }
     }

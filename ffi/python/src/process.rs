@@ -1,7 +1,8 @@
 //! Values that only the process may use that created them.
 //!
-//! A forked process inherits the sockets and locks of its parent, but not its threads. It must neither use nor drop a client:
-//! a lock may be held by a thread that does not exist there, and its requests would mix with those of the parent.
+//! A forked process inherits the sockets and locks of its parent, but not its threads. It must neither use nor drop a
+//! client: a lock may be held by a thread that does not exist there, and its requests would mix with those of the
+//! parent.
 
 use std::process;
 

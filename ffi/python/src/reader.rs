@@ -20,8 +20,8 @@ const REOPENS_MAX: usize = 8;
 pub(crate) struct Reader {
     connection: Arc<Connection>,
     path: String,
-    /// The version that was read, whose bytes a forked process must read too. Like `file`, it is locked like the client of a
-    /// [`Connection`].
+    /// The version that was read, whose bytes a forked process must read too. Like `file`, it is locked like the client
+    /// of a [`Connection`].
     version: Mutex<Option<FileKey>>,
     file: Mutex<ProcessOwned<File>>,
 }
@@ -85,7 +85,8 @@ impl Reader {
         self.with_file(py, |file| Ok(file.len()))
     }
 
-    /// Reads into a buffer, from an offset on. Returns the number of bytes, which is less than requested only at the end.
+    /// Reads into a buffer, from an offset on. Returns the number of bytes, which is less than requested only at the
+    /// end.
     fn read_into(&self, py: Python<'_>, buffer: &Bound<'_, PyAny>, offset: u64) -> PyResult<usize> {
         let mut buffer = Buffer::new(buffer)?;
         let bytes = buffer.bytes_mut()?;
@@ -95,7 +96,8 @@ impl Reader {
     /// Reads ranges, each an offset and a length, in parallel. Ranges end at the end of the file.
     #[allow(clippy::needless_pass_by_value, reason = "PyO3 cannot borrow a list")]
     fn read_ranges<'py>(&self, py: Python<'py>, ranges: Vec<(u64, u64)>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
-        let (mut file, mut reopens) = (self.file(py)?, 0);
+        let mut file = self.file(py)?;
+        let mut reopens = 0;
         loop {
             // The buffers need the length. Once it is known, the Rust client no longer follows a replacement by itself.
             let size = call(py, || Ok(file.len()))?;

@@ -19,8 +19,9 @@ type State = Option<Result<BlockingDraft, Error>>;
 /// Writes a file. Readers see the changes when it is closed.
 #[pyclass(frozen, module = "citius._citius")]
 pub(crate) struct Writer {
-    /// Locked only by threads that are detached from the interpreter, because writes block. A forked process does not touch the
-    /// lock. A signal handler runs within a write, and gets an error instead of a deadlock if it uses the same file.
+    /// Locked only by threads that are detached from the interpreter, because writes block. A forked process does not
+    /// touch the lock. A signal handler runs within a write, and gets an error instead of a deadlock if it uses the
+    /// same file.
     state: ProcessOwned<ReentrantMutex<RefCell<State>>>,
 }
 

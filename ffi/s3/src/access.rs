@@ -3,7 +3,8 @@
 //! A user's Citius token also works as an access key. Requests signed with it go through a client with that token, so
 //! the master checks their permissions.
 //!
-//! Invariant: an option that Citius cannot honour is refused. s3s would pass it on, and the call would report a false success.
+//! Invariant: an option that Citius cannot honour is refused. s3s would pass it on, and the call would report a false
+//! success.
 
 use crate::callers::{Callers, Connection};
 use crate::decoder::Exchange;
@@ -189,7 +190,8 @@ impl Access {
         let asked_at = self.0.keys.read().as_ref().map(|(at, _)| *at);
         if asked_at.is_none_or(|at| at < now) && cached().is_none() {
             tokio::time::sleep_until(asked_at.map_or(now, |at| at + FETCH_INTERVAL).into()).await;
-            let (asked_at, keys) = (Instant::now(), self.0.client.access_keys().await?);
+            let asked_at = Instant::now();
+            let keys = self.0.client.access_keys().await?;
             *self.0.keys.write() = Some((asked_at, keys.into_iter().map(|key| (key.id.clone(), key)).collect()));
         }
         cached()
@@ -286,7 +288,8 @@ pub(crate) fn check_request(request: &S3AccessContext<'_>) -> Result<()> {
 /// Checks that the signature covers the request's `x-amz-` headers, as S3 requires.
 fn check_signature_scope(request: &S3AccessContext<'_>, query: &Query<'_>) -> Result<()> {
     let parameter = |wanted| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
-    let (call, is_version_2) = (request.s3_op().name(), parameter("Signature").is_some());
+    let call = request.s3_op().name();
+    let is_version_2 = parameter("Signature").is_some();
     if request.credentials().is_none() || call == "PostObject" || is_version_2 && VERSION_2_CALLS.contains(&call) {
         return Ok(());
     }

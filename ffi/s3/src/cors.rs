@@ -30,8 +30,8 @@ pub(crate) async fn rules_of(client: &AsyncClient, bucket: &str) -> Result<Optio
 /// The headers that allow a request, by the first rule that matches it.
 pub(crate) fn permission(rules: &[CORSRule], method: &Method, request: &HeaderMap) -> Option<HeaderMap> {
     let text = |name| request.get(name).and_then(|value| value.to_str().ok());
-    let (origin, method) =
-        (text(header::ORIGIN)?, text(header::ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(method.as_str()));
+    let origin = text(header::ORIGIN)?;
+    let method = text(header::ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(method.as_str());
     let asked = text(header::ACCESS_CONTROL_REQUEST_HEADERS).map(str::to_ascii_lowercase);
     let (rule, pattern) = rules.iter().find_map(|rule| {
         let is_allowed = |name: &str| {

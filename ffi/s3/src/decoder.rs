@@ -107,7 +107,8 @@ impl Exchange {
 
 impl Decoder {
     pub(crate) fn new(calls: impl S3, keys: impl S3Auth, access: impl S3Access, domains: Vec<String>) -> Self {
-        let (mut builder, mut config) = (S3ServiceBuilder::new(calls), S3Config::default());
+        let mut builder = S3ServiceBuilder::new(calls);
+        let mut config = S3Config::default();
         (config.xml_max_body_size, config.post_object_max_file_size) = (XML_BYTES_MAX, FORM_BYTES_MAX as u64 / 2);
         (config.form_max_field_size, config.form_max_fields_size) = (BUFFER_BYTES_MAX, 2 * BUFFER_BYTES_MAX);
         builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
@@ -126,11 +127,14 @@ impl Decoder {
         if request.method().is_safe() {
             return self.call(request.map(|_| Body::empty())).await;
         }
-        let (decoder, exchange) = (self.clone(), Arc::new(Exchange::default()));
+        let decoder = self.clone();
+        let exchange = Arc::new(Exchange::default());
         request.extensions_mut().insert(Arc::clone(&exchange));
-        let (request, own) = (request.map(|body| self.guard(body, Arc::clone(&exchange))), Arc::clone(&exchange));
+        let request = request.map(|body| self.guard(body, Arc::clone(&exchange)));
+        let own = Arc::clone(&exchange);
         let task = tokio::spawn(async move {
-            let (_running, response) = (running, decoder.call(request).await);
+            let _running = running;
+            let response = decoder.call(request).await;
             own.intake.lock().refusal.take().map_or(response, error_response)
         });
         let mut response = task.map(|ended| {

@@ -105,8 +105,8 @@ impl Checks {
         let mut verified = None;
         for (algorithm, hasher, given) in self.0.drain(..) {
             let missing = || refusal!(IncompleteBody, "the trailer {} is missing", algorithm.header);
-            let (given, computed) =
-                (given.or_else(|| trailers.remove(algorithm.header)).ok_or_else(missing)?, hasher.finish());
+            let given = given.or_else(|| trailers.remove(algorithm.header)).ok_or_else(missing)?;
+            let computed = hasher.finish();
             algorithm.verify(given.as_bytes(), &computed)?;
             if algorithm.is_of_objects() {
                 verified = Some((HeaderMap::from_iter([(HeaderName::from_static(algorithm.header), given)]), computed));

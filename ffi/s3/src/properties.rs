@@ -118,7 +118,8 @@ pub(crate) fn encode_parts(lengths: &[u64]) -> Option<String> {
 
 /// The ranges of the parts; `None` unless they add up to the length of the object.
 pub(crate) fn decode_parts(text: &str, length: u64) -> Option<Vec<Range<u64>>> {
-    let (mut parts, mut end) = (Vec::new(), 0_u64);
+    let mut parts = Vec::new();
+    let mut end = 0_u64;
     for run in text.split(',').take(RUNS_MAX) {
         let (part_bytes, count) = run.split_once('*')?;
         for _ in 0..count.parse::<u16>().ok()? {

@@ -1,4 +1,5 @@
-//! The threads and connections of an endpoint. It has a runtime of its own, so no load on it delays the heartbeats of its worker.
+//! The threads and connections of an endpoint. It has a runtime of its own, so no load on it delays the heartbeats of
+//! its worker.
 
 use crate::access::Access;
 use crate::callers::Connection;
@@ -95,7 +96,8 @@ impl Server {
             .thread_name("citius-s3")
             .enable_all()
             .build()?;
-        let (handle, stopping) = (runtime.handle().clone(), watch::Sender::new(()));
+        let handle = runtime.handle().clone();
+        let stopping = watch::Sender::new(());
         let server = Self { url, endpoint: Arc::clone(&endpoint), stopping, runtime: Some(runtime) };
         let _entered = handle.enter();
         handle.spawn(endpoint.accept(TcpListener::from_std(listener)?, server.stopping.subscribe()));
@@ -147,7 +149,8 @@ impl Endpoint {
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
                 continue;
             };
-            let (endpoint, mut stopping) = (Arc::clone(&self), stopping.clone());
+            let endpoint = Arc::clone(&self);
+            let mut stopping = stopping.clone();
             let (connection, evicted) = self.access.callers().connect(peer.ip());
             let serving = async move {
                 let _slot = slot;

@@ -56,7 +56,8 @@ impl AsRef<[u8]> for Immutable {
 
 impl Drop for Immutable {
     fn drop(&mut self) {
-        let (end, mut ends) = (end_of(&self.0), VIEW_ENDS.lock());
+        let end = end_of(&self.0);
+        let mut ends = VIEW_ENDS.lock();
         if let Some(count @ 2..) = ends.remove(&end) {
             ends.insert(end, count - 1);
         }
@@ -71,11 +72,13 @@ fn can_splice(bytes: &[u8]) -> bool {
     bytes.len() >= SPLICED_BYTES_MIN && VIEW_ENDS.lock().contains_key(&end_of(bytes))
 }
 
-/// Sends the beginning of a view. `None` if it must be copied instead, as under seccomp profiles that forbid `vmsplice`.
+/// Sends the beginning of a view. `None` if it must be copied instead, as under seccomp profiles that forbid
+/// `vmsplice`.
 fn splice_to(stream: &TcpStream, bytes: &[u8]) -> Option<rustix::io::Result<usize>> {
     let new_pipe = || pipe_with(PipeFlags::CLOEXEC).ok().filter(|(end, _)| fcntl_setpipe_size(end, PIPE_BYTES).is_ok());
     let (outlet, inlet) = can_splice(bytes).then(|| PIPE.take().or_else(new_pipe))??;
-    // SAFETY: the descriptor is the writing end, so the kernel only reads the bytes, and they lie in a view, so they never change.
+    // SAFETY: the descriptor is the writing end, so the kernel only reads the bytes, and they lie in a view, so they
+    // never change.
     let queued = unsafe { vmsplice(&inlet, &[IoSliceRaw::from_slice(bytes)], SpliceFlags::NONBLOCK) }.ok()?;
     let sent = splice(&outlet, None, stream, None, queued, SpliceFlags::NONBLOCK);
     // Reuse the pipe only if it is empty, so that leftover bytes cannot reach another client.

@@ -73,7 +73,8 @@ impl Cold {
     /// Requests sent to the under-store so far. Waits until three consecutive queries return the same number.
     fn requests(client: &Client) -> Result<u64> {
         let now = || Self::traffic(client).map(|traffic| traffic.read_requests + traffic.other_requests);
-        let (mut seen, mut last) = (0, now()?);
+        let mut seen = 0;
+        let mut last = now()?;
         for _ in 0..TRAFFIC_POLLS_MAX {
             std::thread::sleep(TRAFFIC_POLL_INTERVAL);
             let next = now()?;

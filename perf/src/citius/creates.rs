@@ -64,7 +64,8 @@ pub(crate) struct Creates {
 impl Creates {
     /// Each round updates `group`.
     pub(crate) fn on(citius: Citius, workload: Workload, group: SyncGroup) -> Result<Self> {
-        let (client, connection) = (citius.client(Config::default())?, citius.master()?);
+        let client = citius.client(Config::default())?;
+        let connection = citius.master()?;
         Ok(Self { client, connection, workload, group, serial_next: 1, cpu_seconds: 0.0, citius })
     }
 
@@ -96,12 +97,15 @@ pub(crate) fn directory_of(seed: u64) -> String {
 impl Side for Creates {
     /// Returns creates per second of elapsed time.
     fn round(&mut self, seed: u64) -> Result<f64> {
-        let (workload, deadline) = (self.workload, Deadline::after(CALL_TIMEOUT));
+        let workload = self.workload;
+        let deadline = Deadline::after(CALL_TIMEOUT);
         let directory = directory_of(seed);
         self.client.mkdir(&directory, false)?;
         let syncs = self.citius.metric("log_syncs_total")?;
-        let (cpu_time, start) = (self.citius.cpu_time()?, Instant::now());
-        let (mut sent, mut replied) = (0, 0);
+        let cpu_time = self.citius.cpu_time()?;
+        let start = Instant::now();
+        let mut sent = 0;
+        let mut replied = 0;
         while replied < workload.batches {
             while sent < workload.batches && sent - replied < workload.depth {
                 self.queue(&directory, sent);

@@ -77,9 +77,11 @@ impl DiskTier {
 
     /// Returns reads per second.
     fn read(&self, Workload { requests, length, depth }: Workload, seed: u64) -> Result<f64> {
-        let ((mut connection, handle), deadline) = (self.0.attach("/data/set")?, Deadline::after(CALL_TIMEOUT));
-        let (mut offsets, mut in_flight, mut target) =
-            (Offsets::new(seed, SET_BYTES, length), HashMap::new(), vec![0; length]);
+        let (mut connection, handle) = self.0.attach("/data/set")?;
+        let deadline = Deadline::after(CALL_TIMEOUT);
+        let mut offsets = Offsets::new(seed, SET_BYTES, length);
+        let mut in_flight = HashMap::new();
+        let mut target = vec![0; length];
         let before = connection.call(&CountersRequest {}, deadline)?.disk_hits;
         let started = Instant::now();
         for received in 0..requests {

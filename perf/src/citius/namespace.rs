@@ -40,7 +40,8 @@ impl Namespace {
         })?;
         let bytes_per_file = citius.resident_bytes()? as f64 / files as f64;
         let TimeSpent { seconds, cpu_seconds } = stopwatch.stop()?;
-        let (snapshot_mib, log_mib) = (citius.metric("snapshot_bytes")? >> 20, citius.metric("log_bytes")? >> 20);
+        let snapshot_mib = citius.metric("snapshot_bytes")? >> 20;
+        let log_mib = citius.metric("log_bytes")? >> 20;
         let took = format!("{seconds:.1} s ({cpu_seconds:.1} s of CPU)");
         writeln!(std::io::stderr(), "  {files} files in {took}: {snapshot_mib} MiB of snapshot, {log_mib} MiB of log")?;
         Ok(Self { bytes_per_file, files, citius })
@@ -55,7 +56,8 @@ impl Side for Namespace {
         self.citius.start_again()?;
         let client = self.citius.client(Config::default())?;
         client.stat(&path_of(self.files - 1))?;
-        let (seconds, cpu_time) = (start.elapsed().as_secs_f64(), self.citius.cpu_time()?);
+        let seconds = start.elapsed().as_secs_f64();
+        let cpu_time = self.citius.cpu_time()?;
         writeln!(std::io::stderr(), "  restarted in {seconds:.2} s ({:.2} s of CPU)", cpu_time.as_secs_f64())?;
         ensure!(client.cluster()?.inodes > self.files as u64, "files were lost in the restart");
         Ok(seconds * 1e6 / self.files as f64)

@@ -97,10 +97,12 @@ impl Pipeline {
 
     /// Sends new requests when no complete reply is left in the buffer, as the baseline's client does.
     fn run(&mut self, offsets: &mut Offsets) -> Result<()> {
-        let (workload, deadline) = (self.workload, Deadline::after(CALL_TIMEOUT));
+        let workload = self.workload;
+        let deadline = Deadline::after(CALL_TIMEOUT);
         let mut in_flight = VecDeque::with_capacity(workload.depth);
         let mut target = vec![0; workload.length];
-        let (mut to_send, mut to_receive) = (workload.requests, workload.requests);
+        let mut to_send = workload.requests;
+        let mut to_receive = workload.requests;
         while to_receive > 0 {
             while to_send > 0 && in_flight.len() < workload.depth {
                 let offset = offsets.next();

@@ -84,7 +84,8 @@ impl Citius {
         let spawn = |arguments: &[&str]| Self::spawn(program, &[context.cores.server, context.cores.client], arguments);
         let mut leader = spawn(&["master"])?;
         leader.wait_until(Self::has_endpoint)?;
-        let (address, token) = (leader.endpoint()?.master, leader.home().join("token").display().to_string());
+        let address = leader.endpoint()?.master;
+        let token = leader.home().join("token").display().to_string();
         let memory = EXTRA_BYTES.to_string();
         let mut worker =
             spawn(&["worker", "--master", &address, "--token-file", &token, "--shards", "1", "--memory", &memory])?;
@@ -236,7 +237,8 @@ impl Citius {
 
     /// Connects to the shard over TCP, and attaches a file for reading.
     pub(crate) fn attach(&self, path: &str) -> Result<(Connection, Handle)> {
-        let (client, deadline) = (self.client(Config::default())?, Deadline::after(CALL_TIMEOUT));
+        let client = self.client(Config::default())?;
+        let deadline = Deadline::after(CALL_TIMEOUT);
         let place = client.open(path)?.locations(0..1)?.pop().context("the file has no owner")?;
         let opened = self.open(path)?;
         let mut connection =

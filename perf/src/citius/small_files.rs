@@ -29,7 +29,8 @@ impl<'a> Copy<'a> {
     /// Copies into a mounted folder. Returns `None` if only baselines are measured.
     pub(crate) fn into_folder(context: &'a Context, files: &Arc<SmallFiles>) -> Result<Option<Self>> {
         let Some(citius) = start(context, files)? else { return Ok(None) };
-        let (from, to) = (path_text(&files.source()), format!("{MOUNT}/into"));
+        let from = path_text(&files.source());
+        let to = format!("{MOUNT}/into");
         let target = Some(files.folder().join("into"));
         Ok(Some(Self { context, citius, from, to, target, time_spent: None, files: Arc::clone(files), _server: None }))
     }
@@ -40,7 +41,8 @@ impl<'a> Copy<'a> {
         let from = format!("{MOUNT}/source");
         citius.run_command(context, &["--quiet", "load", &from])?;
         let target = files.folder().join("out");
-        let (to, target) = (path_text(&target), Some(target));
+        let to = path_text(&target);
+        let target = Some(target);
         Ok(Some(Self { context, citius, from, to, target, time_spent: None, files: Arc::clone(files), _server: None }))
     }
 
@@ -52,8 +54,10 @@ impl<'a> Copy<'a> {
     ) -> Result<Option<Self>> {
         let Some(citius) = Citius::start_on_all_cores(context)? else { return Ok(None) };
         mount(&citius, server)?;
-        let (from, to) = (path_text(&files.source()), format!("{MOUNT}/into"));
-        let (files, server) = (Arc::clone(files), Some(Arc::clone(server)));
+        let from = path_text(&files.source());
+        let to = format!("{MOUNT}/into");
+        let files = Arc::clone(files);
+        let server = Some(Arc::clone(server));
         Ok(Some(Self { context, citius, from, to, target: None, time_spent: None, files, _server: server }))
     }
 }

@@ -1,5 +1,5 @@
-//! `citius-perf policies`: replays traces through the worker's eviction policies, and compares their hit ratios with the
-//! optimum. Nothing is timed, so the results do not depend on the machine or the build.
+//! `citius-perf policies`: replays traces through the worker's eviction policies, and compares their hit ratios with
+//! the optimum. Nothing is timed, so the results do not depend on the machine or the build.
 
 mod plot;
 mod replay;

@@ -14,7 +14,8 @@ pub(super) struct Plot<'a>(pub(super) &'a [Comparison]);
 
 impl Display for Plot<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (width, height) = (COLUMNS * PANEL.0, (self.0.len() + 1).div_ceil(COLUMNS) * PANEL.1);
+        let width = COLUMNS * PANEL.0;
+        let height = (self.0.len() + 1).div_ceil(COLUMNS) * PANEL.1;
         write!(f, "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' ")?;
         writeln!(f, "viewBox='0 0 {width} {height}' font-family='sans-serif' font-size='12'>")?;
         writeln!(f, "<rect width='{width}' height='{height}' fill='white'/>")?;

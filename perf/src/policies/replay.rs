@@ -27,8 +27,8 @@ pub(super) fn hits(eviction: Eviction, reads: &[u64], capacity_blocks: usize) ->
     hits
 }
 
-/// The most hits that any policy can have: the victim is the block whose next read is furthest away (Belady, "A study of
-/// replacement algorithms for a virtual-storage computer", IBM Systems Journal 5(2), 1966).
+/// The most hits that any policy can have: the victim is the block whose next read is furthest away (Belady, "A study
+/// of replacement algorithms for a virtual-storage computer", IBM Systems Journal 5(2), 1966).
 pub(super) fn optimal_hits(reads: &[u64], capacity_blocks: usize) -> usize {
     // A resident block is known by the time of its next read. Those without one get distinct times after the end.
     let mut next_reads = vec![0; reads.len()];

@@ -1,4 +1,5 @@
-//! Synthetic traces: the blocks that a workload reads, in order. One read is one pass over a block, as a policy sees it.
+//! Synthetic traces: the blocks that a workload reads, in order. One read is one pass over a block, as a policy sees
+//! it.
 
 use crate::offsets::Offsets;
 

@@ -30,8 +30,8 @@ fn beside_fio(spec: Spec, context: &Context, workload: Workload) -> Result<Row> 
     spec.measure(context, side(&mut citius), &mut Fio { file: data.file(), workload, core: context.cores.server })
 }
 
-/// One read at a time while a load pushes other blocks to the same disk, beside the same reads alone. A mean latency that is
-/// half as long again is two thirds of the rate.
+/// One read at a time while a load pushes other blocks to the same disk, beside the same reads alone. A mean latency
+/// that is half as long again is two thirds of the rate.
 pub(super) const MOVING: Spec = Spec { name: "disk.moving", unit: "reads/s", goal: Goal::AtLeast(0.67) };
 
 pub(super) fn moving(context: &Context) -> Result<Row> {

@@ -94,7 +94,8 @@ pub(crate) fn stats(context: &Context, workload: Workload, metric: Metric) -> Re
     let Some(citius) = Citius::start(context)? else { return Ok(None) };
     let exchange = exchange(workload.depth);
     let folder = mount_folder(&citius)?;
-    let (mut master, deadline) = (citius.master()?, Deadline::after(STAT_TIMEOUT));
+    let mut master = citius.master()?;
+    let deadline = Deadline::after(STAT_TIMEOUT);
     master.queue(&stat_of_path());
     master.flush(deadline)?;
     let reply = master.receive(0, deadline)?;
@@ -134,7 +135,8 @@ fn stat_of_path() -> Batch {
 /// Encodes `depth` stats as Citius frames, and determines the size of their replies.
 fn exchange(depth: usize) -> Exchange {
     let mut encoder = Encoder::default();
-    let (mut requests, mut reply) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut reply = Vec::new();
     for id in 1..=depth {
         encoder.request(&mut requests, id as u64, &stat_of_path(), 0);
     }

@@ -46,7 +46,8 @@ pub(super) const TLS_READ_1M_D4: Spec =
 
 /// The same inside TLS, beside a bare rustls server.
 pub(super) fn tls_read_1m_d4(context: &Context) -> Result<Row> {
-    let (workload, metric) = (LARGE_READS, Metric::BytesPerServerSecond);
+    let workload = LARGE_READS;
+    let metric = Metric::BytesPerServerSecond;
     cpu::pin(context.cores.client)?;
     let set_bytes = context.working_set_bytes;
     let service = Service::Tls { bytes: set_bytes, pages: context.pages };

@@ -1,4 +1,5 @@
-//! The cost of permissions: a member of a group on a guarded mount, compared with the administrator of a cluster without any.
+//! The cost of permissions: a member of a group on a guarded mount, compared with the administrator of a cluster
+//! without any.
 
 use super::meta::{MOUNT, PATH, PER_SECOND, PIPELINED, UNPIPELINED, mount_folder};
 use super::{Spec, side};
@@ -46,12 +47,14 @@ fn compare<S: crate::measure::Side>(
 ) -> Result<Row> {
     cpu::pin(context.cores.client)?;
     let start = || Citius::start(context)?.context("both sides of this ratio need the program citius");
-    let (mut guarded, open) = (start()?, start()?);
+    let mut guarded = start()?;
+    let open = start()?;
     let _folders = [mount_folder(&guarded)?, mount_folder(&open)?];
     let admin = guarded.client(Config::default())?;
     admin.add_user(User { groups: vec!["staff".into(), "ml".into()], ..User::new("bo", UserRole::Writer) })?;
     for path in ["/", MOUNT, PATH.rsplit_once('/').context("a file is in a directory")?.0] {
-        let (owner, group) = (Some("ada".to_owned()), Some("ml".to_owned()));
+        let owner = Some("ada".to_owned());
+        let group = Some("ml".to_owned());
         admin.set_attributes(path, Attributes { owner, group, mode: Some(0o770), ..Attributes::default() })?;
     }
     guarded.user_token = Some(admin.issue_token("bo", "", None)?);
@@ -62,11 +65,14 @@ fn compare<S: crate::measure::Side>(
 /// permissions cost nothing.
 fn requests(citius: Citius, operation: Operation, workload: Workload) -> Result<EchoClient> {
     let batch = Batch { first: Serial(1), operations: vec![operation] };
-    let (address, credentials) = (citius.endpoint()?.master, citius.credentials(Target::Master)?);
+    let address = citius.endpoint()?.master;
+    let credentials = citius.credentials(Target::Master)?;
     let deadline = Deadline::after(Duration::from_secs(30));
     let reply = Connection::connect(&Address::Tcp(address.clone()), &credentials, deadline)?.call(&batch, deadline)?;
     ensure!(reply.results[0].is_ok(), "the request fails: {reply:?}");
-    let (mut encoder, mut requests, mut frame) = (Encoder::default(), Vec::new(), Vec::new());
+    let mut encoder = Encoder::default();
+    let mut requests = Vec::new();
+    let mut frame = Vec::new();
     (1..=workload.depth).for_each(|id| encoder.request(&mut requests, id as u64, &batch, 0));
     encoder.reply::<Batch>(&mut frame, 1, &Ok(reply));
     let sizes = Sizes { request_bytes: requests.len() / workload.depth, reply_bytes: frame.len() };

@@ -50,9 +50,12 @@ struct Write<'a> {
 impl Side for Write<'_> {
     /// Returns bytes per second until close. Then waits for the file and the disk, so that no round slows the next.
     fn round(&mut self, _seed: u64) -> Result<f64> {
-        let (client, path) = (self.citius.client(Config::default())?, format!("{MOUNT}/written"));
-        // A new server for each round, because it takes far longer to reclaim the space of deleted objects than to start.
-        let (server, bytes) = (start_server()?, self.context.working_set_bytes);
+        let client = self.citius.client(Config::default())?;
+        let path = format!("{MOUNT}/written");
+        // A new server for each round, because it takes far longer to reclaim the space of deleted objects than to
+        // start.
+        let server = start_server()?;
+        let bytes = self.context.working_set_bytes;
         mount(self.citius, &server)?;
         if let Some(option) = self.mount_option {
             self.citius.run_command(self.context, &["mount", "set", MOUNT, "--option", option])?;

@@ -126,9 +126,12 @@ async fn run_requests(
     tags: &[[u8; TAG_BYTES]],
     requests: usize,
 ) -> Result<()> {
-    let (Sizes { request_bytes, reply_bytes }, depth) = (exchange.sizes, tags.len());
+    let Sizes { request_bytes, reply_bytes } = exchange.sizes;
+    let depth = tags.len();
     let mut replies = vec![0; reply_bytes * depth];
-    let (mut sent, mut replied, mut received) = (0_usize, 0_usize, 0);
+    let mut sent = 0_usize;
+    let mut replied = 0_usize;
+    let mut received = 0;
     while replied < requests {
         let mut count = (requests - sent).min(depth - (sent - replied));
         while count > 0 {
@@ -209,7 +212,8 @@ impl EchoClient {
 
 impl Side for EchoClient {
     fn round(&mut self, _seed: u64) -> Result<f64> {
-        let (exchange, requests) = (&self.exchange, self.workload.requests);
+        let exchange = &self.exchange;
+        let requests = self.workload.requests;
         let tags = exchange.tags();
         let before = (self.server_time)()?;
         let start = Instant::now();

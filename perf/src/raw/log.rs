@@ -51,7 +51,9 @@ fn command(directory: &str, numbers: Range<usize>) -> Vec<u8> {
 impl Side for Log {
     /// Returns creates per second of elapsed time.
     fn round(&mut self, seed: u64) -> Result<f64> {
-        let (workload, directory, group) = (self.workload, directory_of(seed), self.group.creates());
+        let workload = self.workload;
+        let directory = directory_of(seed);
+        let group = self.group.creates();
         let Workload { batches, batch, .. } = workload;
         let commands: Vec<_> =
             (0..batches).map(|i| (i * batch / group, command(&directory, i * batch..(i + 1) * batch))).collect();

@@ -113,7 +113,8 @@ impl Side for Ranges {
         let stopwatch = Stopwatch::start(None)?;
         runtime.block_on(async {
             let pieces = buffer.chunks_mut(piece_bytes).enumerate().map(|(index, piece)| {
-                let (store, key) = (store.clone(), key.clone());
+                let store = store.clone();
+                let key = key.clone();
                 async move {
                     let first = (index * piece_bytes) as u64;
                     let options = object_store::GetOptions {

@@ -24,7 +24,8 @@ const BATCH_REPLIES_MAX: usize = 64;
 /// Longest range, which is that of the longest read among the ratios.
 const LENGTH_MAX: usize = 1 << 20;
 
-/// Serves until the listener fails. An invalid request closes only its own connection. `wrap` puts a layer such as TLS around each.
+/// Serves until the listener fails. An invalid request closes only its own connection. `wrap` puts a layer such as TLS
+/// around each.
 pub(crate) fn serve<S: Read + Write>(
     listener: &TcpListener,
     set: &[u8],
@@ -70,7 +71,8 @@ fn serve_connection(mut stream: impl Read + Write, set: &[u8]) -> Result<()> {
 }
 
 fn range_of(set: &[u8], offset: u64, length: u32) -> Option<&[u8]> {
-    let (start, length) = (usize::try_from(offset).ok()?, length as usize);
+    let start = usize::try_from(offset).ok()?;
+    let length = length as usize;
     if length > LENGTH_MAX {
         return None;
     }
@@ -137,7 +139,8 @@ impl<S: Read + Write> Client<S> {
         offsets: &mut Offsets,
         mut each: impl FnMut(u64, &[u8], std::time::Duration),
     ) -> Result<()> {
-        let (mut to_send, mut to_receive) = (workload.requests, workload.requests);
+        let mut to_send = workload.requests;
+        let mut to_receive = workload.requests;
         self.send_requests(workload.depth.min(to_send), workload, offsets)?;
         to_send -= workload.depth.min(to_send);
         let reply_bytes = REPLY_HEAD_BYTES + workload.length;
@@ -150,7 +153,8 @@ impl<S: Read + Write> Client<S> {
             for reply in self.buffer[..complete * reply_bytes].chunks_exact(reply_bytes) {
                 let Some((offset, sent)) = self.in_flight.pop_front() else { bail!("a reply without a request") };
                 let id = self.id - self.in_flight.len() as u64;
-                let (said_length, said_id) = (u32_at(reply, 0), u64_at(reply, 4));
+                let said_length = u32_at(reply, 0);
+                let said_id = u64_at(reply, 4);
                 ensure!(
                     said_length as usize == workload.length && said_id == id,
                     "reply {said_id} of {said_length} bytes instead of {id} of {}",
@@ -250,8 +254,8 @@ mod tests {
             let mut replies = 0;
             // Runs twice on the same connection, to check that the first run leaves nothing behind.
             for seed in 0..2 {
-                let (mut offsets, mut expected) =
-                    (Offsets::new(seed, set.len(), length), Offsets::new(seed, set.len(), length));
+                let mut offsets = Offsets::new(seed, set.len(), length);
+                let mut expected = Offsets::new(seed, set.len(), length);
                 client
                     .run(Workload { requests, length, depth }, &mut offsets, |offset, bytes, _| {
                         assert_eq!(offset, expected.next());

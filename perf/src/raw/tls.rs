@@ -9,7 +9,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 const NAME: &str = "localhost";
-/// Bytes that are encrypted for one system call, as in Citius. With the default of 64 KiB the baseline would need more calls.
+/// Bytes that are encrypted for one system call, as in Citius. With the default of 64 KiB the baseline would need more
+/// calls.
 const SEND_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) type ClientStream = StreamOwned<ClientConnection, TcpStream>;

@@ -139,7 +139,8 @@ fn holds(condition: Condition, file: Option<ContentId>) -> bool {
 pub(super) fn steps(history: &History, is_included: &dyn Fn(&Call) -> bool) -> Vec<Step> {
     let mut steps = Vec::new();
     for (index, call) in history.calls.iter().enumerate().filter(|(_, call)| is_included(call)) {
-        let (began_us, ended_us) = (call.began_us, call.ended_us);
+        let began_us = call.began_us;
+        let ended_us = call.ended_us;
         let is_optional = matches!(call.outcome, Outcome::Unknown(_));
         let step = |effect| Step { call: index, effect, began_us, ended_us, is_optional };
         steps.extend(effects(history, call).into_iter().map(step));

@@ -1,7 +1,7 @@
 //! Looks for an order of steps that respects real time and that the model allows.
 //!
-//! This is the search of Wing and Gong (1993) with Lowe's cache of visited states (2017). The simulator has a simpler form of
-//! it: its clients get an answer to every call, so that it needs no optional steps.
+//! This is the search of Wing and Gong (1993) with Lowe's cache of visited states (2017). The simulator has a simpler
+//! form of it: its clients get an answer to every call, so that it needs no optional steps.
 
 use std::collections::HashSet;
 
@@ -23,7 +23,8 @@ pub(super) enum Verdict {
 
 pub(super) fn find_order(steps: &[Step]) -> Verdict {
     let start = (vec![false; steps.len()], State::default());
-    let (mut visited, mut stack) = (HashSet::from([start.clone()]), vec![start]);
+    let mut visited = HashSet::from([start.clone()]);
+    let mut stack = vec![start];
     let mut furthest: Option<(usize, Files)> = None;
     while let Some((is_done, state)) = stack.pop() {
         let open = || (0..steps.len()).filter(|index| !is_done[*index]);

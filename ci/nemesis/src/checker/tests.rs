@@ -96,7 +96,8 @@ fn a_deleted_or_refused_file_that_is_there_is_resurrected() {
 
 #[test]
 fn an_unknown_write_may_appear_late_but_not_after_the_next_change() {
-    let (write, appears) = ((0..1, overwrite(0, 1), unknown()), (8..9, FinalRead(0), Saw(File(1))));
+    let write = (0..1, overwrite(0, 1), unknown());
+    let appears = (8..9, FinalRead(0), Saw(File(1)));
     assert_eq!(verdict(&[write.clone(), (2..3, Stat(0), Saw(Absent)), appears.clone()]), None);
     assert_eq!(verdict(&[write.clone(), (8..9, FinalRead(0), Saw(Absent))]), None);
     assert_eq!(verdict(&[write.clone(), (2..3, overwrite(0, 2), Done), appears.clone()]), Some(Kind::Lost));

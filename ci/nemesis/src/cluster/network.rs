@@ -15,8 +15,9 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::execute;
 
-/// The first retransmission timeout towards the store, which doubles each time. So a lost request is sent again after 36 s and
-/// after 72 s. With the kernel's 200 ms it would come after 51 s, when a busy master may still have its path locked.
+/// The first retransmission timeout towards the store, which doubles each time. So a lost request is sent again after
+/// 36 s and after 72 s. With the kernel's 200 ms it would come after 51 s, when a busy master may still have its path
+/// locked.
 const STORE_RTO_MIN_MS: u32 = 280;
 
 pub(crate) const MASTERS: [Host; 3] = [Host::new("m1", 11), Host::new("m2", 12), Host::new("m3", 13)];
@@ -80,7 +81,8 @@ pub(super) fn create() -> Result<()> {
         "ip netns add router; ip netns exec router sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward'\n".to_owned();
     let store = STORE.address();
     for host in HOSTS.concat() {
-        let (address, gateway) = (host.address(), Ipv4Addr::new(10, 77, host.subnet, 1));
+        let address = host.address();
+        let gateway = Ipv4Addr::new(10, 77, host.subnet, 1);
         script += &format!(
             "ip netns add {host}
              ip -n router link add name to-{host} up type veth peer name eth0 netns {host}
@@ -112,7 +114,8 @@ impl Loss {
         Self::start(&[(from, to)], &format!("numgen random mod 100 <= {}", percent - 1))
     }
 
-    /// Drops large packets in one direction, as a link with a wrong MTU does. Connections open, and uploads are stuck in them.
+    /// Drops large packets in one direction, as a link with a wrong MTU does. Connections open, and uploads are stuck
+    /// in them.
     pub(crate) fn of_large_packets(from: Host, to: Host) -> Result<Self> {
         Self::start(&[(&[from][..], &[to][..])], "meta length > 900")
     }
@@ -128,7 +131,8 @@ impl Loss {
         let mut rules =
             format!("add table ip {table}; add chain ip {table} cut {{ type filter hook forward priority 0; }}");
         for (from, to) in directions {
-            let (from, to) = (set(from), set(to));
+            let from = set(from);
+            let to = set(to);
             rules += &format!("; add rule ip {table} cut ip saddr {{ {from} }} ip daddr {{ {to} }} {condition} drop");
         }
         nft(&rules)?;

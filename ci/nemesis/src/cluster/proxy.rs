@@ -69,7 +69,8 @@ impl Proxy {
     }
 
     fn forward(&self, client: &TcpStream, server: SocketAddr) -> io::Result<()> {
-        let (peer, server) = (client.peer_addr()?.ip(), TcpStream::connect(server)?);
+        let peer = client.peer_addr()?.ip();
+        let server = TcpStream::connect(server)?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
         let is_master = MASTERS.iter().any(|host| host.address() == peer);

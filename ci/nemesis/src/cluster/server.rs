@@ -24,7 +24,8 @@ pub(crate) struct Server {
 
 impl Server {
     pub(super) fn start(host: Host, citius: &Path, logs: &Path) -> Result<Self> {
-        let (disk, log) = (Disk::create(host.name)?, logs.join(format!("{host}.log")));
+        let disk = Disk::create(host.name)?;
+        let log = logs.join(format!("{host}.log"));
         let server = Self { host, disk, log, citius: citius.to_owned(), process: Mutex::default() };
         server.set_clock(0)?;
         server.restart()?;
@@ -36,7 +37,8 @@ impl Server {
         self.kill()?;
         // Remove the endpoint file of the killed process, which would make the new process look ready.
         let _ = fs::remove_file(self.home().join("endpoint"));
-        let (address, log) = (self.host.address(), File::options().create(true).append(true).open(&self.log)?);
+        let address = self.host.address();
+        let log = File::options().create(true).append(true).open(&self.log)?;
         let mut command = self.host.command(":");
         command.arg("env").arg(format!("LD_PRELOAD={}", faketime_library()?.display())).arg(&self.citius);
         if MASTERS.contains(&self.host) {

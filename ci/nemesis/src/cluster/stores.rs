@@ -56,7 +56,8 @@ pub(crate) struct Stores {
 
 impl Stores {
     pub(super) fn start(weed: &Path, logs: &Path) -> Result<Self> {
-        let (folder, log) = (state("seaweedfs"), File::create(logs.join("store.log"))?);
+        let folder = state("seaweedfs");
+        let log = File::create(logs.join("store.log"))?;
         fs::create_dir(&folder)?;
         fs::write(folder.join("identities.json"), IDENTITIES)?;
         // Give SeaweedFS a private /tmp, because it creates sockets with fixed names there.
@@ -102,7 +103,8 @@ impl Stores {
         let options = options.map(|(name, value)| (name.to_owned(), value.into())).to_vec();
         client.mount_add("/bucket", "s3://bucket", MountOptions { options, ..MountOptions::default() })?;
         for (mount, sync_interval_ms) in [(Mount::Folder, None), (Mount::CachedFolder, Some(30_000))] {
-            let (path, folder) = (format!("/{}", mount.name()), self.disk.path().join(mount.name()));
+            let path = format!("/{}", mount.name());
+            let folder = self.disk.path().join(mount.name());
             fs::create_dir(&folder)?;
             let options = MountOptions { sync_interval_ms, ..MountOptions::default() };
             client.mount_add(&path, &folder.to_string_lossy(), options)?;

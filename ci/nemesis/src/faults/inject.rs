@@ -70,7 +70,8 @@ impl<'a> Injector<'a> {
             | Kind::MasterDiskFull
             | Kind::MasterDiskSlow
             | Kind::MasterClockWrong => {
-                let (any, prefers_leader) = (self.random.pick(&MASTERS), self.random.percent(50));
+                let any = self.random.pick(&MASTERS);
+                let prefers_leader = self.random.percent(50);
                 (&MASTERS, vec![self.operator.leader().filter(|_| prefers_leader).unwrap_or(any)])
             }
             Kind::WorkerKilled
@@ -240,7 +241,8 @@ impl<'a> Injector<'a> {
         let mut take = |count: std::ops::Range<usize>| -> Vec<Host> {
             (0..self.random.within(count)).map(|_| others.swap_remove(self.random.within(0..others.len()))).collect()
         };
-        let (mut one, mut other) = (take(if kind == Kind::Partition { 1..4 } else { 1..2 }), take(1..7));
+        let mut one = take(if kind == Kind::Partition { 1..4 } else { 1..2 });
+        let mut other = take(1..7);
         if self.random.percent(50) {
             (one, other) = (other, one);
         }
@@ -258,7 +260,8 @@ impl<'a> Injector<'a> {
     /// Drops a worker's packets to the store until Citius has given up its uploads. The fault ends before the kernel
     /// retransmits them, at 72 s.
     fn hold_up_uploads(&mut self) -> Result<String> {
-        let (worker, is_total) = (self.random.pick(&WORKERS), self.random.percent(25));
+        let worker = self.random.pick(&WORKERS);
+        let is_total = self.random.percent(25);
         let loss =
             if is_total { Loss::one_way(&[worker], &[STORE], 100)? } else { Loss::of_large_packets(worker, STORE)? };
         self.cues.give(Cue::Supersede, 10);

@@ -67,7 +67,8 @@ impl<'a> Operator<'a> {
 
     /// Waits until there is a leader, and the processes of these hosts are members again.
     pub(super) fn await_members(&self, hosts: &[Host], fault: &str) {
-        let (healed, mut absent) = (self.cluster.now(), hosts.to_vec());
+        let healed = self.cluster.now();
+        let mut absent = hosts.to_vec();
         let rejoined = wait_until(RECOVERY_TIMEOUT, || {
             absent.retain(|host| self.restart_crashed(&[*host]).is_err() || !self.is_member(*host, healed));
             absent.is_empty() && self.leader().is_some()

@@ -39,7 +39,8 @@ pub(crate) fn await_backlog(cluster: &Cluster) -> Result<()> {
 
 /// Adds the final reads to the history of each directory.
 pub(crate) fn audit(cluster: &Cluster, directories: &[Directory]) -> Result<()> {
-    let (client, next) = (cluster.connect(CALL_TIMEOUT)?, AtomicUsize::new(0));
+    let client = cluster.connect(CALL_TIMEOUT)?;
+    let next = AtomicUsize::new(0);
     let cues = &Cues::default();
     let work = || {
         while let Some(directory) = directories.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -96,7 +97,8 @@ fn read_list(program: &mut Program<'_>, operation: Operation, directory: &Path, 
 
 fn audit_names(session: &Session<'_>) -> Result<()> {
     let directory = session.directory;
-    let (history, entries) = (directory.history(), session.entries()?);
+    let history = directory.history();
+    let entries = session.entries()?;
     let was_used = |name| {
         history.calls.iter().any(|call| match call.operation {
             Operation::Write { name: used, .. } | Operation::Rename { to: used, .. } => used == name,

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn tells_contents_apart_and_notices_one_wrong_bit_or_a_missing_end() {
-        let (mut contents, mut random) = (Contents::default(), Random::new(1));
+        let mut contents = Contents::default();
+        let mut random = Random::new(1);
         for size in [Size::Small, Size::Medium, Size::SeveralBlocks] {
             let (id, bytes) = contents.add(size, &mut random);
             assert_eq!(contents.by_bytes(bytes), Seen::File(id));

@@ -43,8 +43,8 @@ use crate::record::Counts;
 /// checker more than an unknown outcome.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause before each scenario is this, plus [`PAUSE_PER_LATENCY`] times the time that the leader took for a call. So the load
-/// adapts to the machine, and scenarios do not pile up while there is no leader.
+/// The pause before each scenario is this, plus [`PAUSE_PER_LATENCY`] times the time that the leader took for a call.
+/// So the load adapts to the machine, and scenarios do not pile up while there is no leader.
 const START_INTERVAL: Duration = Duration::from_millis(60);
 const PAUSE_PER_LATENCY: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -194,7 +194,8 @@ impl<'a> Workload<'a> {
     }
 
     fn run_scenario(&self, scenario: Scenario, directory: Directory, mut random: Random) {
-        let (first, is_impatient) = (random.within(0..CLIENTS.len()), random.percent(15));
+        let first = random.within(0..CLIENTS.len());
+        let is_impatient = random.percent(15);
         let sessions = [0, 1, 2].map(|index| {
             let Clients { host, patient, impatient } = &self.clients[(first + index) % CLIENTS.len()];
             let client = if is_impatient { impatient } else { patient };

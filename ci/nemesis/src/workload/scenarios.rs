@@ -71,7 +71,8 @@ pub(super) fn rounds() -> impl Iterator<Item = usize> {
 
 /// Any operations by one to three clients at once. After each, the client looks at all names.
 fn mixed(mut sessions: Sessions<'_>) {
-    let (clients, names) = (sessions[0].random.within(1..4), sessions[0].random.within(2..4));
+    let clients = sessions[0].random.within(1..4);
+    let names = sessions[0].random.within(2..4);
     thread::scope(|scope| {
         for session in sessions.into_iter().take(clients) {
             spawn(scope, session, move |mut session| {
@@ -86,8 +87,10 @@ fn mixed(mut sessions: Sessions<'_>) {
 
 fn any_operation(session: &mut Session<'_>, names: usize) {
     let random = &mut session.random;
-    let (name, overwrite) = (random.within(0..names), random.percent(65));
-    let (other, write) = ((name + random.within(1..names)) % names, any_write(random, overwrite));
+    let name = random.within(0..names);
+    let overwrite = random.percent(65);
+    let other = (name + random.within(1..names)) % names;
+    let write = any_write(random, overwrite);
     match random.within(0..100) {
         0..30 => _ = session.write(name, write),
         30..40 => _ = session.rename(name, other, overwrite),
@@ -135,7 +138,8 @@ fn race([mut first, creator, mut renamer]: Sessions<'_>) {
     renamer.write(1, temporary);
     // Estimate how long the other clients take to look the name up, which is a few round trips to the store.
     let lookup = first.cluster.stores.proxy.delay_to_masters() * 3 + Duration::from_millis(20);
-    let (write, hold) = (any_write(&mut first.random, false), first.random.millis(0..lookup.as_millis() as usize));
+    let write = any_write(&mut first.random, false);
+    let hold = first.random.millis(0..lookup.as_millis() as usize);
     let has_creator = first.random.percent(50);
     let has_renamer = !has_creator || first.random.percent(30);
     thread::scope(|scope| {
@@ -206,7 +210,8 @@ fn conflict([mut client, ..]: Sessions<'_>) {
 
 /// A create below a file that is being written must not leave a directory where that file belongs.
 fn below([mut writer, ..]: Sessions<'_>) {
-    let (client, path) = (writer.client, format!("{}/below", writer.directory.path_of(0)));
+    let client = writer.client;
+    let path = format!("{}/below", writer.directory.path_of(0));
     writer.write_with(0, pending(Size::Small), || {
         drop(client.create(&path, CreateOptions { parents: true, ..CreateOptions::default() }));
     });

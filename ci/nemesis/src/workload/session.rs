@@ -46,7 +46,8 @@ impl Directory {
     }
 
     pub(crate) fn history(&self) -> History {
-        let (directory, calls) = (self.path.clone(), self.calls.lock().clone());
+        let directory = self.path.clone();
+        let calls = self.calls.lock().clone();
         History { directory, renames_by_copy: self.mount == Mount::Bucket, calls }
     }
 }
@@ -95,7 +96,8 @@ impl Session<'_> {
     }
 
     pub(super) fn rename(&self, from: Name, to: Name, overwrite: bool) -> bool {
-        let (source, target) = (self.directory.path_of(from), self.directory.path_of(to));
+        let source = self.directory.path_of(from);
+        let target = self.directory.path_of(to);
         self.change(Operation::Rename { from, to, overwrite }, || self.client.rename(&source, &target, overwrite))
     }
 

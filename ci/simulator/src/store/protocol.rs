@@ -127,7 +127,9 @@ impl Protocol for StoreClient {
     }
 
     async fn keys(&self, query: &ListQuery<'_>) -> Result<Keys> {
-        let (is_delimited, count_max, from) = (query.is_delimited, query.count_max, query.from.clone());
+        let is_delimited = query.is_delimited;
+        let count_max = query.count_max;
+        let from = query.from.clone();
         self.request(Request::List, query.prefix, move |bucket, prefix| {
             Ok(bucket.keys(&ListQuery { prefix, is_delimited, count_max, from: &from }))
         })
@@ -136,7 +138,8 @@ impl Protocol for StoreClient {
 
     async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String> {
         event("single put", format_args!("{key}"));
-        let (file_id, condition) = (Some(new.file_id), condition.clone());
+        let file_id = Some(new.file_id);
+        let condition = condition.clone();
         let put = self.request(Request::Put, key, move |bucket, key| {
             bucket.put(key, content.concat().into(), file_id, &condition)
         });
@@ -150,7 +153,9 @@ impl Protocol for StoreClient {
     }
 
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
-        let (this, key, version) = (self.clone(), key.to_owned(), version.map(str::to_owned));
+        let this = self.clone();
+        let key = key.to_owned();
+        let version = version.map(str::to_owned);
         let delete = async move {
             this.request(Request::Delete, &key, move |bucket, key| bucket.delete(key, version.as_deref())).await
         };
@@ -162,7 +167,9 @@ impl Protocol for StoreClient {
     }
 
     async fn copy(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object> {
-        let (from, version, condition) = (from.to_owned(), object.version.clone(), condition.clone());
+        let from = from.to_owned();
+        let version = object.version.clone();
+        let condition = condition.clone();
         self.request(Request::Copy, to, move |bucket, to| bucket.copy(&from, &version, to, &condition)).await
     }
 
@@ -171,7 +178,8 @@ impl Protocol for StoreClient {
     }
 
     async fn put_part(&self, key: &str, id: &str, number: u32, content: Vec<Bytes>, _: &NewObject) -> Result<Part> {
-        let (id, content) = (id.to_owned(), Bytes::from(content.concat()));
+        let id = id.to_owned();
+        let content = Bytes::from(content.concat());
         let part = Part { number, len: content.len() as u64, tag: number.to_string() };
         self.request(Request::PutPart, key, move |bucket, key| bucket.put_part(key, &id, number, content.clone()))
             .await?;
@@ -186,7 +194,9 @@ impl Protocol for StoreClient {
         new: &NewObject,
         condition: &Condition,
     ) -> Result<String> {
-        let (id, file_id, condition) = (id.to_owned(), new.file_id, condition.clone());
+        let id = id.to_owned();
+        let file_id = new.file_id;
+        let condition = condition.clone();
         let complete = self.request(Request::CompleteUpload, key, move |bucket, key| {
             bucket.complete_upload(key, &id, file_id, &condition)
         });

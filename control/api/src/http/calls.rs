@@ -63,8 +63,10 @@ impl Calls {
     /// The part of `run` that is not generic, so that its two tasks are compiled once and not for each type of result.
     async fn run_boxed(&self, call: Box<dyn FnOnce() + Send>) -> Option<()> {
         let mut permit = Arc::clone(&self.running).acquire_owned().await.ok()?;
-        let (request, slow) = (EndOnDrop(Arc::default()), Arc::clone(&self.slow));
-        let (must_end, of_thread) = (Arc::clone(&request.0), Arc::clone(&request.0));
+        let request = EndOnDrop(Arc::default());
+        let slow = Arc::clone(&self.slow);
+        let must_end = Arc::clone(&request.0);
+        let of_thread = Arc::clone(&request.0);
         let mut thread = tokio::task::spawn_blocking(move || {
             MUST_END.set(of_thread);
             call();
@@ -96,7 +98,8 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_calls_are_limited_let_others_run_and_end_with_their_requests() {
-        let (calls, config) = (Calls::default(), Config { on_wait: Some(Calls::observer()), ..Config::default() });
+        let calls = Calls::default();
+        let config = Config { on_wait: Some(Calls::observer()), ..Config::default() };
         let wait = move || {
             while config.may_wait(&crate::error(Status::Busy, "full"), Duration::ZERO) {
                 std::thread::sleep(Duration::from_millis(50));

@@ -74,7 +74,8 @@ async fn metrics(caller: Caller) -> Json<Vec<Sample>> {
 #[utoipa::path(get, path = "/events", tag = "cluster",
     responses((status = OK, body = Event, content_type = "text/event-stream")))]
 async fn events(caller: Caller) -> Sse<impl Stream<Item = Result<sse::Event, axum::Error>>> {
-    let (mut events, expires_ms) = (caller.api.monitor.subscribe(), caller.expires_ms);
+    let mut events = caller.api.monitor.subscribe();
+    let expires_ms = caller.expires_ms;
     // The last sample may be a second old, and miss a change that the caller has just made.
     let first = own_event(&caller, None).await;
     events.mark_unchanged();

@@ -1,7 +1,7 @@
 //! Routes that read and write the bytes of files.
 //!
-//! Both directions hold one piece in memory, and wait for the peer without holding a thread. Content is always sent as an
-//! attachment of an unknown type, so a browser never runs it.
+//! Both directions hold one piece in memory, and wait for the peer without holding a thread. Content is always sent as
+//! an attachment of an unknown type, so a browser never runs it.
 
 use super::error::ApiError;
 use super::extract::{BODY_TIMEOUT, Body, Caller, Params, Target};
@@ -76,7 +76,8 @@ struct Download {
 async fn download(caller: Caller, Params(params): Params<DownloadParams>, headers: HeaderMap) -> Reply<Response> {
     let file = caller.run(move |client| client.open(&params.path)).await?;
     let info = file.info();
-    let (length, etag) = (info.length, format!("\"{}\"", info.version));
+    let length = info.length;
+    let etag = format!("\"{}\"", info.version);
     let is_current = headers.get(header::IF_RANGE).is_none_or(|known| *known == etag);
     let asked =
         headers.get(header::RANGE).filter(|_| is_current).and_then(|text| parse_range(text.to_str().ok()?, length));
@@ -110,14 +111,15 @@ async fn download(caller: Caller, Params(params): Params<DownloadParams>, header
 fn read_pieces(caller: Caller, file: File, range: Range<u64>) -> impl Stream<Item = Reply<Bytes>> {
     let end = range.end;
     stream::iter(range.step_by(PIECE_BYTES)).then(move |offset| {
-        let (caller, file) = (caller.clone(), file.clone());
+        let caller = caller.clone();
+        let file = file.clone();
         let mut piece = vec![0; (end - offset).min(PIECE_BYTES as u64) as usize];
         async move { caller.run(move |_| file.read_exact_at(&mut piece, offset).map(|()| piece.into())).await }
     })
 }
 
-/// Parses a `Range` header (RFC 9110, 14.1.2). The result is empty if the range lies outside the file, and `None` if the
-/// header is to be ignored: it is malformed, or has several ranges.
+/// Parses a `Range` header (RFC 9110, 14.1.2). The result is empty if the range lies outside the file, and `None` if
+/// the header is to be ignored: it is malformed, or has several ranges.
 fn parse_range(header: &str, length: u64) -> Option<Range<u64>> {
     match header.strip_prefix("bytes=")?.split_once('-')? {
         ("", count) => Some(length.saturating_sub(count.parse().ok()?)..length),

@@ -1,7 +1,7 @@
 //! The HTTP API and the web UI, as routes for the master's server. That server limits connections and headers.
 //!
-//! A handler reaches the cluster only through an [`extract::Caller`], which only a valid credential can create. Credentials are
-//! never cookies, so another site cannot make a browser send them.
+//! A handler reaches the cluster only through an [`extract::Caller`], which only a valid credential can create.
+//! Credentials are never cookies, so another site cannot make a browser send them.
 
 mod cache;
 mod calls;
@@ -40,7 +40,8 @@ use std::time::Duration;
 use utoipa::OpenApi;
 
 const PREFIX: &str = "/api/v1";
-/// How long an upload waits for memory or for room in the backlog. The server cannot always see that its sender has left.
+/// How long an upload waits for memory or for room in the backlog. The server cannot always see that its sender has
+/// left.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Callers whose clients stay connected.
@@ -162,7 +163,8 @@ impl Api {
 
     /// Runs a blocking call of the client on a thread.
     async fn run<T: Send + 'static>(self: Arc<Self>, token: Token, address: Option<IpAddr>, call: Call<T>) -> Reply<T> {
-        let (calls, api) = (&self.calls[usize::from(token.matches(&self.config.token))], Arc::clone(&self));
+        let calls = &self.calls[usize::from(token.matches(&self.config.token))];
+        let api = Arc::clone(&self);
         let called = calls.run(move || call(&api.client(&token, address)?)).await;
         let stopped = || ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
         Ok(called.ok_or_else(stopped)??)

@@ -118,7 +118,8 @@ pub(super) struct WebhookParams {
     pub(super) ticket: Option<String>,
 }
 
-/// Takes change events in the format of S3, Google Pub/Sub or Azure Event Grid, and answers when no client has their paths cached.
+/// Takes change events in the format of S3, Google Pub/Sub or Azure Event Grid, and answers when no client has their
+/// paths cached.
 #[utoipa::path(post, path = "/mounts/events", tag = "mounts", params(WebhookParams), request_body = Value,
     responses((status = OK, body = Object)))]
 async fn report_events(

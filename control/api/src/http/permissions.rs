@@ -29,7 +29,8 @@ struct PermissionsChange {
     mode: Option<String>,
 }
 
-/// New ACLs, as lists of entries such as `group:ml:r-x`. A missing list stays as it is, and an empty one removes its ACL.
+/// New ACLs, as lists of entries such as `group:ml:r-x`. A missing list stays as it is, and an empty one removes its
+/// ACL.
 ///
 /// Missing entries for the owner, the owning group and others come from the mode. A missing mask is computed.
 #[derive(Deserialize, ToSchema)]

@@ -24,7 +24,8 @@ pub(super) fn routes() -> Routes {
 struct Credential {
     /// The code in a link of `citius local` or `citius ui`. It works once.
     code: Option<String>,
-    /// The token of a user, an ID token of OpenID Connect, or the content of the file `token` or `client-token` in the home of the master.
+    /// The token of a user, an ID token of OpenID Connect, or the content of the file `token` or `client-token` in the
+    /// home of the master.
     token: Option<String>,
 }
 
@@ -47,7 +48,8 @@ async fn create_session(
     extensions: Extensions,
     Body(credential): Body<Credential>,
 ) -> Reply<Json<Session>> {
-    let (now_ms, address) = (crate::now_ms(), extensions.get().copied());
+    let now_ms = crate::now_ms();
+    let address = extensions.get().copied();
     let mut lifetime_ms = Purpose::Session.lifetime_ms();
     let wrong = "this is no valid token of the cluster: one is in the file `token` in the home of the master";
     let token = match (credential.code, credential.token) {

@@ -256,7 +256,8 @@ impl Totals {
     /// `counter` returns the value of a worker counter by its name. `stores` is the traffic of all mounts, and
     /// `reread_bytes` are the hits that no worker has seen.
     pub(super) fn new(stores: &MountTraffic, reread_bytes: u64, counter: impl Fn(&str) -> u64) -> Self {
-        let (hits, misses) = (counter("hits") + counter("disk_hits"), counter("misses"));
+        let hits = counter("hits") + counter("disk_hits");
+        let misses = counter("misses");
         let read_bytes = counter("read_bytes").saturating_add(reread_bytes);
         let fetched_bytes = counter("fetched_bytes");
         let hit_bytes = read_bytes.saturating_sub(counter("missed_bytes"));

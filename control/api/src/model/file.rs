@@ -227,7 +227,8 @@ impl BlockCopy {
 
 impl From<WriterInfo> for Writer {
     fn from(WriterInfo { path, client, address, write_type, started_ms, is_publishing }: WriterInfo) -> Self {
-        let (client, write_type) = (client.to_string(), write_type.name().to_owned());
+        let client = client.to_string();
+        let write_type = write_type.name().to_owned();
         Self { path, client, address, write_type, started_ms, is_publishing }
     }
 }

@@ -149,7 +149,8 @@ impl From<MountInfo> for Mount {
 impl From<MountTraffic> for Traffic {
     fn from(traffic: MountTraffic) -> Self {
         let latencies = traffic.each_latency().filter(|(_, times)| times.count() > 0).map(|(operation, times)| {
-            let (p50_us, p99_us) = (times.percentile_us(50), times.percentile_us(99));
+            let p50_us = times.percentile_us(50);
+            let p99_us = times.percentile_us(99);
             (operation.to_owned(), Latency { requests: times.count(), p50_us, p99_us })
         });
         Self {

@@ -61,7 +61,8 @@ pub(crate) struct TouchArgs {
     pub(crate) modification: bool,
     /// Time to set instead of now, in UTC unless it has an offset.
     ///
-    /// Such as 2026-11-22, '2026-11-22 07:40:00', 2026-11-22T08:40:00+01:00, 202611220740.00, 20261122:074000 or @1795333200.
+    /// Such as 2026-11-22, '2026-11-22 07:40:00', 2026-11-22T08:40:00+01:00, 202611220740.00, 20261122:074000 or
+    /// @1795333200.
     #[arg(long, short, visible_short_alias = 't', value_name = "TIME", value_parser = parse_time)]
     pub(crate) date: Option<Time>,
 }

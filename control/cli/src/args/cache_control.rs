@@ -33,7 +33,8 @@ pub(crate) struct UnpinArgs {
 pub(crate) enum QuotaCommand {
     /// Set or change the quota of a directory.
     ///
-    /// If its files take more, their least recently used blocks are evicted. Pinned and unpersisted blocks count, but stay.
+    /// If its files take more, their least recently used blocks are evicted. Pinned and unpersisted blocks count, but
+    /// stay.
     #[command(before_help = "Example:
   citius quota set /data/logs 20GiB")]
     Set {
@@ -67,8 +68,8 @@ pub(crate) enum QuotaCommand {
 pub(crate) struct ReadFlags {
     /// Read type: cache, cache-promote or no-cache [default: the option read_type of the mount, or cache].
     ///
-    /// With cache, missing data goes to memory, and data on disk moves to memory when it is read much. With cache-promote it
-    /// moves at the first read. With no-cache nothing is cached or moved.
+    /// With cache, missing data goes to memory, and data on disk moves to memory when it is read much. With
+    /// cache-promote it moves at the first read. With no-cache nothing is cached or moved.
     #[arg(long, value_name = "TYPE")]
     pub(crate) read_type: Option<ReadType>,
 }

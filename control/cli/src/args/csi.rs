@@ -16,10 +16,12 @@ pub(crate) struct CsiArgs {
     /// Name by which volumes and storage classes choose this driver.
     #[arg(long, value_name = "NAME", default_value = "citius")]
     pub(crate) name: String,
-    /// Mount volumes for the pods of this node, which needs root. A worker with the same --host-name shares its memory with them.
+    /// Mount volumes for the pods of this node, which needs root. A worker with the same --host-name shares its memory
+    /// with them.
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
-    /// Folder for the list of mounts. They outlive this process if `citius keeper --standalone` runs with it as its home.
+    /// Folder for the list of mounts. They outlive this process if `citius keeper --standalone` runs with it as its
+    /// home.
     #[arg(long, value_name = "DIR", default_value = "/run/citius-csi")]
     pub(crate) state_dir: PathBuf,
     /// Folder that the pod of this node's worker gets as an inline volume, for its sockets.

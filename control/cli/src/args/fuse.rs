@@ -26,14 +26,15 @@ pub(crate) struct FuseArgs {
     /// Refuse all changes.
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// Let other users of this machine use the mount, as far as modes allow. Without root this needs user_allow_other in
-    /// /etc/fuse.conf.
+    /// Let other users of this machine use the mount, as far as modes allow. Without root this needs user_allow_other
+    /// in /etc/fuse.conf.
     #[arg(long)]
     pub(crate) allow_other: bool,
     /// Return once the directory is mounted. `umount` or `fusermount3 -u` ends the mount.
     #[arg(long)]
     pub(crate) background: bool,
-    /// File that a mount in the background logs to [default: /var/log/citius-fuse.log for root, else ~/.citius-fuse.log].
+    /// File that a mount in the background logs to [default: /var/log/citius-fuse.log for root, else
+    /// ~/.citius-fuse.log].
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
 }
@@ -73,7 +74,8 @@ pub(crate) struct SpoolFlags {
     /// Folder for the changes of open files [default: TMPDIR, else /var/tmp].
     #[arg(long, value_name = "DIR")]
     pub(crate) spool_dir: Option<PathBuf>,
-    /// Room for these changes, such as 20GiB. Files that are written in order need it only to outlast a crash [default: half of what is free].
+    /// Room for these changes, such as 20GiB. Files that are written in order need it only to outlast a crash [default:
+    /// half of what is free].
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) spool_size: Option<u64>,
 }
@@ -94,7 +96,8 @@ impl SpoolFlags {
     }
 }
 
-/// Translates `citius citius://[MASTERS]/PATH DIR -o OPTION,…` to a `fuse` command. Leaves other command lines as they are.
+/// Translates `citius citius://[MASTERS]/PATH DIR -o OPTION,…` to a `fuse` command. Leaves other command lines as they
+/// are.
 pub(crate) fn from_fstab(arguments: Vec<OsString>) -> Vec<OsString> {
     let [program, source, dir, flag, options] = &arguments[..] else { return arguments };
     let source = source.to_str().and_then(|source| source.strip_prefix("citius://")).filter(|_| flag == "-o");

@@ -108,8 +108,8 @@ pub(crate) enum JobCommand {
 pub(crate) enum TtlCommand {
     /// Set the TTL of a file or directory, or change its time.
     ///
-    /// It counts from now, and acts once, on everything that is then at or below the path in the same mount. To change the
-    /// action of a TTL, remove it first.
+    /// It counts from now, and acts once, on everything that is then at or below the path in the same mount. To change
+    /// the action of a TTL, remove it first.
     #[command(before_help = "Examples:
   citius ttl set /data/train 7d
   citius ttl set /data/scratch 12h --action delete")]

@@ -8,8 +8,8 @@ use std::time::Duration;
 pub(crate) enum LineageCommand {
     /// Record a command, and have a worker run it.
     ///
-    /// Returns when the outputs exist, and either can be recomputed within the bound or are persisted. Prints the number of the
-    /// record. The command goes on if you interrupt this one.
+    /// Returns when the outputs exist, and either can be recomputed within the bound or are persisted. Prints the
+    /// number of the record. The command goes on if you interrupt this one.
     Create(LineageCreateArgs),
     /// List lineage records.
     ///
@@ -71,7 +71,8 @@ pub(crate) struct LineageCreateArgs {
     /// Runner of the command, which a worker must offer with its own --runner.
     #[arg(long, value_name = "NAME", default_value = "local")]
     pub(crate) runner: String,
-    /// Longest time that recomputing the outputs may take, with their unpersisted ancestors. Beyond it they are persisted first.
+    /// Longest time that recomputing the outputs may take, with their unpersisted ancestors. Beyond it they are
+    /// persisted first.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub(crate) recovery_bound: Duration,
     /// Time after which a run is killed.
@@ -88,8 +89,8 @@ pub(crate) struct LineageCreateArgs {
     pub(crate) detach: bool,
     /// Program and arguments, run without a shell.
     ///
-    /// {input}, {input2}, {output}, {output2} and so on stand for the paths to read and write, as does an argument that equals an
-    /// input or output. Outputs are written under temporary paths, and appear when the command has succeeded.
+    /// {input}, {input2}, {output}, {output2} and so on stand for the paths to read and write, as does an argument that
+    /// equals an input or output. Outputs are written under temporary paths, and appear when the command has succeeded.
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub(crate) command: Vec<String>,
 }

@@ -30,8 +30,9 @@ pub(crate) enum MastersCommand {
     Verify,
     /// Save the state of the running cluster to a file.
     ///
-    /// The backup has the mounts with their secrets, the names of unpersisted files, attributes, pins, jobs and a checksum, but
-    /// neither the content of files nor the token. A local file gets the mode 0600. An existing file is replaced.
+    /// The backup has the mounts with their secrets, the names of unpersisted files, attributes, pins, jobs and a
+    /// checksum, but neither the content of files nor the token. A local file gets the mode 0600. An existing file is
+    /// replaced.
     #[command(before_help = "Examples:
   citius masters backup ./citius.backup
   citius masters backup s3://vault/citius.backup --option aws_region=eu-west-1")]
@@ -66,8 +67,9 @@ pub(crate) enum MastersCommand {
     },
     /// Copy the files in journals of workers to a local folder.
     ///
-    /// After a restore or a recovery, this saves async-through files whose names are lost. Each copy is named by the key of its
-    /// file. The blocks of a large file are spread over workers, so name copies of all journals. It needs no cluster.
+    /// After a restore or a recovery, this saves async-through files whose names are lost. Each copy is named by the
+    /// key of its file. The blocks of a large file are spread over workers, so name copies of all journals. It needs no
+    /// cluster.
     #[command(before_help = "Example:
   citius masters rescue ./journal-of-node4 ./journal-of-node5 --to ./rescued")]
     Rescue {

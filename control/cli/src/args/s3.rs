@@ -16,7 +16,8 @@ pub(crate) struct S3Flags {
     /// Private key of that certificate, as PEM.
     #[arg(long, env = "CITIUS_S3_PRIVATE_KEY", value_name = "FILE")]
     pub(crate) s3_private_key: Option<PathBuf>,
-    /// DNS name of the S3 endpoint, for clients that send requests to BUCKET.NAME. Can be repeated; localhost always works.
+    /// DNS name of the S3 endpoint, for clients that send requests to BUCKET.NAME. Can be repeated; localhost always
+    /// works.
     #[arg(long, value_name = "NAME")]
     pub(crate) s3_domain: Vec<String>,
     /// Bucket that everybody may read and list through this S3 endpoint, without a key. Can be repeated.

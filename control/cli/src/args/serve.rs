@@ -79,8 +79,8 @@ pub(crate) struct MasterFlags {
     /// this machine or container].
     #[arg(long, env = "CITIUS_METADATA_CACHE", value_name = "SIZE", value_parser = parse_size)]
     pub(crate) metadata_cache: Option<u64>,
-    /// File for the audit log of changes and refusals. It is rotated at 64 MiB, and 15 old ones are kept [default: audit.jsonl in the
-    /// home directory].
+    /// File for the audit log of changes and refusals. It is rotated at 64 MiB, and 15 old ones are kept [default:
+    /// audit.jsonl in the home directory].
     #[arg(long, env = "CITIUS_AUDIT_LOG", value_name = "FILE")]
     pub(crate) audit_log: Option<PathBuf>,
     /// Also write each open of a file to the audit log.
@@ -88,8 +88,8 @@ pub(crate) struct MasterFlags {
     pub(crate) audit_opens: bool,
     /// OpenID Connect provider whose ID tokens sign users in. Can be repeated; give all masters the same.
     ///
-    /// Further settings: claim (names the user; default sub), suffix (is appended to that name), ca-file and token-file (for
-    /// fetching the provider's keys). See docs/security.md.
+    /// Further settings: claim (names the user; default sub), suffix (is appended to that name), ca-file and token-file
+    /// (for fetching the provider's keys). See docs/security.md.
     #[arg(long, value_name = "issuer=URL,audience=NAME,...")]
     pub(crate) oidc: Vec<citius_control::Provider>,
 }
@@ -99,32 +99,35 @@ pub(crate) struct WorkerFlags {
     /// Address to listen on for reads and writes [default: 127.0.0.1:7701].
     #[arg(long, env = "CITIUS_DATA_LISTEN", value_name = "HOST:PORT")]
     pub(crate) data_listen: Option<String>,
-    /// Folder on a local disk for async-through files until they are persisted [default: journal in the home directory].
+    /// Folder on a local disk for async-through files until they are persisted [default: journal in the home
+    /// directory].
     #[arg(long, env = "CITIUS_JOURNAL", value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,
     /// Memory for cached data, such as 512MiB or 8GiB [default: a quarter of this machine's memory].
     #[arg(long, env = "CITIUS_MEMORY", value_name = "SIZE", value_parser = parse_size)]
     pub(crate) memory: Option<u64>,
-    /// A cache tier below memory, with a folder and a size for each of its disks, such as ssd=/nvme0:200GiB,/nvme1:200GiB.
-    /// Repeat it for further tiers, the fastest first.
+    /// A cache tier below memory, with a folder and a size for each of its disks, such as
+    /// ssd=/nvme0:200GiB,/nvme1:200GiB. Repeat it for further tiers, the fastest first.
     #[arg(long = "tier", value_name = "NAME=DIR:SIZE,...", value_parser = parse_tier)]
     pub(crate) tiers: Vec<TierConfig>,
     /// Eviction policy of all tiers, or of one, such as mem=lru: lru, lrfu, s3-fifo or reuse [default: reuse].
     #[arg(long, value_name = "[TIER=]POLICY", value_parser = parse_eviction)]
     pub(crate) eviction: Vec<EvictionArg>,
-    /// Let clients run commands of lineage records here: local, spark, spark-yarn, yarn=JAR or kubernetes=FILE. Can be repeated.
+    /// Let clients run commands of lineage records here: local, spark, spark-yarn, yarn=JAR or kubernetes=FILE. Can be
+    /// repeated.
     ///
     /// With the first three, every holder of a token can run programs as the user of this process. See docs/lineage.md.
     #[arg(long = "runner", value_name = "[NAME:]KIND[=WORDS]")]
     pub(crate) runners: Vec<citius_lineage::Runner>,
-    /// Unix socket on which each process of this machine signs in as the user with the name of its account. Clients name it as their
-    /// token file.
+    /// Unix socket on which each process of this machine signs in as the user with the name of its account. Clients
+    /// name it as their token file.
     #[arg(long, env = "CITIUS_SIGN_IN_SOCKET", value_name = "PATH")]
     pub(crate) sign_in_socket: Option<PathBuf>,
     /// Number of shards, each on a core of its own [default: all cores but one, at least one].
     #[arg(long, env = "CITIUS_SHARDS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,
-    /// How shards talk to the kernel: io_uring or epoll [default: io_uring where it is allowed, which most containers do not].
+    /// How shards talk to the kernel: io_uring or epoll [default: io_uring where it is allowed, which most containers
+    /// do not].
     #[arg(long, env = "CITIUS_IO_ENGINE", value_name = "NAME")]
     pub(crate) io_engine: Option<citius_engine::io_queue::IoEngine>,
     /// Take memory from the system's hugepage pool, if it has one; false leaves the pool to other programs.
@@ -132,20 +135,23 @@ pub(crate) struct WorkerFlags {
     pub(crate) hugepage_pool: bool,
     /// How long cached data stays in memory after the worker has stopped or crashed; 0 frees it at once.
     ///
-    /// A background process, `citius keeper`, holds the memory. A worker that starts in the same home within this time takes it
-    /// over. Not with --ephemeral.
+    /// A background process, `citius keeper`, holds the memory. A worker that starts in the same home within this time
+    /// takes it over. Not with --ephemeral.
     #[arg(long, env = "CITIUS_KEEP_MEMORY", value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub(crate) keep_memory: Duration,
-    /// Home of a `citius keeper --standalone` to use instead, such as one in another container. Its own --keep-memory applies.
+    /// Home of a `citius keeper --standalone` to use instead, such as one in another container. Its own --keep-memory
+    /// applies.
     #[arg(long, env = "CITIUS_KEEPER", value_name = "DIR")]
     pub(crate) keeper: Option<PathBuf>,
-    /// Name of this machine, for a worker in a container. It decides which clients are local, and where second copies go [default: the
-    /// host name].
+    /// Name of this machine, for a worker in a container. It decides which clients are local, and where second copies
+    /// go [default: the host name].
     #[arg(long, env = "CITIUS_HOST_NAME", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) host_name: Option<String>,
-    /// How long a stopping worker copies or persists the files that only it holds; 0 gives up its must-cache files at once.
+    /// How long a stopping worker copies or persists the files that only it holds; 0 gives up its must-cache files at
+    /// once.
     ///
-    /// Ctrl-C ends this time early. After it, the worker still waits until its journal has all acknowledged async-through data.
+    /// Ctrl-C ends this time early. After it, the worker still waits until its journal has all acknowledged
+    /// async-through data.
     #[arg(long, env = "CITIUS_STOP_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub(crate) stop_timeout: Duration,
     #[command(flatten)]
@@ -172,8 +178,8 @@ pub(crate) struct MasterArgs {
     /// Master of a cluster to join, or several with commas between them. Needs --token-file at the first start.
     #[arg(long, env = "CITIUS_JOIN", value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
-    /// The --advertise address of the one master that founds the cluster, once all of --join run with an empty home. With
-    /// it, all masters can have the same --join.
+    /// The --advertise address of the one master that founds the cluster, once all of --join run with an empty home.
+    /// With it, all masters can have the same --join.
     #[arg(long, env = "CITIUS_FOUNDER", value_name = "HOST:PORT")]
     pub(crate) founder: Option<String>,
     /// Address at which others reach --listen, if it differs [default: for 0.0.0.0, the name of this host].
@@ -204,7 +210,8 @@ pub(crate) struct WorkerArgs {
     /// A worker refuses every other cluster. With another id it changes clusters, and its cache is emptied.
     #[arg(long, env = "CITIUS_CLUSTER", value_name = "ID", value_parser = parse_cluster)]
     pub(crate) cluster: Option<ClusterId>,
-    /// Address at which clients reach --data-listen, if it differs [default: for 0.0.0.0, the address that reaches the master].
+    /// Address at which clients reach --data-listen, if it differs [default: for 0.0.0.0, the address that reaches the
+    /// master].
     #[arg(long, env = "CITIUS_ADVERTISE", value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
     #[command(flatten)]

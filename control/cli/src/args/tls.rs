@@ -17,7 +17,8 @@ pub(crate) struct TlsFlags {
 pub(crate) enum TlsCommand {
     /// Print the certificate of the cluster's authority, as PEM.
     ///
-    /// Browsers, curl, Prometheus and S3 clients on other machines must trust it. It comes from a master that proves your token.
+    /// Browsers, curl, Prometheus and S3 clients on other machines must trust it. It comes from a master that proves
+    /// your token.
     #[command(before_help = "Examples:
   citius tls ca > citius-ca.pem
   export AWS_CA_BUNDLE=$PWD/citius-ca.pem")]

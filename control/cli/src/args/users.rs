@@ -53,8 +53,8 @@ pub(crate) enum UserCommand {
 pub(crate) struct UserArgs {
     /// Name of the user: letters, digits and ._-@
     pub(crate) name: String,
-    /// A monitor reads only metrics. Readers and writers use files as their modes allow, and a superuser all files. An administrator also
-    /// changes mounts and users [default: writer].
+    /// A monitor reads only metrics. Readers and writers use files as their modes allow, and a superuser all files. An
+    /// administrator also changes mounts and users [default: writer].
     #[arg(long, value_parser = PossibleValuesParser::new(UserRole::ALL.map(UserRole::name)).map(role_named))]
     pub(crate) role: Option<UserRole>,
     /// Groups, with commas between them; new files get the first. An empty text means none.
@@ -113,8 +113,8 @@ pub(crate) struct GetfaclArgs {
   citius setfacl -R -m group:ml:rX,default:group:ml:rx /data/tables
   citius setfacl -x user:ada /data/a.csv")]
 pub(crate) struct SetfaclArgs {
-    /// Entries to add or to replace, such as user:ada:rw. X stands for x on directories only; the prefix default: or d: means the ACL
-    /// that new entries of a directory get.
+    /// Entries to add or to replace, such as user:ada:rw. X stands for x on directories only; the prefix default: or d:
+    /// means the ACL that new entries of a directory get.
     #[arg(long, short, value_name = "ENTRIES", value_delimiter = ',', group = "change")]
     pub(crate) modify: Vec<String>,
     /// Entries to remove, such as user:ada.

@@ -11,7 +11,8 @@ use std::io::Write;
 
 pub(crate) fn getfacl(client: &Client, global: &GlobalArgs, args: &GetfaclArgs) -> Result<(), CliError> {
     super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
-        let (permissions, mut out) = (client.permissions(path)?, std::io::stdout().lock());
+        let permissions = client.permissions(path)?;
+        let mut out = std::io::stdout().lock();
         if !global.json {
             return Ok(writeln!(out, "{}", text_of(path, &permissions))?);
         }
@@ -41,7 +42,8 @@ fn text_of(path: &str, Permissions { owner, group, flags, access, default }: &Pe
 
 pub(crate) fn setfacl(client: &Client, global: &GlobalArgs, args: &SetfaclArgs) -> Result<(), CliError> {
     let parse = |search| change_of(args, search).map_err(|failure| CliError::usage(failure.message));
-    let (of_directory, mut of_file) = (parse("x")?, parse("-")?);
+    let of_directory = parse("x")?;
+    let mut of_file = parse("-")?;
     if args.targets.recursive {
         of_file.default = AclEdit::default();
     }

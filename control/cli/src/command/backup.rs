@@ -69,7 +69,8 @@ pub(super) fn restore(global: &GlobalArgs, location: &BackupLocation, is_dry_run
     let mut file = if let Some(path) = local_path(&uri) {
         File::open(path).map_err(|error| CliError::not_found(format!("cannot read {path}: {error}")))?
     } else {
-        let (options, copy) = (parse_options(&location.options)?, tempfile::tempfile()?);
+        let options = parse_options(&location.options)?;
+        let copy = tempfile::tempfile()?;
         block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.download(&copy).await })?;
         copy
     };
@@ -119,7 +120,8 @@ fn install(global: &GlobalArgs, home: &Home, mut state: RecoveredState) -> Resul
 
 /// Prints what the state has, and what may be missing.
 fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
-    let (coverage, abandoned) = (&state.coverage, &state.abandoned);
+    let coverage = &state.coverage;
+    let abandoned = &state.abandoned;
     let writes: Vec<_> = abandoned.writes.iter().map(ToString::to_string).collect();
     let mut out = io::stdout().lock();
     if global.json {

@@ -1,4 +1,5 @@
-//! `citius bench`: throughput and latency of the running cluster, compared with memcpy and TCP loopback on this machine.
+//! `citius bench`: throughput and latency of the running cluster, compared with memcpy and TCP loopback on this
+//! machine.
 //!
 //! This process is the client, so the results include the client's work: framing, checksums and copies. The same run
 //! measures the `raw` rows, because the other results mean little without this baseline.
@@ -182,7 +183,8 @@ fn raw_loopback(count: u32) -> Result<Row, CliError> {
     let server = std::thread::spawn(move || -> io::Result<()> {
         let (mut stream, _) = listener.accept()?;
         stream.set_nodelay(true)?;
-        let (mut request, reply) = ([0; 16], vec![1; SMALL_BYTES]);
+        let mut request = [0; 16];
+        let reply = vec![1; SMALL_BYTES];
         while stream.read_exact(&mut request).is_ok() {
             stream.write_all(&reply)?;
         }

@@ -32,7 +32,8 @@ fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
     let scheme = citius_client::TlsMode::of_process().http_scheme(&cluster.endpoints.http);
     writeln!(out, "master  {}  {scheme}://{}", cluster.endpoints.rpc, cluster.endpoints.http)?;
     let backlog = &cluster.backlog;
-    let (bytes, limit) = (human_bytes(backlog.bytes), human_bytes(backlog.bytes_max));
+    let bytes = human_bytes(backlog.bytes);
+    let limit = human_bytes(backlog.bytes_max);
     write!(out, "backlog {} to persist, {bytes} (at most {limit} for each mount)", counted(backlog.files, "file"))?;
     match backlog.files {
         0 => writeln!(out)?,
@@ -40,8 +41,8 @@ fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
     }
     let (totals, traffic) =
         (&cluster.totals, |requests, bytes| format!("{} and {}", counted(requests, "request"), human_bytes(bytes)));
-    let (saved, unused) =
-        (traffic(totals.saved_requests, totals.saved_bytes), traffic(totals.unused_requests, totals.unused_bytes));
+    let saved = traffic(totals.saved_requests, totals.saved_bytes);
+    let unused = traffic(totals.unused_requests, totals.unused_bytes);
     let hits =
         totals.hit_ratio.map_or(String::new(), |ratio| format!("{:.1}% of the read bytes were hits; ", 100.0 * ratio));
     writeln!(out, "cache   {hits}saved {saved}; unused read-ahead took {unused}")?;

@@ -114,7 +114,8 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
     summary.finish(global, "copied", bytes)
 }
 
-/// Divides the sources into a job for those within the namespace, and the rest, which includes those that cannot be copied.
+/// Divides the sources into a job for those within the namespace, and the rest, which includes those that cannot be
+/// copied.
 fn plan(
     client: &Client,
     args: &CpArgs,
@@ -195,7 +196,8 @@ fn copy_directly(
     sources: Vec<Result<Source, CliError>>,
     interrupt: &Interrupt,
 ) -> (Summary, u64) {
-    let (progress, bytes) = (Progress::new(global, "copying"), AtomicU64::new(0));
+    let progress = Progress::new(global, "copying");
+    let bytes = AtomicU64::new(0);
     let targets: Vec<CopyPath> = sources.iter().flatten().map(|source| source.to.clone()).collect();
     let mut summary = pool::run(
         args.jobs,
@@ -245,7 +247,9 @@ fn list_tasks(
     progress: &Progress,
     interrupt: &Interrupt,
 ) -> Result<(), CliError> {
-    let (from, to, is_dir) = (&source.from, &source.to, source.is_dir);
+    let from = &source.from;
+    let to = &source.to;
+    let is_dir = source.is_dir;
     let send = |task| {
         interrupt.check()?;
         tasks.send(task)
@@ -363,7 +367,8 @@ fn write_small_files(
     files: Vec<SmallFile<PathBuf, String>>,
     on_progress: impl Fn(u64) -> Result<(), CliError>,
 ) -> Vec<Result<(), CliError>> {
-    let (mut results, mut contents) = (Vec::new(), Vec::with_capacity(files.len()));
+    let mut results = Vec::new();
+    let mut contents = Vec::with_capacity(files.len());
     for SmallFile { from, to, mode } in files {
         let is_plain = matches!(mode_of_copy(client, mode, &to), Ok(None));
         match fs::read(&from) {
@@ -431,8 +436,8 @@ fn copy(
     Ok(())
 }
 
-/// Writes a file of this machine, whose bytes `produce` passes on. It has a temporary name until it is complete. Links at its
-/// path are followed. A device or a pipe is written to, and stays what it is.
+/// Writes a file of this machine, whose bytes `produce` passes on. It has a temporary name until it is complete. Links
+/// at its path are followed. A device or a pipe is written to, and stays what it is.
 fn write_local(
     args: &CpArgs,
     to: &Path,

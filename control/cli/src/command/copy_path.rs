@@ -68,8 +68,8 @@ pub(super) fn parse_arguments(
 
 /// Whether an absolute path may well be meant for this machine. `others` are the paths at the other end of the copy.
 ///
-/// The nearest path that exists on either side decides: the path itself, or for a destination also a directory above it. If both
-/// sides have it, a mount or a copy within one top directory shows that the namespace is meant.
+/// The nearest path that exists on either side decides: the path itself, or for a destination also a directory above
+/// it. If both sides have it, a mount or a copy within one top directory shows that the namespace is meant.
 fn could_be_local(client: &Client, text: &str, is_source: bool, others: &[CopyPath]) -> Result<bool, CliError> {
     let Ok(path) = NamespacePath::parse(text) else { return Ok(false) };
     let upwards = std::iter::successors(Some(path.clone()), |path| path.parent().filter(|_| !is_source));
@@ -160,7 +160,8 @@ impl CopyPath {
         }
     }
 
-    /// Parses an argument: `/` and `citius:///` begin a path in the namespace; relative paths and `file:` are on this machine.
+    /// Parses an argument: `/` and `citius:///` begin a path in the namespace; relative paths and `file:` are on this
+    /// machine.
     fn parse(text: &str) -> Result<Self, CliError> {
         let is_scheme = |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'+');
         let refuse =

@@ -8,12 +8,14 @@ use std::io::{self, Write};
 
 /// Prints the size and use of each tier.
 pub(crate) fn run(client: &Client, global: &GlobalArgs) -> Result<(), CliError> {
-    let (tiers, mut out) = (citius_api::status(client)?.tiers, io::stdout().lock());
+    let tiers = citius_api::status(client)?.tiers;
+    let mut out = io::stdout().lock();
     if global.json {
         return Ok(tiers.iter().try_for_each(|tier| json_line(&mut out, tier))?);
     }
     let rows = tiers.iter().map(|tier| {
-        let (size, used) = (tier.capacity_bytes, tier.used_bytes);
+        let size = tier.capacity_bytes;
+        let used = tier.used_bytes;
         vec![
             escape_unprintable(&tier.name),
             human_bytes(size),

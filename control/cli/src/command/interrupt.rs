@@ -1,4 +1,5 @@
-//! Handles Ctrl-C during a copy or a job: incomplete files are removed, and the job is cancelled, before the process exits.
+//! Handles Ctrl-C during a copy or a job: incomplete files are removed, and the job is cancelled, before the process
+//! exits.
 //!
 //! A writer holds a lease on its path until it aborts the write or the lease expires. If the command exited without
 //! aborting, the next copy to the same path would be refused until then.

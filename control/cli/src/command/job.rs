@@ -55,7 +55,9 @@ pub(super) fn submit_moves(
     if flags.detach {
         return super::for_each(specs, |spec| detach(client, global, spec.clone()));
     }
-    let (interrupt, mut summary, mut bytes) = (Interrupt::watch(CANCELLING)?, Summary::default(), 0);
+    let interrupt = Interrupt::watch(CANCELLING)?;
+    let mut summary = Summary::default();
+    let mut bytes = 0;
     for spec in specs {
         if summary.failures.iter().any(CliError::is_unavailable) {
             summary.is_cut_short = true;
@@ -107,7 +109,8 @@ pub(super) fn run_attached(
 
 /// Waits for a job and prints its summary; with --json, the job whenever it has changed.
 pub(super) fn watch(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliError> {
-    let (progress, mut shown) = (Progress::new(global, ""), None);
+    let progress = Progress::new(global, "");
+    let mut shown = None;
     let waits = Waits::default();
     let mut show = |job: &JobInfo| {
         show_progress(&progress, job);
@@ -182,7 +185,8 @@ fn verbs(kind: JobKind) -> (&'static str, &'static str) {
 }
 
 fn row(job: &Job) -> Vec<String> {
-    let (bytes, submitted) = (human_bytes(job.bytes), format_time(job.submitted_ms));
+    let bytes = human_bytes(job.bytes);
+    let submitted = format_time(job.submitted_ms);
     vec![
         job.id.to_string(),
         job.kind.into(),

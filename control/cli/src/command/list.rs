@@ -89,7 +89,8 @@ fn print_entry(
             (_, Persistence::MemoryOnly, _) => "memory-only",
             (_, Persistence::Lost, _) => "LOST",
         };
-        let (mode, time) = (format_mode(mode_of(info), info.kind), format_time(info.modified_ms));
+        let mode = format_mode(mode_of(info), info.kind);
+        let time = format_time(info.modified_ms);
         let attributes = info.attributes.clone().unwrap_or_default();
         let [owner, group] =
             [attributes.owner, attributes.group].map(|name| escape_unprintable(name.as_deref().unwrap_or("-")));

@@ -1,4 +1,5 @@
-//! The mounts that show folders of this machine. Only the command can tell whether a local path and a path of the namespace overlap.
+//! The mounts that show folders of this machine. Only the command can tell whether a local path and a path of the
+//! namespace overlap.
 
 use super::copy_path::CopyPath;
 use crate::error::CliError;

@@ -36,7 +36,8 @@ pub(super) fn as_table(masters: &[Master]) -> String {
 }
 
 fn verify(client: &Client, global: &GlobalArgs) -> Result<(), CliError> {
-    let (masters, deadline) = (client.masters()?, Instant::now() + global.timeout);
+    let masters = client.masters()?;
+    let deadline = Instant::now() + global.timeout;
     let digests = loop {
         match masters.iter().map(|master| client.state_digest(&master.address)).collect::<Result<Vec<_>, _>>() {
             Ok(all) if all.iter().all(|digest| digest.applied_index == all[0].applied_index) => break all,

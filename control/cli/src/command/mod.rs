@@ -74,7 +74,8 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
     let on_wait = (!is_silent)
         .then(|| citius_client::WaitObserver::reporting(|line| eprint_line!("{}", escape_unprintable(&line))));
     let wait_timeout = global.has_timeout.then_some(timeout);
-    // A walk costs a request for each directory. One directory costs little, and people list it to see what has just arrived.
+    // A walk costs a request for each directory. One directory costs little, and people list it to see what has just
+    // arrived.
     let cached_listings = match &cli.command {
         Command::Ls(args) => args.recursive,
         other => matches!(other, Command::Find(_) | Command::Du(_)),
@@ -148,8 +149,8 @@ fn dispatch(client: &Client, global: &GlobalArgs, command: &Command) -> Result<(
     }
 }
 
-/// Processes all paths, also after one has failed, and combines the results. Stops when two paths in a row find a service
-/// unavailable, because each of the others would wait as long.
+/// Processes all paths, also after one has failed, and combines the results. Stops when two paths in a row find a
+/// service unavailable, because each of the others would wait as long.
 fn for_each<T>(paths: &[T], mut process: impl FnMut(&T) -> Result<(), CliError>) -> Result<(), CliError> {
     let results = paths.iter().scan(0, |outages, path| {
         let result = (*outages < 2).then(|| process(path))?;
@@ -159,10 +160,11 @@ fn for_each<T>(paths: &[T], mut process: impl FnMut(&T) -> Result<(), CliError>)
     combine(paths.len(), results)
 }
 
-/// Returns all failures among the results of `total` paths; the exit code is `Partial` if some succeeded. Paths without a
-/// result were not tried, because of an outage.
+/// Returns all failures among the results of `total` paths; the exit code is `Partial` if some succeeded. Paths without
+/// a result were not tried, because of an outage.
 fn combine(total: usize, results: impl Iterator<Item = Result<(), CliError>>) -> Result<(), CliError> {
-    let (mut failed, mut tried) = (Vec::new(), 0);
+    let mut failed = Vec::new();
+    let mut tried = 0;
     for result in results {
         tried += 1;
         match result {
@@ -171,7 +173,8 @@ fn combine(total: usize, results: impl Iterator<Item = Result<(), CliError>>) ->
             Err(error) => failed.push(error),
         }
     }
-    let (count, untried) = (failed.len(), total - tried);
+    let count = failed.len();
+    let untried = total - tried;
     let Some(last) = failed.pop() else { return Ok(()) };
     if count == total {
         return Err(last.with_previous(failed));
@@ -194,7 +197,8 @@ mod tests {
             let process = |path: &&str| if *path == "up" { Ok(()) } else { Err(CliError::unavailable("down")) };
             for_each(paths, process).map_err(|error| (error.message().to_owned(), error.code())).unwrap_err()
         };
-        let (partial, unavailable) = (ExitCode::Partial as u8, ExitCode::Unavailable as u8);
+        let partial = ExitCode::Partial as u8;
+        let unavailable = ExitCode::Unavailable as u8;
         assert_eq!(run(&["down", "up", "down", "up"]), ("down (2 of 4 paths failed)".into(), partial));
         assert_eq!(run(&["up", "down", "down", "up"]), ("down (2 of 4 paths failed, 1 not tried)".into(), partial));
         assert_eq!(run(&["down"; 9]), ("down (2 of 9 paths failed, 7 not tried)".into(), unavailable));

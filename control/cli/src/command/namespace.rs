@@ -10,7 +10,8 @@ use citius_client::{Client, JobKind, JobSpec, Status};
 /// Moves files and directories; into the destination if that is a directory, as mv(1) does.
 pub(crate) fn mv(client: &Client, global: &GlobalArgs, args: &MvArgs) -> Result<(), CliError> {
     let (sources, to) = copy_path::parse_arguments(client, global, &args.paths, JobKind::Move, Matches::Outermost)?;
-    let (mut targets, mut jobs) = (Targets::new(client, &args.paths, &sources, to)?, Vec::new());
+    let mut targets = Targets::new(client, &args.paths, &sources, to)?;
+    let mut jobs = Vec::new();
     let renamed = super::for_each(&sources, |source| {
         let target = targets.of(source)?;
         let (CopyPath::Namespace(from), CopyPath::Namespace(to)) = (source, &target) else {

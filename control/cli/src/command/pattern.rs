@@ -1,7 +1,7 @@
 //! Expands `*`, `?` and `**` in paths of the namespace.
 //!
-//! Up to the first wildcard that is expanded, a name that exists as it is written stands for itself. So the path of a file never
-//! reaches other files, whatever characters it has.
+//! Up to the first wildcard that is expanded, a name that exists as it is written stands for itself. So the path of a
+//! file never reaches other files, whatever characters it has.
 
 use super::local_mounts::is_link;
 use crate::args::GlobalArgs;
@@ -71,7 +71,8 @@ pub(super) fn expand<'a>(
 }
 
 fn expand_one(client: &Client, global: &GlobalArgs, text: &str, matches: Matches<'_>) -> Result<Vec<String>, CliError> {
-    let (mut top, mut parts) = (String::new(), Vec::new());
+    let mut top = String::new();
+    let mut parts = Vec::new();
     for name in text.split('/').filter(|name| !name.is_empty()) {
         let as_written = format!("{top}/{name}");
         match Part::parse(name) {
@@ -109,7 +110,9 @@ impl Part {
         if text == "**" {
             return Self::AnyDepth;
         }
-        let (mut name, mut pattern, mut has_wildcard) = (String::new(), String::new(), false);
+        let mut name = String::new();
+        let mut pattern = String::new();
+        let mut has_wildcard = false;
         let mut characters = text.chars().peekable();
         while let Some(character) = characters.next() {
             if WILDCARDS.contains(&character) {

@@ -38,7 +38,8 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> R
     } else {
         job::run_attached(client, global, spec, &Interrupt::watch(job::CANCELLING)?)?.errors
     };
-    let (has_failed, mut errors) = (!errors.is_empty(), errors.iter().cycle());
+    let has_failed = !errors.is_empty();
+    let mut errors = errors.iter().cycle();
     let results = started.iter().map(|(path, backlog)| {
         let backlog = backlog.clone()?;
         // The job has an error for each path that it could not finish, in order.
@@ -53,7 +54,8 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> R
             let result = json!({ "path": path, "files": backlog.files, "bytes": backlog.bytes });
             json_line(&mut std::io::stdout().lock(), &result)?;
         } else if !global.quiet {
-            let (files, bytes) = (counted(backlog.files, "file"), human_bytes(backlog.bytes));
+            let files = counted(backlog.files, "file");
+            let bytes = human_bytes(backlog.bytes);
             eprint_line!("{} is persisted; waited for {files} ({bytes})", escape_unprintable(path));
         }
         Ok(())

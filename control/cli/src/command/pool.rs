@@ -50,8 +50,8 @@ impl Summary {
         self
     }
 
-    /// Prints the summary of a command that processed `bytes`, and returns an error if any task failed. `verb` is a past
-    /// participle such as `copied`.
+    /// Prints the summary of a command that processed `bytes`, and returns an error if any task failed. `verb` is a
+    /// past participle such as `copied`.
     pub(crate) fn finish(mut self, global: &GlobalArgs, verb: &str, bytes: u64) -> Result<(), CliError> {
         if global.json {
             let summary = json!({ "files": self.succeeded, "failed": self.failed, "bytes": bytes });
@@ -94,8 +94,8 @@ impl<Task> TaskSender<'_, Task> {
     }
 }
 
-/// Runs `process` on `threads` threads for each task that `produce` sends. `produce` runs on the calling thread. A task can
-/// consist of several files, with a result for each.
+/// Runs `process` on `threads` threads for each task that `produce` sends. `produce` runs on the calling thread. A task
+/// can consist of several files, with a result for each.
 ///
 /// After a task has waited for an answer until its timeout, the remaining ones are dropped: each would wait as long.
 pub(crate) fn run<Task: Send>(
@@ -103,7 +103,8 @@ pub(crate) fn run<Task: Send>(
     produce: impl FnOnce(&TaskSender<'_, Task>) -> Result<(), CliError>,
     process: impl Fn(Task) -> Vec<Result<(), CliError>> + Sync,
 ) -> Summary {
-    let (is_stopped, has_dropped) = (AtomicBool::new(false), AtomicBool::new(false));
+    let is_stopped = AtomicBool::new(false);
+    let has_dropped = AtomicBool::new(false);
     let (queue, receiver) = sync_channel::<Result<Task, CliError>>(usize::from(threads) * 4);
     let sender = TaskSender { queue, is_stopped: &is_stopped };
     let receiver = Mutex::new(receiver);
@@ -159,8 +160,8 @@ mod tests {
         has_timeout: false,
     };
 
-    /// Regression: each of 50,000 files waited for its own timeout when the server had died. Later, those that were not tried
-    /// were not mentioned if they had been listed before.
+    /// Regression: each of 50,000 files waited for its own timeout when the server had died. Later, those that were not
+    /// tried were not mentioned if they had been listed before.
     #[test]
     fn stops_when_nothing_answers_and_says_that_there_were_more() {
         for count in [3, 1000] {

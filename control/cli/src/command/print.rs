@@ -31,8 +31,8 @@ pub(crate) fn head(client: &Client, global: &GlobalArgs, args: &HeadTailArgs) ->
 /// Prints the ends of files.
 pub(crate) fn tail(client: &Client, global: &GlobalArgs, args: &HeadTailArgs) -> Result<(), CliError> {
     with_headings(client, global, &args.paths, |file| {
-        // Fixes the version of the file. If the file was replaced since the master last checked it, the client switches to
-        // the new version only until it has returned a byte or the length.
+        // Fixes the version of the file. If the file was replaced since the master last checked it, the client switches
+        // to the new version only until it has returned a byte or the length.
         file.read_at(&mut [0], 0)?;
         let start = match args.bytes {
             Some(bytes) => file.len().saturating_sub(bytes),
@@ -49,7 +49,8 @@ fn with_headings(
     paths: &[String],
     print_part: impl Fn(&File) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let (paths, mut separator) = (expand(client, global, paths, Matches::All)?, "");
+    let paths = expand(client, global, paths, Matches::All)?;
+    let mut separator = "";
     super::for_each(&paths, |path| {
         let file = client.open(path)?;
         if paths.len() > 1 && !global.quiet {
@@ -81,7 +82,8 @@ fn print(file: &File, start: u64, end: u64) -> Result<(), CliError> {
 /// Returns the end offset of the first `lines` lines.
 fn end_of_lines(file: &File, lines: u64) -> Result<u64, CliError> {
     let mut buffer = vec![0; SEARCH_BYTES];
-    let (mut at, mut seen) = (0, 0);
+    let mut at = 0;
+    let mut seen = 0;
     while seen < lines {
         let count = file.read_at(&mut buffer, at)?;
         for (i, byte) in buffer[..count].iter().enumerate() {
@@ -103,7 +105,8 @@ fn end_of_lines(file: &File, lines: u64) -> Result<u64, CliError> {
 /// Returns the start offset of the last `lines` lines. A newline at the end of the file belongs to the last line.
 fn start_of_last_lines(file: &File, lines: u64) -> Result<u64, CliError> {
     let mut buffer = vec![0; SEARCH_BYTES];
-    let (mut end, mut seen) = (file.len(), 0);
+    let mut end = file.len();
+    let mut seen = 0;
     if lines == 0 {
         return Ok(end);
     }

@@ -71,7 +71,8 @@ fn print(file: &File, out: &mut impl Write) -> io::Result<()> {
             (true, _) => "complete",
             (false, _) => "partial",
         };
-        let (size, cached) = (human_bytes(u64::from(block.length)), human_bytes(block.cached_bytes));
+        let size = human_bytes(u64::from(block.length));
+        let cached = human_bytes(block.cached_bytes);
         vec![
             block.index.to_string(),
             size,

@@ -22,7 +22,8 @@ pub(crate) fn find(client: &Client, global: &GlobalArgs, args: &FindArgs) -> Res
 }
 
 fn is_match(args: &FindArgs, WalkEntry { path, info }: &WalkEntry) -> bool {
-    let (name, is_file) = (path.rsplit('/').next().unwrap_or(path), info.kind == EntryKind::File);
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let is_file = info.kind == EntryKind::File;
     args.name.as_ref().is_none_or(|pattern| pattern.matches(name))
         && args.kind.is_none_or(|kind| (kind == KindFlag::File) == is_file)
         && args.min_size.is_none_or(|bytes| is_file && info.length >= bytes)
@@ -31,7 +32,8 @@ fn is_match(args: &FindArgs, WalkEntry { path, info }: &WalkEntry) -> bool {
 
 /// Prints the size of each tree.
 pub(crate) fn du(client: &Client, global: &GlobalArgs, args: &DuArgs) -> Result<(), CliError> {
-    let (mut out, mut rows) = (io::stdout().lock(), Vec::new());
+    let mut out = io::stdout().lock();
+    let mut rows = Vec::new();
     let result = super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
         let mut size = TreeSize { cached_bytes: args.cached.then_some(0), ..TreeSize::default() };
         let visited = visit_all(Walk::new(client, path)?, global, |entry| size.add(client, entry));

@@ -1,6 +1,7 @@
 //! `citius://HOST:PORT/PATH` and `citius:///PATH` as arguments.
 //!
-//! A command works in one cluster. URLs choose it if nothing else does, and every address must be that of one of its masters.
+//! A command works in one cluster. URLs choose it if nothing else does, and every address must be that of one of its
+//! masters.
 
 use crate::args::{Command, GlobalArgs, LineageCommand, MountCommand, QuotaCommand, TtlCommand};
 use crate::error::CliError;
@@ -11,12 +12,13 @@ use std::net::{SocketAddr, ToSocketAddrs};
 /// The beginning of a URL.
 pub(super) const SCHEME: &str = "citius://";
 
-/// Removes the addresses from the paths of a command, and returns them. The first becomes the master of `global` if that has none,
-/// and no path relies on the default cluster.
+/// Removes the addresses from the paths of a command, and returns them. The first becomes the master of `global` if
+/// that has none, and no path relies on the default cluster.
 pub(super) fn take_addresses(command: &mut Command, global: &mut GlobalArgs) -> Result<Vec<String>, CliError> {
     // `cp` and `mv` keep the scheme, because it tells them that a path is not local.
     let prefix = if matches!(command, Command::Cp(_) | Command::Mv(_)) { SCHEME } else { "" };
-    let (mut addresses, mut uses_default) = (Vec::new(), false);
+    let mut addresses = Vec::new();
+    let mut uses_default = false;
     for text in paths_of(command) {
         let Some((address, path)) = split(text)? else {
             uses_default |= text.starts_with('/');

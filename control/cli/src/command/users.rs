@@ -39,8 +39,8 @@ pub(crate) fn whoami(client: &Client, global: &GlobalArgs) -> Result<(), CliErro
 pub(crate) fn token(client: &Client, global: &GlobalArgs, command: &TokenCommand) -> Result<(), CliError> {
     match command {
         TokenCommand::Add { user, expires, note } => {
-            let (token, mut out) =
-                (client.issue_token(user, note.as_deref().unwrap_or_default(), *expires)?, std::io::stdout());
+            let token = client.issue_token(user, note.as_deref().unwrap_or_default(), *expires)?;
+            let mut out = std::io::stdout();
             if global.json {
                 return Ok(json_line(&mut out, &citius_api::IssuedToken::from(token))?);
             }

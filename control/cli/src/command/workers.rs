@@ -76,10 +76,13 @@ fn drain(client: &Client, global: &GlobalArgs, listed: WorkerStatus) -> Result<W
         let bytes = worker.map(|worker| worker.counters.read_bytes);
         Ok::<_, CliError>(std::mem::replace(&mut served_bytes, bytes) != bytes)
     };
-    let (mut status, mut noticed, mut busy) = (listed, Instant::now(), Instant::now());
+    let mut status = listed;
+    let mut noticed = Instant::now();
+    let mut busy = Instant::now();
     loop {
         status = client.drain_worker(&status)?;
-        let (files, bytes) = (counted(status.holdings.files, "file"), human_bytes(status.holdings.bytes));
+        let files = counted(status.holdings.files, "file");
+        let bytes = human_bytes(status.holdings.bytes);
         match status.state {
             WorkerState::Down if status.holdings.files == 0 => return Ok(status),
             WorkerState::Down => return Err(down(&format!("has stopped before {files} ({bytes}) were saved"))),
@@ -93,7 +96,8 @@ fn drain(client: &Client, global: &GlobalArgs, listed: WorkerStatus) -> Result<W
         }
         if noticed.elapsed() >= NOTICE_INTERVAL && !global.quiet && !global.json {
             let failure = status.holdings.failure.as_ref().map(|failure| format!("; retrying after: {failure}"));
-            let (writes, failure) = (counted(status.writes, "open file"), failure.unwrap_or_default());
+            let writes = counted(status.writes, "open file");
+            let failure = failure.unwrap_or_default();
             match status.holdings.files + status.writes {
                 0 if status.journal.unsynced_bytes > 0 => eprint_line!("waiting for its journal to reach the disk"),
                 0 => eprint_line!("handing the cache on to the other workers"),

@@ -10,7 +10,8 @@ use citius_client::{Endpoint, Token};
 use citius_engine::Worker;
 use citius_jobs::{Executor, ExecutorConfig};
 
-/// Runs tasks and loads pins for the worker of this home, until the result is dropped. No command of a user sees the files `secrets`.
+/// Runs tasks and loads pins for the worker of this home, until the result is dropped. No command of a user sees the
+/// files `secrets`.
 pub(super) fn start(
     home: &Home,
     worker: &Worker,

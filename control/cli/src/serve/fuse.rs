@@ -35,7 +35,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &FuseArgs, arguments: &[OsString]) 
         if args.background {
             return start_in_background(&prepare(global, args).await?, args, arguments).await;
         }
-        let (mut stop, mut upgrade) = (StopSignals::listen()?, signal(SignalKind::hangup())?);
+        let mut stop = StopSignals::listen()?;
+        let mut upgrade = signal(SignalKind::hangup())?;
         let mut supervisor = start(global, args).await?;
         notify_ready();
         loop {
@@ -75,15 +76,18 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
     })
 }
 
-/// Mounts the cluster of this process with the default settings. It replaces the mount of a predecessor that was killed.
+/// Mounts the cluster of this process with the default settings. It replaces the mount of a predecessor that was
+/// killed.
 pub(super) async fn start_local(
     global: &GlobalArgs,
     home: &Path,
     master: &str,
     dir: &Path,
 ) -> Result<Supervisor, CliError> {
-    let (master, token_file) = (Some(master.to_owned()), Some(home.join("token")));
-    let (global, dir) = (GlobalArgs { master, token_file, ..global.clone() }, resolve(dir)?);
+    let master = Some(master.to_owned());
+    let token_file = Some(home.join("token"));
+    let global = GlobalArgs { master, token_file, ..global.clone() };
+    let dir = resolve(dir)?;
     if is_mounted(&dir) {
         citius_mount::unmount(&dir)?;
     }
@@ -141,8 +145,9 @@ async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliEr
 
 /// Checks all that can be checked before the mount, and returns its directory.
 async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliError> {
-    let (client, dir, spool) =
-        (connect(global, Config::without_leases()).await?, resolve(&args.dir)?, args.server.spool.dir());
+    let client = connect(global, Config::without_leases()).await?;
+    let dir = resolve(&args.dir)?;
+    let spool = args.server.spool.dir();
     if args.server.multi_user {
         if global.act_for.is_some() {
             return Err(CliError::usage("--multi-user acts for each caller, so it cannot be used with --act-for"));
@@ -192,8 +197,8 @@ fn resolve(dir: &Path) -> io::Result<PathBuf> {
 }
 
 fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Command> {
-    let (mut command, time) =
-        (Command::new(std::env::current_exe()?), |duration: Duration| format!("{}ms", duration.as_millis()).into());
+    let mut command = Command::new(std::env::current_exe()?);
+    let time = |duration: Duration| format!("{}ms", duration.as_millis()).into();
     let flags: [(&str, Option<OsString>); _] = [
         ("--home", global.home.clone().map(Into::into)),
         ("--master", global.master.clone().map(Into::into)),
@@ -245,7 +250,8 @@ async fn connect(global: &GlobalArgs, config: Config) -> Result<AsyncClient, Cli
 }
 
 pub(super) fn client_config(global: &GlobalArgs, config: Config) -> Config {
-    let (timeout, on_wait) = (global.timeout, Some(WaitObserver::reporting(|line| tracing::warn!("{line}"))));
+    let timeout = global.timeout;
+    let on_wait = Some(WaitObserver::reporting(|line| tracing::warn!("{line}")));
     let transfer_timeout = if global.has_timeout { timeout } else { config.transfer_timeout };
     let interface = citius_client::raw::wire::MOUNT_INTERFACE;
     Config { acts_for: global.act_for.clone(), interface, timeout, transfer_timeout, on_wait, ..config }

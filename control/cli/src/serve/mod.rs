@@ -35,14 +35,16 @@ use tokio::runtime::Builder;
 const OPEN_FILES_MIN: u64 = 128;
 /// Limit on the threads of the tokio runtime.
 const RUNTIME_THREADS_MAX: usize = 4;
-/// Limit on the threads for blocking calls, such as stat and open of local under-stores. They start when they are needed. A
-/// folder whose server does not answer blocks up to 32 of them in a master and 32 in a worker, and others must still get one.
+/// Limit on the threads for blocking calls, such as stat and open of local under-stores. They start when they are
+/// needed. A folder whose server does not answer blocks up to 32 of them in a master and 32 in a worker, and others
+/// must still get one.
 const BLOCKING_THREADS_MAX: usize = 1024;
-/// How long the exit waits for blocking calls. Those of the HTTP API would keep trying to reach the master that has stopped.
+/// How long the exit waits for blocking calls. Those of the HTTP API would keep trying to reach the master that has
+/// stopped.
 const BLOCKING_CALLS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Raises the limit of open files as far as this process may. Connections, mapped blocks and files of under-stores need a
-/// descriptor each, and the usual soft limit of 1,024 is meant for programs that call `select`.
+/// Raises the limit of open files as far as this process may. Connections, mapped blocks and files of under-stores need
+/// a descriptor each, and the usual soft limit of 1,024 is meant for programs that call `select`.
 fn raise_open_files_limit() -> Result<(), CliError> {
     let limit = getrlimit(Resource::Nofile);
     if let Some(files) = limit.maximum.filter(|files| *files < OPEN_FILES_MIN) {
@@ -75,7 +77,8 @@ fn run_on(cores: &Cores, services: impl Future<Output = Result<(), CliError>>) -
     result
 }
 
-/// Tells clients and systemd that the service has started. Whoever learns that may stop it at once, so signals are handled first.
+/// Tells clients and systemd that the service has started. Whoever learns that may stop it at once, so signals are
+/// handled first.
 fn announce_ready(home: &Home, endpoint: &str) -> Result<StopSignals, CliError> {
     let stop = StopSignals::listen()?;
     home.write_endpoint(endpoint)?;

@@ -111,8 +111,8 @@ pub(crate) fn absolute_uri(uri: &str) -> Result<String, CliError> {
         .map_err(|path| CliError::usage(format!("cannot mount {}: its path is not UTF-8", path.to_string_lossy())))
 }
 
-/// The options that earlier starts gave to mounts, as digests in a file of the home. They show whether the command line has
-/// changed: if not, later changes by `citius mount set` must stay.
+/// The options that earlier starts gave to mounts, as digests in a file of the home. They show whether the command line
+/// has changed: if not, later changes by `citius mount set` must stay.
 #[derive(Clone)]
 pub(crate) struct GivenOptions {
     file: PathBuf,
@@ -145,8 +145,8 @@ impl GivenOptions {
     }
 }
 
-/// Adds the mounts that do not exist yet, and gives new options to existing ones. Fails if another under-store is mounted at
-/// the same path.
+/// Adds the mounts that do not exist yet, and gives new options to existing ones. Fails if another under-store is
+/// mounted at the same path.
 pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOptions) -> Result<(), CliError> {
     let existing: Vec<MountInfo> = if mounts.is_empty() { Vec::new() } else { client.mounts()? };
     for mount in mounts {

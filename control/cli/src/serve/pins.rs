@@ -1,7 +1,7 @@
 //! Keeps the cache of a worker in step with the pinned files.
 //!
-//! In each round the worker lists the pins, as an ordinary client. Blocks that the listing lacks lose their pin, whoever has
-//! deleted or replaced their files. Then it loads the missing blocks of the files of which it owns any.
+//! In each round the worker lists the pins, as an ordinary client. Blocks that the listing lacks lose their pin,
+//! whoever has deleted or replaced their files. Then it loads the missing blocks of the files of which it owns any.
 
 use citius_client::raw::wire::{Place, Ring, WorkerId};
 use citius_client::{
@@ -51,7 +51,9 @@ struct Rounds {
 
 impl Rounds {
     fn run(&mut self) {
-        let (started, mut schedule, mut warned) = (Instant::now(), PinSchedule::default(), None);
+        let started = Instant::now();
+        let mut schedule = PinSchedule::default();
+        let mut warned = None;
         let now_ms = || started.elapsed().as_millis() as u64;
         while !self.is_stopped.load(Relaxed) {
             let begun = self.pins.view_version().and_then(|view| schedule.begin(view, self.pins.state(), now_ms()));
@@ -76,8 +78,10 @@ impl Rounds {
     fn round(&mut self) -> Result<(), Error> {
         let view = self.pins.view_version();
         let client = Client::connect(self.endpoint.clone(), Config::without_leases())?;
-        let (rules, mounts) = (client.cache_rules()?, client.mounts()?);
-        let (mut files, mut result) = (Vec::new(), Ok(()));
+        let rules = client.cache_rules()?;
+        let mounts = client.mounts()?;
+        let mut files = Vec::new();
+        let mut result = Ok(());
         for pin in rules.iter().filter(|rule| is_outermost_pin(rule, &rules)) {
             if let Some(mount) = mounts.iter().find(|mount| mount.mount == pin.mount) {
                 result = result.and(self.list(&client, pin, &mount.path, &mut files));
@@ -98,7 +102,9 @@ impl Rounds {
         files: &mut Vec<(String, FileKey)>,
     ) -> Result<(), Error> {
         let in_store = |path: &str| path.strip_prefix(mount_path).unwrap_or(path).trim_matches('/').to_owned();
-        let (serial, (ring, worker), mut listed) = (self.pins.state().serial, self.pins.ring(), BTreeMap::new());
+        let serial = self.pins.state().serial;
+        let (ring, worker) = self.pins.ring();
+        let mut listed = BTreeMap::new();
         for entry in Walk::files_of_same_mount(client, std::slice::from_ref(&pin.path)) {
             match entry {
                 Ok(entry) if entry.info.persistence == Persistence::Persisted => {
@@ -121,9 +127,12 @@ impl Rounds {
     /// Loads the missing blocks of these files. It continues after a failure, unless the other files would fail too. It
     /// stops when the cluster view changes, because the files may have been unpinned.
     fn load(&mut self, client: &Client, view: Option<u64>, files: Vec<(String, FileKey)>) -> Result<(), Error> {
-        let (threads, is_in_vain, failure) = (files.len().min(THREADS_MAX), AtomicBool::new(false), OnceLock::new());
-        let (files, loaded, is_stopped) =
-            (Mutex::new(files.into_iter()), Mutex::new(&mut self.loaded), &self.is_stopped);
+        let threads = files.len().min(THREADS_MAX);
+        let is_in_vain = AtomicBool::new(false);
+        let failure = OnceLock::new();
+        let files = Mutex::new(files.into_iter());
+        let loaded = Mutex::new(&mut self.loaded);
+        let is_stopped = &self.is_stopped;
         let pins = &self.pins;
         let next = || {
             let file = files.lock().unwrap_or_else(PoisonError::into_inner).next();

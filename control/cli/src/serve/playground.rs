@@ -44,7 +44,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
     home.write_client_token(&token)?;
 
     // Declared in this order, so that the workers stop first.
-    let (mut masters, mut addresses) = (Vec::new(), Vec::new());
+    let mut masters = Vec::new();
+    let mut addresses = Vec::new();
     let mut workers = Vec::new();
     for number in 1..=MASTERS {
         let join = addresses.first().map(|first| format!("--join={first}"));
@@ -53,7 +54,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
         addresses.push(master.wait_until_ready()?);
         masters.push(master);
     }
-    let (endpoint, memory) = (addresses.join(","), args.memory.to_string());
+    let endpoint = addresses.join(",");
+    let memory = args.memory.to_string();
     for number in 1..=WORKERS {
         let flags =
             ["--master", &endpoint, "--data-listen", ANY_PORT, "--memory", &memory, "--shards=1", "--keep-memory=0"];
@@ -105,7 +107,8 @@ struct Process {
 
 impl Process {
     fn start(parent: &Home, role: &str, number: usize, flags: &[&str]) -> Result<Self, CliError> {
-        let (dir, name) = (parent.state().join("playground"), format!("{role}-{number}"));
+        let dir = parent.state().join("playground");
+        let name = format!("{role}-{number}");
         std::fs::create_dir_all(&dir)?;
         let home = dir.join(&name);
         // A process that was killed has left it behind.

@@ -234,7 +234,8 @@ async fn stop_worker(global: &GlobalArgs, flags: &WorkerFlags, worker: Worker, s
     shut_down(async { warm_restart::print_kept(global, flags, worker.stop().await) }).await;
 }
 
-/// Waits until something listens at the master's address, because services of one machine or cluster start in any order.
+/// Waits until something listens at the master's address, because services of one machine or cluster start in any
+/// order.
 async fn wait_for_master(master: &str) {
     let mut is_reported = false;
     for address in master.split(',').cycle() {
@@ -443,7 +444,8 @@ async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home:
 
 /// Mounts in the background. One of several masters must stay up without a leader, because the others need its vote.
 fn mount_after_election(endpoint: &str, token: &Token, mounts: &[StartupMount], home: &Home) {
-    let (given, mounts) = (GivenOptions::new(home.state(), token), mounts.to_vec());
+    let given = GivenOptions::new(home.state(), token);
+    let mounts = mounts.to_vec();
     let endpoint = Endpoint::new(endpoint.to_owned(), token.clone());
     let mount = move || {
         let client = Client::connect(endpoint, Config::default())?;
@@ -456,8 +458,8 @@ fn mount_after_election(endpoint: &str, token: &Token, mounts: &[StartupMount], 
     std::thread::spawn(|| mount().inspect_err(|error| tracing::error!("{}", error.message())));
 }
 
-/// Waits until the backlog is empty, or for another signal. An ephemeral cluster has no next start that could persist it.
-/// Returns whether it is empty.
+/// Waits until the backlog is empty, or for another signal. An ephemeral cluster has no next start that could persist
+/// it. Returns whether it is empty.
 async fn drain_backlog(master: &Master, stop: &mut StopSignals) -> bool {
     let left = || master.backlog_files() + master.deferred_changes();
     let files = left();

@@ -33,7 +33,8 @@ pub(super) fn prepare(
         (None, Some(listen)) if listen.ends_with(":0") => vec![loopback(0)],
         (None, Some(_)) => vec![loopback(PORT_DEFAULT), loopback(0)],
     };
-    let (certificate, key) = (flags.s3_certificate.as_deref(), flags.s3_private_key.as_deref());
+    let certificate = flags.s3_certificate.as_deref();
+    let key = flags.s3_private_key.as_deref();
     let own_files = tls::open_files(certificate, key, "--s3-certificate and --s3-private-key")?;
     if let Some(domain) = flags.s3_domain.iter().find(|domain| domain.is_empty() || domain.contains([':', '/'])) {
         return Err(CliError::usage(format!("invalid --s3-domain {domain:?}: expected a name such as s3.example.com")));

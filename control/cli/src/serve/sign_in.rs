@@ -1,4 +1,5 @@
-//! The socket on which processes sign in by their uid. It reads nothing: the kernel says who has connected, and the reply is a token.
+//! The socket on which processes sign in by their uid. It reads nothing: the kernel says who has connected, and the
+//! reply is a token.
 
 use crate::error::CliError;
 use citius_client::raw::wire::{Encoder, Failure, SignIn, SignedIn};
@@ -57,7 +58,8 @@ async fn serve(listener: Arc<UnixListener>, client: AsyncClient) {
             tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             continue;
         };
-        let (reply, mut frame) = (sign_in(&stream, &client).await, Vec::new());
+        let reply = sign_in(&stream, &client).await;
+        let mut frame = Vec::new();
         Encoder::default().reply::<SignIn>(&mut frame, 0, &reply);
         // The reply fits into the socket's buffer, so the write fails only if the process has gone.
         drop(stream.write_all(&frame).await);

@@ -24,8 +24,8 @@ pub(super) fn application(token: Token, settings: Vec<Setting>) -> HttpApplicati
     }))
 }
 
-/// Prints a sign-in link. It is a credential, so it goes to standard output, and not even there if that is probably a log: a
-/// master's is, if it is no terminal.
+/// Prints a sign-in link. It is a credential, so it goes to standard output, and not even there if that is probably a
+/// log: a master's is, if it is no terminal.
 pub(super) fn print_link(client: &Client, token: &Token, mounts: &[StartupMount], is_local: bool) {
     let is_for_person = std::io::stdout().is_terminal() || (is_local && std::env::var_os("JOURNAL_STREAM").is_none());
     if is_for_person

@@ -373,7 +373,8 @@ impl Access {
         Ok(outcome)
     }
 
-    /// Checks that a user may read the very file that was opened. A rename may have put it at its path after the first check.
+    /// Checks that a user may read the very file that was opened. A rename may have put it at its path after the first
+    /// check.
     pub(crate) async fn check_opened(&self, user: &User, opened: &Opened) -> Result<(), Failure> {
         let walks = self.leader.read_folders(&[&opened.info.path]).await?;
         let path = NamespacePath::parse(&opened.info.path)?;

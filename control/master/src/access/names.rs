@@ -1,6 +1,7 @@
 //! The rights to create, delete and rename, and the permissions of new names. The caller holds the locks on the paths.
 //!
-//! Invariant: a new name has its permissions in the log before it exists, so it is never open to more users than it should be.
+//! Invariant: a new name has its permissions in the log before it exists, so it is never open to more users than it
+//! should be.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The audit log: a line of JSON for each change and each refusal. docs/security.md has its fields.
 //!
-//! Requests never wait for the disk: a thread writes the lines. If it falls far behind, a line says how many were lost. Every text is
-//! a JSON string, so no name can begin a line of its own.
+//! Requests never wait for the disk: a thread writes the lines. If it falls far behind, a line says how many were lost.
+//! Every text is a JSON string, so no name can begin a line of its own.
 //!
 //! | file | content |
 //! |---|---|

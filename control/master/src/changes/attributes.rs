@@ -9,8 +9,8 @@ use crate::namespace::resolve::PathEntry;
 use crate::state::{BucketChange, Change, RESERVED_ATTRIBUTE_PREFIX, Stamp, Stamped};
 
 impl Settings {
-    /// Prepares a change of attributes. The path must exist or be written right now: Spark sets the mode of its event log
-    /// before it closes the file.
+    /// Prepares a change of attributes. The path must exist or be written right now: Spark sets the mode of its event
+    /// log before it closes the file.
     pub(crate) async fn prepare_set_attributes(
         &self,
         path: &NamespacePath,

@@ -8,8 +8,8 @@
 //! An intent is executed at most once. After an interruption it deletes and replaces nothing, because the client has
 //! seen the failure and the paths may have new files by then.
 //!
-//! An intent runs in a [`Fence`], so it stops with the lease of this master. Its paths stay locked until none of its requests can
-//! take effect any more, and a successor assumes such requests for each intent that it finds.
+//! An intent runs in a [`Fence`], so it stops with the lease of this master. Its paths stay locked until none of its
+//! requests can take effect any more, and a successor assumes such requests for each intent that it finds.
 //!
 //! `prepare.rs` has the checks before an intent is logged, and `store_change.rs` its requests to the under-store.
 
@@ -42,8 +42,8 @@ const CONCURRENT_MAX: usize = 32;
 const COPIED_FILES_MAX: usize = 1000;
 /// The pauses before a store that did not answer is asked again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
-/// An intent is abandoned after this many failures of a reachable store that reports itself unavailable, because its paths
-/// stay locked until it ends. The limit allows some minutes of retries: an outage can affect writes only.
+/// An intent is abandoned after this many failures of a reachable store that reports itself unavailable, because its
+/// paths stay locked until it ends. The limit allows some minutes of retries: an outage can affect writes only.
 const FAILURES_MAX: u32 = 24;
 /// An internal error of the store counts as this many failures. It can be transient too, so it gets some seconds of
 /// retries.
@@ -173,8 +173,8 @@ impl Intents {
         }
     }
 
-    /// Creates a directory that was found missing, and its parents, without an intent: a crash leaves at most empty directories.
-    /// Returns the directories that it has made.
+    /// Creates a directory that was found missing, and its parents, without an intent: a crash leaves at most empty
+    /// directories. Returns the directories that it has made.
     pub(crate) async fn make_missing_directory(
         &self,
         store: &dyn UnderStore,
@@ -225,7 +225,8 @@ impl Intents {
         {
             return Attempt::Finished(Err(failure));
         }
-        // The source of a rename can be missing in the store, if the directory exists only because the state has files below it.
+        // The source of a rename can be missing in the store, if the directory exists only because the state has files
+        // below it.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
         let is_catch_up =
             self.leader.state(|state| intent.action.paths().any(|path| state.deferred_at(path).is_some()));
@@ -322,8 +323,8 @@ impl Intents {
         NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|state| has_entries(state, &path)))
     }
 
-    /// Records that the result of an intent is unknown, with the reason for clients that wait for its paths. `failures` is
-    /// its [`failure_weight`].
+    /// Records that the result of an intent is unknown, with the reason for clients that wait for its paths. `failures`
+    /// is its [`failure_weight`].
     fn retry_later(&self, intent: &Intent, failure: &Failure, failures: u32) -> Attempt {
         self.resolver.pending_intents.record_failure(intent, failure.clone(), failures);
         Attempt::Retry(unknown_result(failure))
@@ -426,8 +427,8 @@ mod tests {
 
     use super::*;
 
-    /// A store that cannot copy one object reports the same error as a store that is down. The copy was once retried for
-    /// ever.
+    /// A store that cannot copy one object reports the same error as a store that is down. The copy was once retried
+    /// for ever.
     #[tokio::test]
     async fn only_an_unreachable_store_is_retried_without_limit() {
         let unreachable = StoreError::Unreachable { endpoint: "e".into(), reason: "HTTP 500".into(), advice: "" };

@@ -66,7 +66,8 @@ impl Settings {
         }
         let modified_ms_max =
             self.time_of_properties(path).await?.map(|ms| ms.max(change.attributes.modified.map_or(0, |time| time.ms)));
-        let (store, store_path) = (mounted.store()?, parse_store_path(&mounted, path)?);
+        let store = mounted.store()?;
+        let store_path = parse_store_path(&mounted, path)?;
         let set = self.leader.fence().run(store.set_attributes(&store_path, &change)).await;
         self.resolver.record_change(mounted.id, store_path.as_str(), None);
         let is_required =

@@ -22,7 +22,8 @@ use crate::state::{ATTRIBUTES_FORMAT, Action, Change, DeferredChange, Overlay, P
 use crate::stored_attributes::{SeenFile, Use};
 
 impl Intents {
-    /// Prepares a mkdir. `None` if there is nothing to do: the directory exists in a read-only mount, and `parents` is set.
+    /// Prepares a mkdir. `None` if there is nothing to do: the directory exists in a read-only mount, and `parents` is
+    /// set.
     pub(crate) async fn prepare_mkdir(
         &self,
         principal: &Principal,

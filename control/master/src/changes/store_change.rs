@@ -62,7 +62,8 @@ impl StoreChange<'_> {
             }
             Action::Delete { recursive, .. } => {
                 match store.delete_seen(at, &seen, if *recursive { Depth::Recursive } else { Depth::Empty }).await {
-                    // The path existed only in the state, or another program deleted it first. Nothing is left below it either.
+                    // The path existed only in the state, or another program deleted it first. Nothing is left below it
+                    // either.
                     Err(error) if is_missing(&error) => Ok(ChangedScope::Name),
                     deleted => deleted.map(|()| scope),
                 }
@@ -88,8 +89,8 @@ impl StoreChange<'_> {
     /// is deleted, created or replaced now: other programs may have put new files at its paths since, and the client
     /// that asked for the change has seen it fail. A client that still waits is told to try again.
     ///
-    /// Only a rename that copies is continued, because its copies are already at the target. It moves the files that were
-    /// there at `began_ms`, by the clock of the store.
+    /// Only a rename that copies is continued, because its copies are already at the target. It moves the files that
+    /// were there at `began_ms`, by the clock of the store.
     pub(super) async fn conclude(self, began_ms: u64) -> StoreResult {
         let Self { store, intent, at, to, may_be_missing, .. } = self;
         let prior = &intent.versions;
@@ -115,8 +116,8 @@ impl StoreChange<'_> {
                 let may_be_left = prior.source.is_some() && source.is_some();
                 return Ok(if may_be_left { ChangedScope::Nothing } else { ChangedScope::Name });
             }
-            // Another version may be a new file, or a wrong answer of a store that has trouble. Only an empty path proves a
-            // deletion.
+            // Another version may be a new file, or a wrong answer of a store that has trouble. Only an empty path
+            // proves a deletion.
             Action::Delete { .. } => {
                 return Ok(if source.is_some() { ChangedScope::Nothing } else { ChangedScope::Tree });
             }
@@ -219,7 +220,8 @@ async fn is_directory(store: &dyn UnderStore, path: &StorePath) -> citius_unders
     }
 }
 
-/// Deletes the version that a file in memory hides, which must not reappear. Anything else at the path is another program's.
+/// Deletes the version that a file in memory hides, which must not reappear. Anything else at the path is another
+/// program's.
 async fn delete_hidden(store: &dyn UnderStore, path: &StorePath, hidden: Option<&[u8]>) -> StoreResult {
     if let Some(hidden) = hidden
         && find(store, path).await?.is_some_and(|stat| stat.is_file() && stat.token.as_bytes() == hidden)
@@ -317,7 +319,8 @@ mod tests {
         }
     }
 
-    /// With `overwrite`, which fsspec always sets, a directory was once copied over what others had just put at its target.
+    /// With `overwrite`, which fsspec always sets, a directory was once copied over what others had just put at its
+    /// target.
     #[tokio::test]
     async fn rename_of_a_directory_replaces_nothing() {
         let bucket = Bucket::default();

@@ -2,8 +2,8 @@
 //! vanishes with its last object, and other programs delete files too. Such a TTL must not act on a later file at its
 //! path.
 //!
-//! So the paths with a TTL are looked at before Citius creates something at, below or above them, after it has removed something
-//! below them, and one after the other in the background.
+//! So the paths with a TTL are looked at before Citius creates something at, below or above them, after it has removed
+//! something below them, and one after the other in the background.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,8 @@ impl Settings {
         }
     }
 
-    /// Looks at the paths of all TTLs in turn, for ever. The sync interval of a mount limits the requests to its under-store.
+    /// Looks at the paths of all TTLs in turn, for ever. The sync interval of a mount limits the requests to its
+    /// under-store.
     pub(crate) async fn watch_ttls(self: Arc<Self>) {
         let mut after = None;
         loop {

@@ -1,5 +1,5 @@
-//! Backups that administrators are reading. Each is a snapshot in a file without a name, so that it takes no memory, and
-//! nothing is left of it after a crash.
+//! Backups that administrators are reading. Each is a snapshot in a file without a name, so that it takes no memory,
+//! and nothing is left of it after a crash.
 
 use std::io;
 use std::io::{Read, Seek, SeekFrom};
@@ -32,7 +32,8 @@ struct Backup {
 }
 
 impl Masters {
-    /// Returns a piece of a backup. The backup has everything that was acknowledged before its first piece was requested.
+    /// Returns a piece of a backup. The backup has everything that was acknowledged before its first piece was
+    /// requested.
     pub(super) async fn read_backup(&self, id: u64, offset: u64) -> Result<Outcome, Failure> {
         self.leader.check_read_lease()?;
         let backups = Arc::clone(&self.backups);

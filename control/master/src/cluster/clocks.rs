@@ -1,5 +1,5 @@
-//! Wall clocks. Nothing expires by them: they only give the time of day that files and jobs show, and their differences are a
-//! warning. Durations are measured by the clock of the log.
+//! Wall clocks. Nothing expires by them: they only give the time of day that files and jobs show, and their differences
+//! are a warning. Durations are measured by the clock of the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

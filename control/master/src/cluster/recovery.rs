@@ -41,8 +41,8 @@ impl Masters {
         Err(Failure::new(Status::Unavailable, message))
     }
 
-    /// Refuses a change of names while a request of the former masters may still arrive. The recovered state lacks their
-    /// intents, so any path of the mount may be affected.
+    /// Refuses a change of names while a request of the former masters may still arrive. The recovered state lacks
+    /// their intents, so any path of the mount may be affected.
     pub(crate) fn check_no_former_requests(&self, change: &Change) -> Result<(), Failure> {
         let mount = match change {
             Change::Create(create) if self.began_recovering => create.mount,
@@ -89,8 +89,8 @@ impl Masters {
         })
     }
 
-    /// Removes outdated files that hide a file of the under-store. The others stay, marked as lost. `checked` holds the files
-    /// that were looked up in this term.
+    /// Removes outdated files that hide a file of the under-store. The others stay, marked as lost. `checked` holds the
+    /// files that were looked up in this term.
     pub(crate) async fn forget_outdated_files(&self, checked: &mut hashbrown::HashSet<FileKey>) {
         let outdated: Vec<_> = self.leader.state(|state| {
             let files = state.is_recovering().then(|| state.backlog().iter()).into_iter().flatten();

@@ -1,7 +1,7 @@
 //! Tells the restart of a worker from a twin: a second process with the same id, started from a copy of the home.
 //!
-//! A home is locked, so a later run in the same home on the same machine proves that the earlier one has ended. Any other
-//! run may have the id only after the earlier one has left the ring.
+//! A home is locked, so a later run in the same home on the same machine proves that the earlier one has ended. Any
+//! other run may have the id only after the earlier one has left the ring.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};

@@ -99,8 +99,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes workers from the ring that have missed too many heartbeats. After a restart of the master, the timeout counts
-    /// from its start, so that workers have time to reconnect.
+    /// Removes workers from the ring that have missed too many heartbeats. After a restart of the master, the timeout
+    /// counts from its start, so that workers have time to reconnect.
     pub(crate) async fn expire_dead_workers(&self) {
         let now = Instant::now();
         let timeout = Duration::from_millis(

@@ -1,4 +1,5 @@
-//! Routes that the program adds to the master's own. The API is a client of the cluster, and this crate knows no client.
+//! Routes that the program adds to the master's own. The API is a client of the cluster, and this crate knows no
+//! client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use axum::http::request::Parts;
 
 type Authenticator = dyn Fn(&Parts) -> Option<citius_wire::Token> + Send + Sync;
 
-/// Further routes of the HTTP server. They check credentials themselves. Each request has the `IpAddr` of its sender as an extension.
+/// Further routes of the HTTP server. They check credentials themselves. Each request has the `IpAddr` of its sender as
+/// an extension.
 pub struct HttpApplication {
     /// The routes, without a fallback.
     pub router: Router,

@@ -1,4 +1,5 @@
-//! The headers that the server reads before it knows the sender. A fuzz target includes this file, so it uses nothing else of the crate.
+//! The headers that the server reads before it knows the sender. A fuzz target includes this file, so it uses nothing
+//! else of the crate.
 
 use std::net::{IpAddr, Ipv6Addr};
 

@@ -57,8 +57,8 @@ impl ConnectionLimiter {
         })
     }
 
-    /// Admits a new connection as unauthenticated. The returned future resolves when the connection must be closed because a
-    /// newer one needs its slot.
+    /// Admits a new connection as unauthenticated. The returned future resolves when the connection must be closed
+    /// because a newer one needs its slot.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> (Arc<Connection>, impl Future<Output = ()> + use<>) {
         let (evict, released) = oneshot::channel();
         let admission = Mutex::new(Admission::Unauthenticated(self.unauthenticated_slots.enter(evict)));
@@ -66,8 +66,8 @@ impl ConnectionLimiter {
             Arc::new(Connection { limiter: Arc::clone(self), address, admission, anonymous_streak: Streak::new() });
         let watched = Arc::clone(&connection);
         let evicted = async move {
-            // Resolves with an error, because nothing is ever sent: the slot was released, either because the connection has
-            // authenticated or because a newer one took the slot.
+            // Resolves with an error, because nothing is ever sent: the slot was released, either because the
+            // connection has authenticated or because a newer one took the slot.
             drop(released.await);
             if watched.is_authenticated() {
                 std::future::pending::<()>().await;

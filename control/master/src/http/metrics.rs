@@ -1,7 +1,8 @@
 //! `/metrics`, in the Prometheus text format.
 //!
-//! All names begin with `citius_`. The values of labels are bounded: `worker` by the ring, `mount` by the mounts, `kind` and
-//! `operation` by the protocol, `tier` and `device` by the flags of workers. Files and clients are never labels.
+//! All names begin with `citius_`. The values of labels are bounded: `worker` by the ring, `mount` by the mounts,
+//! `kind` and `operation` by the protocol, `tier` and `device` by the flags of workers. Files and clients are never
+//! labels.
 //!
 //! docs/reference/metrics.md is generated from this page.
 

@@ -2,12 +2,12 @@
 //! It has its own accept loop, because `axum::serve` has no timeouts.
 //!
 //! `/metrics` requires the token, as `Authorization: Bearer <64 hexadecimal digits>`. The `Host` header must
-//! be an address, `localhost` or a configured name. This prevents DNS rebinding, where a web page of another site makes its
-//! own name resolve to this address.
+//! be an address, `localhost` or a configured name. This prevents DNS rebinding, where a web page of another site makes
+//! its own name resolve to this address.
 //!
-//! Connections are limited to a part of the process's open files once they have shown the token. Unauthenticated ones have a
-//! separate limit: beyond it the oldest is closed for each new one, as in the metadata RPC. New connections, and requests
-//! without a credential, are throttled.
+//! Connections are limited to a part of the process's open files once they have shown the token. Unauthenticated ones
+//! have a separate limit: beyond it the oldest is closed for each new one, as in the metadata RPC. New connections, and
+//! requests without a credential, are throttled.
 
 mod application;
 mod guard;

@@ -113,7 +113,8 @@ async fn check_tls(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// Reports without a token whether this master works, and what is wrong. Leaves out local paths, which failures contain.
+/// Reports without a token whether this master works, and what is wrong. Leaves out local paths, which failures
+/// contain.
 async fn healthy(State(state): State<Arc<AppState>>) -> Response {
     let Some(why) = state.member.raft.stopped_by() else { return "ok\n".into_response() };
     let message = format!("the log stopped: {why}. {}", crate::raft::STOPPED_LOG_ADVICE);

@@ -1,4 +1,5 @@
-//! The checks that keep jobs from losing data: of a job when it is submitted, and of each delete while its paths are locked.
+//! The checks that keep jobs from losing data: of a job when it is submitted, and of each delete while its paths are
+//! locked.
 
 use citius_understore::VersionToken;
 use citius_wire::{Failure, FileKey, JobKind, JobOperation, JobSpec, Moved, NamespacePath, Status, TtlAction};

@@ -155,7 +155,8 @@ impl Jobs {
         self.leader.state(|state| work(&mut self.board.lock(), state, now_ms))
     }
 
-    /// Calls `find` after each change of jobs, until it finds something, the time is over, or this master no longer leads.
+    /// Calls `find` after each change of jobs, until it finds something, the time is over, or this master no longer
+    /// leads.
     async fn wait_until<T>(&self, wait: Duration, find: impl Fn() -> Option<T>) -> Result<Option<T>, Failure> {
         let deadline = Instant::now() + wait;
         loop {

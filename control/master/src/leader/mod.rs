@@ -42,8 +42,8 @@ const COMMAND_BYTES_EXPECTED: usize = 256;
 /// The version of this release.
 pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// The first bytes of the keys of all files that a cluster writes. They show which temporary files in an under-store belong
-/// to it: others may belong to another cluster that uses the same folder.
+/// The first bytes of the keys of all files that a cluster writes. They show which temporary files in an under-store
+/// belong to it: others may belong to another cluster that uses the same folder.
 pub(crate) type KeyPrefix = [u8; 4];
 
 /// The part of [`crate::MasterConfig`] that the service uses.
@@ -278,7 +278,8 @@ impl Leader {
         }
     }
 
-    /// Opens all mounts of the state. Waits up to [`MOUNT_OPEN_TIMEOUT`]; slower mounts go on opening in the background.
+    /// Opens all mounts of the state. Waits up to [`MOUNT_OPEN_TIMEOUT`]; slower mounts go on opening in the
+    /// background.
     pub(crate) async fn open_mounts(&self) {
         drop(self.state(|state| self.stores.update(state.mounts(), None)));
         let tasks = self.stores.all().into_iter().map(|mounted| {

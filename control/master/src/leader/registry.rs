@@ -1,10 +1,10 @@
 //! The worker registry: last contact, counters and task queue of each worker.
 //!
-//! It is kept in memory only, and a restart of the master loses nothing for good: heartbeats report the counters again, and
-//! name the dirty files of the worker ([`citius_wire::Heartbeat::dirty`]), so that lost tasks are queued again.
+//! It is kept in memory only, and a restart of the master loses nothing for good: heartbeats report the counters again,
+//! and name the dirty files of the worker ([`citius_wire::Heartbeat::dirty`]), so that lost tasks are queued again.
 //!
-//! The tasks of a worker are numbered consecutively. A restarted master continues after the number that the worker reports
-//! as done.
+//! The tasks of a worker are numbered consecutively. A restarted master continues after the number that the worker
+//! reports as done.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -119,8 +119,8 @@ impl WorkerRegistry {
         entry.seen_at = now;
     }
 
-    /// Records a heartbeat of a worker in the ring, and returns its next tasks. `dirty_work` is the work for the dirty files
-    /// that the heartbeat names.
+    /// Records a heartbeat of a worker in the ring, and returns its next tasks. `dirty_work` is the work for the dirty
+    /// files that the heartbeat names.
     pub(crate) fn heartbeat(
         &self,
         heartbeat: &Heartbeat,
@@ -218,8 +218,8 @@ impl WorkerRegistry {
         sums
     }
 
-    /// Removes workers that the state does not know. Workers with recent contact stay: their registration may not be logged
-    /// yet.
+    /// Removes workers that the state does not know. Workers with recent contact stay: their registration may not be
+    /// logged yet.
     pub(crate) fn retain(&self, is_known: impl Fn(WorkerId) -> bool, now: Instant, recent: Duration) {
         let is_recent = |entry: &WorkerEntry| now.saturating_duration_since(entry.seen_at) <= recent;
         self.workers.lock().retain(|worker, entry| is_known(*worker) || is_recent(entry));

@@ -70,7 +70,8 @@ impl Leader {
     /// Finds the user of a connection.
     ///
     /// # Errors
-    /// `Unauthenticated` if the token has expired or is revoked; `PermissionDenied` if it may not act for the user that it names.
+    /// `Unauthenticated` if the token has expired or is revoked; `PermissionDenied` if it may not act for the user that
+    /// it names.
     pub(crate) fn principal_of(&self, peer: &Arc<Peer>) -> Result<Principal, Failure> {
         let now_ms = self.now_ms();
         self.state(|state| peer.principal(state, now_ms))

@@ -4,8 +4,9 @@
 //!  leader probes suspects ──fail──▶ followers probe these ──one succeeds──▶ it probes everything, then the leader does ──▶ choose
 //! ```
 //! The successor must reach all that the leader reaches, and more. So each handover makes the set of unreached targets
-//! smaller, and leadership cannot go round in a circle: not if nobody reaches a store, nor if each master reaches another.
-//! Against faults that come and go, the leader gives itself twice the time of a follower, and hands over once a minute at most.
+//! smaller, and leadership cannot go round in a circle: not if nobody reaches a store, nor if each master reaches
+//! another. Against faults that come and go, the leader gives itself twice the time of a follower, and hands over once
+//! a minute at most.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +43,8 @@ impl Member {
         }
     }
 
-    /// Hands over if that helps. Returns a warning if this master stays although another reaches one of the `failing` targets.
+    /// Hands over if that helps. Returns a warning if this master stays although another reaches one of the `failing`
+    /// targets.
     async fn look_for_successor(
         &self,
         service: &Service,

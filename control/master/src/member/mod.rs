@@ -6,8 +6,9 @@
 //!           ◀────────────────────────────────────────────────────────────
 //!             term ended: stop the tasks, close all connections, drop the Service
 //! ```
-//! **A new leader is a restarted master.** Locks, caches and queues belong to the [`Service`] of one term, whose handle of the
-//! log works in no other term. So a failover needs no recovery of its own: it takes the path that every start takes.
+//! **A new leader is a restarted master.** Locks, caches and queues belong to the [`Service`] of one term, whose handle
+//! of the log works in no other term. So a failover needs no recovery of its own: it takes the path that every start
+//! takes.
 
 pub(crate) mod handover;
 pub(crate) mod join;
@@ -45,8 +46,8 @@ pub(crate) struct Member {
     token: Token,
     probe_stores: probe::ProbeStores,
     addresses: Addresses,
-    /// Holds the listen address once there are several masters: the others must find this one there after a restart, even if
-    /// the port was picked at random.
+    /// Holds the listen address once there are several masters: the others must find this one there after a restart,
+    /// even if the port was picked at random.
     listen_file: PathBuf,
     /// Set if this master has founded a cluster at the address of a member of another one.
     is_usurper: AtomicBool,
@@ -205,8 +206,9 @@ impl Member {
         tracing::error!("{}", crate::Error::Retired);
     }
 
-    /// Whether to accept the connection of another master. If the first master loses its home and founds a cluster again, it
-    /// has its old id and another log. The logs must never mix, and clients must not take it for their leader.
+    /// Whether to accept the connection of another master. If the first master loses its home and founds a cluster
+    /// again, it has its old id and another log. The logs must never mix, and clients must not take it for their
+    /// leader.
     pub(crate) fn admit_peer(&self) -> bool {
         let is_alone = self.is_alone();
         // If it once had company, this is only a master that was removed.
@@ -214,8 +216,8 @@ impl Member {
         !is_alone
     }
 
-    /// Reports a master with another token, as after the loss of a home that held the only copy of it here. Anybody could
-    /// claim to be one, so this master goes on serving, and warns only once.
+    /// Reports a master with another token, as after the loss of a home that held the only copy of it here. Anybody
+    /// could claim to be one, so this master goes on serving, and warns only once.
     pub(crate) fn warn_of_foreign_peer(&self) {
         self.foreign_peer_warning.call_once(|| {
             tracing::warn!(

@@ -1,5 +1,5 @@
-//! Finds out which under-stores and workers this master reaches. Leader and followers do it in the same way, so that their
-//! results can be compared.
+//! Finds out which under-stores and workers this master reaches. Leader and followers do it in the same way, so that
+//! their results can be compared.
 
 use std::sync::Arc;
 use std::time::Duration;

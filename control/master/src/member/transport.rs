@@ -4,8 +4,8 @@
 //! ```text
 //!  length u32 | CRC32 of the message u32 | message          little endian
 //! ```
-//! While a request is arriving, the receiver sends an empty message now and then. So the sender can tell a slow link from a
-//! dead one, whatever buffers and tunnels lie between them.
+//! While a request is arriving, the receiver sends an empty message now and then. So the sender can tell a slow link
+//! from a dead one, whatever buffers and tunnels lie between them.
 
 use std::io;
 use std::sync::Arc;
@@ -123,7 +123,9 @@ async fn receive(
     if length > MESSAGE_BYTES_MAX {
         return Err(damaged());
     }
-    let (mut message, mut filled, mut reported) = (vec![0; length], 0, Instant::now());
+    let mut message = vec![0; length];
+    let mut filled = 0;
+    let mut reported = Instant::now();
     while filled < length {
         match timeout(IDLE_TIMEOUT, stream.read(&mut message[filled..])).await?? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -523,8 +523,8 @@ impl<'a> Borrow<dyn KeyParts + 'a> for Key {
     }
 }
 
-/// Paths of one shard share its count of changes, so the hash decides which answers are kept. The default seed comes from
-/// addresses, which the simulator cannot replay.
+/// Paths of one shard share its count of changes, so the hash decides which answers are kept. The default seed comes
+/// from addresses, which the simulator cannot replay.
 static HASH_SEED: LazyLock<SharedSeed> = LazyLock::new(|| SharedSeed::from_u64(RandomState::new().hash_one(())));
 
 /// Builds hashers for keys that hold their hash already.

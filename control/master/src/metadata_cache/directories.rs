@@ -4,8 +4,8 @@
 //! ```text
 //!  ""  ─ empty at 12:00 ─  "a"  ─ empty at 12:00 ─  "c"  ─ unknown ─  "x"  ─ empty at 12:01 ─▶
 //! ```
-//! A name here only *may* exist; `cache` has its metadata. So a change never has to remove a name, and a directory that was listed in
-//! part still tells which names of that part are missing.
+//! A name here only *may* exist; `cache` has its metadata. So a change never has to remove a name, and a directory that
+//! was listed in part still tells which names of that part are missing.
 //!
 //! Invariant: a name that this master has changed since a gap was seen does not lie in that gap.
 

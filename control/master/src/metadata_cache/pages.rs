@@ -48,7 +48,8 @@ impl MetadataCache {
         self.directories.lock().begin_tree((mount, top.to_owned()), now_ms)
     }
 
-    /// Caches all entries of a directory, unless it has changed since. Returns whether they have replaced other answers.
+    /// Caches all entries of a directory, unless it has changed since. Returns whether they have replaced other
+    /// answers.
     pub(crate) fn keep_directory(
         &self,
         tree: &ListingStamp,

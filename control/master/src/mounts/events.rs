@@ -1,7 +1,8 @@
 //! The change events of object stores, from a webhook or a queue.
 //!
-//! An event only drops cached metadata, and recalls the leases on it. So one that is repeated, late or forged costs a request, and one
-//! that is lost leaves the sync interval as the bound. A new leader has an empty cache, and misses nothing.
+//! An event only drops cached metadata, and recalls the leases on it. So one that is repeated, late or forged costs a
+//! request, and one that is lost leaves the sync interval as the bound. A new leader has an empty cache, and misses
+//! nothing.
 
 use std::sync::Arc;
 use std::time::Duration;

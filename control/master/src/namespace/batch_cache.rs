@@ -1,8 +1,8 @@
 //! Caches that the operations of a group share while they are prepared: parent directories, and random file keys.
 //!
 //! A group holds the locks of all its paths, and a delete or rename of a parent directory through this master waits for
-//! those locks. One lookup of a directory is therefore valid for the whole group. Changes that others make directly in the
-//! under-store can follow any lookup, cached or not.
+//! those locks. One lookup of a directory is therefore valid for the whole group. Changes that others make directly in
+//! the under-store can follow any lookup, cached or not.
 
 use std::sync::Arc;
 
@@ -65,8 +65,8 @@ impl BatchCache {
         self.directories.lock().remove(directory.as_str());
     }
 
-    /// A new random file key. The kernel generates the keys of the whole group in one call, because one call per key costs
-    /// as much as logging the key.
+    /// A new random file key. The kernel generates the keys of the whole group in one call, because one call per key
+    /// costs as much as logging the key.
     pub(crate) fn new_file_key(&self) -> Result<FileKey, Failure> {
         let mut keys = self.keys.lock();
         if keys.is_empty() {

@@ -5,9 +5,9 @@
 //!                                                                                               ├▶ merge ▶ pages
 //!  store:  pages of at most 1,000 names, one held at a time ────────────────────────────────────┘
 //! ```
-//! If both sides have a name, the state wins; a name that the state hides is left out. Neither side is ever in memory as a
-//! whole. Each page is sent before the next one is requested, so a slow reader slows down the listing. The state is read
-//! before the under-store, for the reason given in `resolve`.
+//! If both sides have a name, the state wins; a name that the state hides is left out. Neither side is ever in memory
+//! as a whole. Each page is sent before the next one is requested, so a slow reader slows down the listing. The state
+//! is read before the under-store, for the reason given in `resolve`.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -130,9 +130,9 @@ impl Reader {
         Ok(page)
     }
 
-    /// Waits for the renames of files into or out of a directory that the under-store may have begun. Another reader may have seen
-    /// one of their names changed already, so this one must not see the other unchanged. Directories may take hours, and are listed
-    /// as far as they have got, unless they are exchanged.
+    /// Waits for the renames of files into or out of a directory that the under-store may have begun. Another reader
+    /// may have seen one of their names changed already, so this one must not see the other unchanged. Directories may
+    /// take hours, and are listed as far as they have got, unless they are exchanged.
     async fn wait_for_renamed_files(&self, directory: &NamespacePath) -> Result<(), Failure> {
         for (path, ended) in self.resolver.locks.renames_in(directory) {
             let moves_it = |intent: &Intent| {
@@ -185,8 +185,8 @@ impl Reader {
         }
     }
 
-    /// The next entry in name order; the state wins if both sides have the name. `None` at the end, `Some(None)` for a name
-    /// that the state hides.
+    /// The next entry in name order; the state wins if both sides have the name. `None` at the end, `Some(None)` for a
+    /// name that the state hides.
     fn next_entry(
         &self,
         mounted: &Mounted,

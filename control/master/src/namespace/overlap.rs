@@ -1,7 +1,9 @@
-//! Refuses to copy or move a tree into itself, or a file onto itself, when several paths of the namespace lead to the same data.
+//! Refuses to copy or move a tree into itself, or a file onto itself, when several paths of the namespace lead to the
+//! same data.
 //!
-//! Folders are compared by their inodes. Other under-stores have no id, and many addresses, schemes and options lead to the same
-//! one. So if the paths in two of them overlap, the master looks whether both show the same version of some file.
+//! Folders are compared by their inodes. Other under-stores have no id, and many addresses, schemes and options lead to
+//! the same one. So if the paths in two of them overlap, the master looks whether both show the same version of some
+//! file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,8 +83,8 @@ impl Resolver {
         Ok(())
     }
 
-    /// Refuses to merge a tree into a directory above it, if a part of it would land in the tree itself: `m/m` into `m` takes
-    /// `m/m/m` to `m/m`.
+    /// Refuses to merge a tree into a directory above it, if a part of it would land in the tree itself: `m/m` into `m`
+    /// takes `m/m/m` to `m/m`.
     async fn check_target_spares_source(
         &self,
         kind: JobKind,
@@ -99,8 +101,8 @@ impl Resolver {
         Err(Failure::new(Status::InvalidArgument, text))
     }
 
-    /// Refuses to rename a link over the file that it leads to, which would leave only the link. In a folder, a version contains
-    /// the inode.
+    /// Refuses to rename a link over the file that it leads to, which would leave only the link. In a folder, a version
+    /// contains the inode.
     pub(crate) fn check_rename_of_link(
         &self,
         from: &NamespacePath,
@@ -243,8 +245,8 @@ impl Side<'_> {
     }
 }
 
-/// Whether two mounts of one kind, with one root inside the other, show the same bucket or server. `None` if their URIs say so, but
-/// they have no file to compare.
+/// Whether two mounts of one kind, with one root inside the other, show the same bucket or server. `None` if their URIs
+/// say so, but they have no file to compare.
 async fn is_same_store(one: &Side<'_>, other: &Side<'_>) -> Option<bool> {
     let has_same_name = one.authority() == other.authority();
     if has_same_name && one.mounted.spec().options == other.mounted.spec().options {

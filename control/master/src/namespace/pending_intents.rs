@@ -1,7 +1,7 @@
 //! Intents that wait for their under-store, and the reason: clients that wait for the same paths are told it.
 //!
-//! Not logged: this belongs to the master that carries the intents out. Another master finds the reason in its own first
-//! attempt.
+//! Not logged: this belongs to the master that carries the intents out. Another master finds the reason in its own
+//! first attempt.
 
 use std::collections::BTreeMap;
 

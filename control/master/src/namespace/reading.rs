@@ -1,7 +1,8 @@
 //! `stat`, `open` and `ring`. They are answered without waiting if the state, the metadata cache or a local file system
 //! has the answer.
 //!
-//! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the reply.
+//! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the
+//! reply.
 
 use std::cell::RefCell;
 

@@ -84,7 +84,8 @@ impl RenamedFiles {
         // A file that returns to a path may get its old version back, which must then no longer point elsewhere.
         successors.pop(&new);
         let Some(branches) = successors.get_mut(&old) else { return drop(successors.put(old, vec![(new, path)])) };
-        // Another file with this key has left the path before. Only in an object store does that prove the same content.
+        // Another file with this key has left the path before. Only in an object store does that prove the same
+        // content.
         if mounted.open().is_some_and(|store| store.key_prefix().is_some()) {
             branches.retain(|(key, _)| *key != new);
             branches.push((new, path));
@@ -192,7 +193,8 @@ impl Reader {
         same_content.pop(&file.version);
     }
 
-    /// Records the version of a written file. Its blocks get that key, but keep the place of the path that it was created at.
+    /// Records the version of a written file. Its blocks get that key, but keep the place of the path that it was
+    /// created at.
     pub(crate) fn note_published_file(&self, file: WrittenFile, store_path: &str, version: FileKey) {
         let renamed = &self.renamed;
         if let Some((from, token)) = self.leader.state(|state| stored_source(state, file.key))

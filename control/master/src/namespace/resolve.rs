@@ -4,11 +4,11 @@
 //!  path ──▶ state: memory-only file? hidden? mount? ──unknown──▶ cache, if fresh ──▶ under-store
 //!           (one read lock)                                       (local: on this thread; remote: one shared request)
 //! ```
-//! The state must be read before the under-store, never after. A write that is published in between is then found in the
-//! under-store; in the other order it could be missed in both.
+//! The state must be read before the under-store, never after. A write that is published in between is then found in
+//! the under-store; in the other order it could be missed in both.
 //!
-//! The cache is not used for a path that is being published or changed. The under-store may already show the new file to
-//! another reader, and a later reader must not get the old one.
+//! The cache is not used for a path that is being published or changed. The under-store may already show the new file
+//! to another reader, and a later reader must not get the old one.
 
 use std::sync::Arc;
 
@@ -159,8 +159,8 @@ pub(crate) fn state_answer(state: &State, resolution: &Resolution<'_>) -> StateA
     }
 }
 
-/// Whether a listing within `age_max` has shown that nothing is at a path, which saves a stat. A name that the store may refuse is
-/// left to that stat.
+/// Whether a listing within `age_max` has shown that nothing is at a path, which saves a stat. A name that the store
+/// may refuse is left to that stat.
 pub(super) fn listed_as_missing(
     cache: &MetadataCache,
     mounted: &Mounted,
@@ -218,8 +218,8 @@ pub(crate) async fn stat_store(
     convert_stat(answer, mount, store_path.as_str(), &path, previous.as_ref())
 }
 
-/// Converts the stat of a local store; `None` if the store could not answer without waiting. `previous` is called only if
-/// the path exists.
+/// Converts the stat of a local store; `None` if the store could not answer without waiting. `previous` is called only
+/// if the path exists.
 fn convert_local_stat(
     stat: citius_understore::Result<LocalStat>,
     mount: MountId,
@@ -267,7 +267,8 @@ impl Resolver {
         })
     }
 
-    /// Resolves a path without waiting, given the answer of the state; `None` if that needs a request to a remote store.
+    /// Resolves a path without waiting, given the answer of the state; `None` if that needs a request to a remote
+    /// store.
     pub(super) fn try_resolve(
         &self,
         path: &NamespacePath,
@@ -555,7 +556,8 @@ impl Resolver {
         }
     }
 
-    /// Checks that the parent directory of a path exists. `known` is the directory if the caller has looked it up already.
+    /// Checks that the parent directory of a path exists. `known` is the directory if the caller has looked it up
+    /// already.
     pub(crate) async fn check_parent(
         &self,
         path: &NamespacePath,

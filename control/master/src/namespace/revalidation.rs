@@ -1,6 +1,7 @@
 //! Lists busy directories of remote stores in the background, in place of a request for each of their files.
 //!
-//! Budget: while many files of a directory are read, and for two minutes after, one request for 1,000 of them in each sync interval.
+//! Budget: while many files of a directory are read, and for two minutes after, one request for 1,000 of them in each
+//! sync interval.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -107,7 +108,8 @@ impl Resolver {
         Some(Round { listing: Some(listing), entries: 0, period_ms, next_ms: u64::MAX, share: None })
     }
 
-    /// Takes the next step of a task, and returns the pause after it. `None` ends the task, and readers go on with their own stats.
+    /// Takes the next step of a task, and returns the pause after it. `None` ends the task, and readers go on with
+    /// their own stats.
     async fn revalidation_step(
         &self,
         directory: &NamespacePath,

@@ -1,4 +1,5 @@
-//! The staging directories of jobs in an object store, where Hadoop and Spark make, rename and delete a directory for each task.
+//! The staging directories of jobs in an object store, where Hadoop and Spark make, rename and delete a directory for
+//! each task.
 //!
 //! Their names belong to the job, so changes there trust the metadata cache when it says that a name is free or a
 //! directory. The conditions of writes and copies still keep the objects of other programs. Budget: one listing for
@@ -22,7 +23,8 @@ impl Resolver {
         is_staged(mounted, path) && matches!(cached(), Some(Found::Directory { .. }))
     }
 
-    /// Whether a path in a staging directory is free. Lists its directory in place of a stat, which serves the next tasks too.
+    /// Whether a path in a staging directory is free. Lists its directory in place of a stat, which serves the next
+    /// tasks too.
     pub(super) async fn is_free_in_staging(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> bool {
         let cache = &self.cache;
         let store_path = relative_to_mount(mounted, path);

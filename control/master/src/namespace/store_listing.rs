@@ -1,5 +1,5 @@
-//! The entries of a directory in an under-store, page by page: from the metadata cache as far as it has them, and then from the
-//! store and into the cache.
+//! The entries of a directory in an under-store, page by page: from the metadata cache as far as it has them, and then
+//! from the store and into the cache.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Operations that take long, so that their clients can ask why: they wait for path locks, or their under-store is at work.
+//! Operations that take long, so that their clients can ask why: they wait for path locks, or their under-store is at
+//! work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Lists many directories of an object store with one request, once a program has begun to walk a tree.
 //!
-//! Nothing runs in the background: a listing that misses the cache fetches the next page. Budget: one request for 1,000 objects,
-//! and a few in vain if the directories are large or the program skips most of them.
+//! Nothing runs in the background: a listing that misses the cache fetches the next page. Budget: one request for 1,000
+//! objects, and a few in vain if the directories are large or the program skips most of them.
 //!
 //! Two other modules also list ahead of requests, for different access patterns. This one lists a whole tree for a
 //! program that lists its directories. `revalidation` lists one directory again and again for programs that only open

@@ -5,8 +5,8 @@
 //!  [stat stat | create create | stat | delete rename | complete …]
 //!   └ reads ┘   └ one log entry ┘      └ two log entries: the intents, then their results
 //! ```
-//! A new group begins where the class of the operations changes, where an operation touches a name that the group already
-//! touches, or where it needs a directory that the group creates.
+//! A new group begins where the class of the operations changes, where an operation touches a name that the group
+//! already touches, or where it needs a directory that the group creates.
 
 use std::sync::Arc;
 
@@ -484,7 +484,8 @@ impl Service {
         self.access.keep_permissions(&principal.user, &from, &to).await.map(|()| rename)
     }
 
-    /// Executes an operation on the backlog, or ends a publication. All of them can be repeated, so none needs its caller's session.
+    /// Executes an operation on the backlog, or ends a publication. All of them can be repeated, so none needs its
+    /// caller's session.
     async fn change_backlog(&self, principal: &Principal, operation: &Operation) -> Result<Outcome, Failure> {
         match operation {
             Operation::Persist { path } => self.writes.request_persist(&NamespacePath::parse(path)?).await,

@@ -1,8 +1,8 @@
 //! Batches that create many files in one directory of a local under-store, as the tasks of a job do.
 //!
-//! The files share one lock, one lookup of their directory and one command of the log. This is only a shortcut: from the
-//! first file on that needs anything else (it exists, is locked, is retried, or would be refused), the batch is executed
-//! operation by operation, which also finds the reason.
+//! The files share one lock, one lookup of their directory and one command of the log. This is only a shortcut: from
+//! the first file on that needs anything else (it exists, is locked, is retried, or would be refused), the batch is
+//! executed operation by operation, which also finds the reason.
 //!
 //! The general path cannot replace this shortcut, because it looks up the directory and writes a command to the log for
 //! each file.

@@ -61,8 +61,8 @@ impl Service {
         let caller = Caller { client: principal.client, serial: batch.first };
         let last = batch.operations.last().filter(|_| batch.operations.len() <= INLINE_OPERATIONS_MAX);
         let last = last.filter(|operation| !matches!(operation, Operation::Delete { recursive: true, .. }));
-        // This route only chooses the thread for the batch. It is not kept for `route_batch`, because an earlier batch of
-        // the connection may yet create the write or the mount that decides the real route.
+        // This route only chooses the thread for the batch. It is not kept for `route_batch`, because an earlier batch
+        // of the connection may yet create the write or the mount that decides the real route.
         self.scratch_service()
             .zip(last)
             .is_some_and(|(scratch, last)| self.route(scratch, caller, last) != Route::Logged)

@@ -4,8 +4,8 @@
 //!  loop:  answer all buffered frames ──▶ one write ──▶ wait for bytes, or for frames of deferred replies
 //! ```
 //! Nothing is read while replies wait to be sent, so a peer that does not read its replies cannot send more requests.
-//! After an invalid frame no later byte can be trusted: the peer gets one `Protocol` failure, and the connection is closed.
-//! An undamaged frame that this release does not understand gets `Unsupported`, and the connection goes on.
+//! After an invalid frame no later byte can be trusted: the peer gets one `Protocol` failure, and the connection is
+//! closed. An undamaged frame that this release does not understand gets `Unsupported`, and the connection goes on.
 
 use std::io;
 use std::net::IpAddr;
@@ -300,8 +300,8 @@ fn take_connection_slot(peer: &Arc<Peer>, shared: &Shared) -> Result<Permit, Fai
     })
 }
 
-/// Closes a connection so that the last reply arrives: closing a socket with unread bytes resets the connection, and the
-/// peer might lose the reply.
+/// Closes a connection so that the last reply arrives: closing a socket with unread bytes resets the connection, and
+/// the peer might lose the reply.
 async fn close(mut stream: impl Stream) -> io::Result<()> {
     drain_input(&mut stream).await;
     Ok(())
@@ -313,7 +313,8 @@ async fn drain_input(stream: &mut impl Stream) {
     const DRAIN_BYTES_MAX: usize = 16 << 20;
     let drain = async {
         stream.shutdown().await?;
-        let (mut sink, mut total) = (vec![0; READ_BYTES], 0);
+        let mut sink = vec![0; READ_BYTES];
+        let mut total = 0;
         while total < DRAIN_BYTES_MAX {
             match stream.read(&mut sink).await? {
                 0 => break,
@@ -552,8 +553,8 @@ impl<'a> Dispatcher<'a> {
     }
 }
 
-/// Detects idle peers without reading the clock for each frame: it wakes up twice per timeout, and checks whether there was
-/// activity since.
+/// Detects idle peers without reading the clock for each frame: it wakes up twice per timeout, and checks whether there
+/// was activity since.
 struct IdleTimer {
     sleep: std::pin::Pin<Box<tokio::time::Sleep>>,
     half_timeout: Duration,

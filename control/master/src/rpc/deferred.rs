@@ -1,5 +1,5 @@
-//! Deferred requests: they cannot be answered from memory, run on the master's runtime, and send their reply frames back to
-//! the connection.
+//! Deferred requests: they cannot be answered from memory, run on the master's runtime, and send their reply frames
+//! back to the connection.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;

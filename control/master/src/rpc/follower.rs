@@ -1,4 +1,5 @@
-//! A connection to a master that does not lead. Clients leave after the hint in its welcome, unless they ask about this master.
+//! A connection to a master that does not lead. Clients leave after the hint in its welcome, unless they ask about this
+//! master.
 
 use std::io;
 

@@ -5,9 +5,9 @@
 //!                              │ one task per connection: read, answer from memory, one write
 //!                              └─ deferred requests ──▶ the master's runtime ──reply frames──▶ back to the connection
 //! ```
-//! A `stat` that can be answered from memory is answered on the thread that read it: no task, no hop, one short read lock.
-//! Requests that wait for an under-store or the log are deferred to the master's runtime, and answered in any order.
-//! Only small batches of local creates wait for the log on the RPC thread's own runtime.
+//! A `stat` that can be answered from memory is answered on the thread that read it: no task, no hop, one short read
+//! lock. Requests that wait for an under-store or the log are deferred to the master's runtime, and answered in any
+//! order. Only small batches of local creates wait for the log on the RPC thread's own runtime.
 //!
 //! Limits: authenticated connections, and separately unauthenticated ones, so that clients without a token cannot lock
 //! others out; bytes of unsent replies per connection; deferred requests per connection; idle time.

@@ -1,6 +1,7 @@
 //! Recovery of interrupted publications, and garbage collection in the under-stores.
 //!
-//! - *Settle* a publication whose worker is gone: prevent it from happening later, then find out whether it has happened.
+//! - *Settle* a publication whose worker is gone: prevent it from happening later, then find out whether it has
+//!   happened.
 //! - *Clean* up the staged data of an aborted write.
 //! - *Sweep* temporary files and uploads without a record, because their worker died before it reported them.
 //!
@@ -21,8 +22,8 @@ use crate::state::{Change, OrphanedUpload, Phase, WrittenFile};
 
 /// Largest number of writes of one mount that are handled in one round. The others follow in the next round.
 const WRITES_PER_ROUND_MAX: usize = 256;
-/// Minimum age at which an upload of an unknown file is deleted. A younger one may be a copy in progress for a rename: the
-/// state forgets a file when it is published.
+/// Minimum age at which an upload of an unknown file is deleted. A younger one may be a copy in progress for a rename:
+/// the state forgets a file when it is published.
 const UPLOAD_AGE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// Uploads whose age is counted. Others have their turn when these are gone.
 const UPLOADS_WATCHED_MAX: usize = 1 << 16;
@@ -139,7 +140,8 @@ async fn clean_aborted_write(service: &Arc<Service>, write: UnfinishedWrite) -> 
     ControlFlow::Continue(())
 }
 
-/// Calls `handle` for each write: one after the other within a mount, until it returns a break; concurrently across mounts.
+/// Calls `handle` for each write: one after the other within a mount, until it returns a break; concurrently across
+/// mounts.
 async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
     mut writes: Vec<UnfinishedWrite>,
     handle: impl Fn(UnfinishedWrite) -> Handled,
@@ -210,8 +212,8 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAg
     uploads.end_sweep();
 }
 
-/// Whether a remnant belongs to a write that will never end. `is_known` also holds for files of other clusters. An upload without a file id may be another program's, and is
-/// kept.
+/// Whether a remnant belongs to a write that will never end. `is_known` also holds for files of other clusters. An
+/// upload without a file id may be another program's, and is kept.
 fn is_orphaned(remnant: &OrphanedWrite, is_known: impl Fn(FileId) -> bool, is_old: impl Fn(&str) -> bool) -> bool {
     match remnant {
         OrphanedWrite::Temp { file_id, .. } => !is_known(*file_id),
@@ -231,7 +233,9 @@ mod tests {
     #[test]
     fn uploads_of_unknown_files_are_orphaned_a_day_after_they_were_found() {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-        let (known, unknown, mut ages) = (FileId([1; 16]), FileId([2; 16]), UploadAges::default());
+        let known = FileId([1; 16]);
+        let unknown = FileId([2; 16]);
+        let mut ages = UploadAges::default();
         let upload = |file_id| OrphanedWrite::Upload {
             path: StorePath::parse("f").unwrap(),
             upload_id: "id".into(),

@@ -1,12 +1,14 @@
 //! The owners, modes and ACLs of the files in a folder that is mounted with `permissions=folder`.
 //!
-//! Rights are decided under the lock of the state, where nothing may wait for a file system. So each request first reads its paths into a table.
+//! Rights are decided under the lock of the state, where nothing may wait for a file system. So each request first
+//! reads its paths into a table.
 //!
-//! Users may change the folder meanwhile. So a path is walked by descriptors, without following a link, and an open counts only if it has
-//! found the inode at the end of that walk. Changes are made with the ids of their user, so the kernel checks them
-//! again.
+//! Users may change the folder meanwhile. So a path is walked by descriptors, without following a link, and an open
+//! counts only if it has found the inode at the end of that walk. Changes are made with the ids of their user, so the
+//! kernel checks them again.
 //!
-//! Budget: one hop to a blocking thread, and an open, a stat and up to two getxattr for each name of a path or a listing.
+//! Budget: one hop to a blocking thread, and an open, a stat and up to two getxattr for each name of a path or a
+//! listing.
 
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};

@@ -1,7 +1,8 @@
 //! The mount table: one under-store for each mount of the state, opened at start and when a mount is added.
 //!
-//! A mount that cannot be opened is degraded, but does not stop the master from starting. Its paths answer `Unavailable`
-//! with the error of the store, the cluster's warnings name it, and a background task retries until it opens.
+//! A mount that cannot be opened is degraded, but does not stop the master from starting. Its paths answer
+//! `Unavailable` with the error of the store, the cluster's warnings name it, and a background task retries until it
+//! opens.
 //!
 //! Stores are opened without a lock and on a blocking thread: they read files, such as certificates, that may lie on a
 //! server that is unreachable.
@@ -29,8 +30,8 @@ pub(crate) const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 /// How long an under-store may take to open, and to pass its check.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The URI in the log for the folder `root` in the home. The log does not contain its path, so that a home can be moved and
-/// copied.
+/// The URI in the log for the folder `root` in the home. The log does not contain its path, so that a home can be moved
+/// and copied.
 pub(crate) const HOME_ROOT: &str = "home:root";
 
 /// The URI to open for a URI of the log.
@@ -291,7 +292,8 @@ impl Mounted {
         self.store.get().map(|store| store.traffic()).or(self.previous_traffic.as_ref())
     }
 
-    /// Refuses changes if the mount is read-only or its under-store supports no writes, before anything is logged or sent.
+    /// Refuses changes if the mount is read-only or its under-store supports no writes, before anything is logged or
+    /// sent.
     ///
     /// # Errors
     /// `ReadOnly`.
@@ -435,9 +437,9 @@ impl MountTable {
         all
     }
 
-    /// Updates the table to the mounts of the state, and returns the mounts that must be opened. `opened` is the store of a
-    /// mount that was opened before it was logged. A mount with new options keeps its previous store until the new one is
-    /// open, so that it is never closed: see [`MountTable::replace`].
+    /// Updates the table to the mounts of the state, and returns the mounts that must be opened. `opened` is the store
+    /// of a mount that was opened before it was logged. A mount with new options keeps its previous store until the new
+    /// one is open, so that it is never closed: see [`MountTable::replace`].
     pub(crate) fn update<'a>(
         &self,
         mounts: impl Iterator<Item = &'a Mount>,
@@ -569,8 +571,8 @@ mod tests {
         Mount { id: ID, path, uri: "file:///".into(), options, read_only: false, sync_interval_ms: 0, generation }
     }
 
-    /// Setting options to the same values reopens the mount too, because a file that an option names may have changed. The
-    /// previous store serves until the new one is open.
+    /// Setting options to the same values reopens the mount too, because a file that an option names may have changed.
+    /// The previous store serves until the new one is open.
     #[tokio::test]
     async fn setting_options_reopens_a_mount_without_closing_it() {
         let registry = Registry::new(&[citius_understore::FOLDERS]);

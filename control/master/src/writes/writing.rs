@@ -20,8 +20,8 @@ use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
 use crate::path_locks::LockRequest;
 use crate::state::{AbortReason, Change, Create, Mount, WorkerIncarnation, WrittenFile};
 
-/// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
-/// that were forgotten.
+/// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires
+/// capabilities that were forgotten.
 pub(crate) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// A file that was published in its under-store.
@@ -154,7 +154,8 @@ impl Writes {
         Err(Failure::new(Status::Unsupported, message))
     }
 
-    /// Resolves the path of a new file, and returns the version that it replaces. Checks that a file may be written there.
+    /// Resolves the path of a new file, and returns the version that it replaces. Checks that a file may be written
+    /// there.
     async fn resolve_target(
         &self,
         principal: &Principal,
@@ -274,8 +275,8 @@ impl Writes {
         })
     }
 
-    /// The file as the under-store holds it once it is published with this token. Must be called before the publication is
-    /// logged, because the state then forgets the file. `None` if the log has no intent for it.
+    /// The file as the under-store holds it once it is published with this token. Must be called before the publication
+    /// is logged, because the state then forgets the file. `None` if the log has no intent for it.
     pub(super) fn published_file(&self, file: FileKey, token: &[u8]) -> Result<Option<Published>, Failure> {
         let answer = self.leader.state(|state| {
             let file = match state.backlog().attempt(file) {

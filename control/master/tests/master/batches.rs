@@ -37,8 +37,8 @@ fn rig() -> (Rig, Client) {
     (rig, client)
 }
 
-/// Every possible refusal, each between two operations that succeed, all in one group. Each operation has its own result,
-/// and a retry of the whole batch returns the same files.
+/// Every possible refusal, each between two operations that succeed, all in one group. Each operation has its own
+/// result, and a retry of the whole batch returns the same files.
 #[test]
 fn refused_create_does_not_affect_its_neighbours() {
     let (rig, mut client) = rig();
@@ -111,8 +111,8 @@ fn parent_directory_created_by_one_create_serves_the_next() {
     assert!(rig.root().join("a/b").is_dir());
 }
 
-/// Several clients send batches larger than a group, over several directories, at the same time. Each result belongs to its
-/// operation, and all acknowledged files exist after a restart.
+/// Several clients send batches larger than a group, over several directories, at the same time. Each result belongs to
+/// its operation, and all acknowledged files exist after a restart.
 #[test]
 fn results_are_in_order_and_survive_a_restart() {
     let (mut rig, mut client) = rig();

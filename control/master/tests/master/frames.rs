@@ -154,8 +154,8 @@ fn requests_of_a_later_release_keep_the_connection_open() {
     assert!(client.receive::<List>().unwrap().2.is_ok());
 }
 
-/// Beyond the limit a connection gets an error in reply to its hello, and the others are served. A closed connection frees
-/// its slot. Connections without a hello do not count against the limit.
+/// Beyond the limit a connection gets an error in reply to its hello, and the others are served. A closed connection
+/// frees its slot. Connections without a hello do not count against the limit.
 #[test]
 fn authenticated_connections_are_limited() {
     const MAX: u8 = 3;
@@ -183,8 +183,8 @@ fn authenticated_connections_are_limited() {
     drop(idle);
 }
 
-/// Silent connections once held all unauthenticated slots for the five seconds that a hello may take, and new clients had
-/// to wait.
+/// Silent connections once held all unauthenticated slots for the five seconds that a hello may take, and new clients
+/// had to wait.
 #[test]
 fn oldest_connection_without_hello_is_evicted_for_a_new_one() {
     /// The largest possible number of unauthenticated slots, whatever the limit of open files.

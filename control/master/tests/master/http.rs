@@ -84,8 +84,8 @@ fn ask(stream: &mut TcpStream, path: &str, token: Option<&str>) -> u16 {
     head.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
-/// HTTP once accepted up to 1,024 connections, which can be all files that the process may open. While they were silent,
-/// new clients had to wait.
+/// HTTP once accepted up to 1,024 connections, which can be all files that the process may open. While they were
+/// silent, new clients had to wait.
 #[test]
 fn connections_are_limited_and_idle_ones_are_evicted() {
     /// The largest possible number of unauthenticated slots, whatever the limit of open files.

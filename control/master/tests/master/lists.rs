@@ -80,7 +80,8 @@ fn listing_reports_errors_and_unnameable_entries() {
     assert_eq!(pages.iter().map(|page| page.entries.len()).sum::<usize>(), 2);
 }
 
-/// A client that stops reading in the middle of a listing does not delay others, and its listing ends with its connection.
+/// A client that stops reading in the middle of a listing does not delay others, and its listing ends with its
+/// connection.
 #[test]
 fn slow_reader_does_not_delay_others() {
     let rig = Rig::new();

@@ -155,8 +155,8 @@ fn batch_operations_see_earlier_changes() {
     assert_eq!(client.names("/"), ["b", "c"]);
 }
 
-/// Many clients create the same directories at once: each creation succeeds for exactly one client, and the under-store has
-/// them all in the end.
+/// Many clients create the same directories at once: each creation succeeds for exactly one client, and the under-store
+/// has them all in the end.
 #[test]
 fn concurrent_changes_of_a_name_are_serialised() {
     let rig = Rig::new();

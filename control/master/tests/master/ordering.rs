@@ -50,7 +50,8 @@ impl Race {
     }
 
     fn run_as(&self, mut client: Client, operation: Operation, rival: impl FnOnce() -> bool) -> (bool, bool) {
-        let ((held, is_held), (release, released)) = (mpsc::channel(), mpsc::channel());
+        let (held, is_held) = mpsc::channel();
+        let (release, released) = mpsc::channel();
         self.holds.lock().unwrap().push_back(Some((held, released)));
         let held = std::thread::spawn(move || client.one(operation).is_ok());
         is_held.recv_timeout(Duration::from_secs(60)).unwrap();

@@ -10,8 +10,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The master crashes before an intent is carried out, or before its result is logged. For each kind of intent, a client
-/// that retries gets the result of one execution.
+/// The master crashes before an intent is carried out, or before its result is logged. For each kind of intent, a
+/// client that retries gets the result of one execution.
 #[test]
 fn retried_change_happens_once_after_a_crash_at_each_step() {
     type Prepare = fn(&Path, &mut Client);
@@ -150,8 +150,8 @@ struct Interrupted {
     after: &'static [(&'static str, &'static str)],
 }
 
-/// The master crashes during a change. Nobody asks for it again, but other programs put new files at its paths. The next
-/// start does not touch them. Regression: it deleted `results/new`, and moved a new `a` over `b`.
+/// The master crashes during a change. Nobody asks for it again, but other programs put new files at its paths. The
+/// next start does not touch them. Regression: it deleted `results/new`, and moved a new `a` over `b`.
 #[test]
 fn restart_leaves_files_that_came_after_an_interrupted_change() {
     let delete = |path: &str| Operation::Delete { path: path.into(), recursive: true };
@@ -198,8 +198,8 @@ fn restart_leaves_files_that_came_after_an_interrupted_change() {
     }
 }
 
-/// The worker dies after its intent to publish is logged, and before it reports the result. The master finds out whether the
-/// file was published, logs that or cleans up, and the writer learns the result when it retries.
+/// The worker dies after its intent to publish is logged, and before it reports the result. The master finds out
+/// whether the file was published, logs that or cleans up, and the writer learns the result when it retries.
 #[test]
 fn settles_publications_of_gone_workers() {
     for is_published in [true, false] {
@@ -235,8 +235,8 @@ fn settles_publications_of_gone_workers() {
     }
 }
 
-/// Temporary files of unknown writes are deleted at the next start. Those of a write in progress are kept, as are those of
-/// another cluster that uses the same folder. Regression: a restart removed the file that the other was writing.
+/// Temporary files of unknown writes are deleted at the next start. Those of a write in progress are kept, as are those
+/// of another cluster that uses the same folder. Regression: a restart removed the file that the other was writing.
 #[test]
 fn deletes_orphaned_temporary_files() {
     let mut rig = Rig::new();

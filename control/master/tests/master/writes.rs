@@ -262,7 +262,8 @@ fn memory_only_files_of_a_gone_worker_are_lost() {
     assert_eq!(client.stat("/b").unwrap().persistence, Persistence::MemoryOnly);
 }
 
-/// The create of a mount's killed server ended after the next server had aborted its writes. The path stayed busy for a minute.
+/// The create of a mount's killed server ended after the next server had aborted its writes. The path stayed busy for a
+/// minute.
 #[test]
 fn a_late_create_of_a_dead_client_does_not_keep_its_path() {
     let rig = Rig::new();

@@ -81,7 +81,8 @@ impl OpenChunk {
         self.file.sync_data()
     }
 
-    /// Writes the records from `offset` on once more, durably. After a failed sync the kernel takes their pages for clean.
+    /// Writes the records from `offset` on once more, durably. After a failed sync the kernel takes their pages for
+    /// clean.
     pub(super) fn rewrite_from(&self, offset: u64) -> io::Result<()> {
         let mut records = vec![0; (self.records_end - offset) as usize];
         self.file.read_exact_at(&mut records, offset)?;

@@ -1,7 +1,7 @@
 //! The high-water mark: how far the log was acknowledged. Kept in a file beside the log.
 //!
-//! A crash can tear the last write, which is then dropped. Damage can make an acknowledged record look the same. The mark
-//! tells the two cases apart: a torn write lies beyond the mark.
+//! A crash can tear the last write, which is then dropped. Damage can make an acknowledged record look the same. The
+//! mark tells the two cases apart: a torn write lies beyond the mark.
 //!
 //! The file has two slots, written in place in turn, after the log's fsync and before the acknowledgement, without an
 //! fsync of their own. After a crash of the process the mark is exact. After a power failure it may be older than the

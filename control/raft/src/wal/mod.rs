@@ -4,8 +4,8 @@
 //!  r-…0.wal                          r-…16_777_301.wal                mark
 //!  | checkpoint | vote | entry | … | | checkpoint | entry | purge | entry ▼ entry | 0 0 0 0 0 |
 //! ```
-//! Records overwrite zeros that were written ahead, as in PostgreSQL. A sync then changes neither the length nor the blocks
-//! of the file, which makes it cheaper. raft-log can only append, so it is not used.
+//! Records overwrite zeros that were written ahead, as in PostgreSQL. A sync then changes neither the length nor the
+//! blocks of the file, which makes it cheaper. raft-log can only append, so it is not used.
 //!
 //! - A file is durable before the next one is created, and is removed only when the purge of its entries is durable.
 //! - A payload stays in memory at least until its record is on disk.
@@ -78,7 +78,8 @@ impl WalLog {
         }
         let last = starts[starts.len() - 1];
         let open = chunks.open(last, end - last).map_err(failed("open the log"))?;
-        // Records beyond the mark may be only in the page cache, and a follower confirms them without writing them again.
+        // Records beyond the mark may be only in the page cache, and a follower confirms them without writing them
+        // again.
         open.rewrite_from(acknowledged.wal_end.saturating_sub(last)).map_err(failed("sync"))?;
         private::restrict_files(&chunks.dir).map_err(failed("restrict the file modes of"))?;
 

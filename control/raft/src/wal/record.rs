@@ -9,8 +9,8 @@
 //!  4 purge       id of the last entry that goes
 //!  5 checkpoint  1, optional vote, optional last id, 0, optional purged id, 0
 //! ```
-//! This is the format of the crate raft-log 0.4, which wrote the logs of earlier releases. The complement keeps a flipped
-//! bit in a length from looking like a write that was cut short.
+//! This is the format of the crate raft-log 0.4, which wrote the logs of earlier releases. The complement keeps a
+//! flipped bit in a length from looking like a write that was cut short.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -96,7 +96,10 @@ impl WalRecord {
             CHECKPOINT if from.try_get_u8()? == CHECKPOINT_VERSION => {
                 let vote = get_option(from, get_vote)?;
                 let mut id = || get_option(from, get_id);
-                let (last, _, purged, _) = (id()?, id()?, id()?, id()?);
+                let last = id()?;
+                let _ = id()?;
+                let purged = id()?;
+                let _ = id()?;
                 Self::Checkpoint(vote, Bounds { purged, last })
             }
             _ => return Err(Unreadable::Invalid),
@@ -137,7 +140,8 @@ fn get_option<T>(from: &mut Bytes, get: fn(&mut Bytes) -> Result<T, Unreadable>)
 }
 
 fn get_payload(from: &mut Bytes) -> Result<Bytes, Unreadable> {
-    let (length, complement) = (from.try_get_u32()?, from.try_get_u32()?);
+    let length = from.try_get_u32()?;
+    let complement = from.try_get_u32()?;
     if complement != !length || length as usize > ENTRY_BYTES_MAX {
         return Err(Unreadable::Invalid);
     }

@@ -66,7 +66,8 @@ impl Recovered {
 
     /// Compares the log with the high-water mark and the purged range.
     fn check(&self, mark: HighWaterMark) -> Result<(), String> {
-        let (bounds, end) = (self.index.bounds, self.end);
+        let bounds = self.index.bounds;
+        let end = self.end;
         if end < mark.wal_end {
             return Err(format!("it was acknowledged up to byte {}, but is readable only up to {end}", mark.wal_end));
         }

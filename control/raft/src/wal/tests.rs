@@ -129,11 +129,13 @@ fn a_flipped_bit_never_drops_acknowledged_entries() {
 fn a_torn_tail_is_dropped_only_beyond_the_mark() {
     let dir = tempfile::tempdir().unwrap();
     let before = acknowledged(dir.path());
-    let (chunk, mark) = (only_chunk(dir.path()), dir.path().join("mark"));
-    let (acknowledged_bytes, acknowledged_mark) =
-        (fs::metadata(&chunk).unwrap().len() as usize, fs::read(&mark).unwrap());
+    let chunk = only_chunk(dir.path());
+    let mark = dir.path().join("mark");
+    let acknowledged_bytes = fs::metadata(&chunk).unwrap().len() as usize;
+    let acknowledged_mark = fs::read(&mark).unwrap();
     append(&mut open(dir.path()).unwrap(), 10..11);
-    let (whole, later_mark) = (fs::read(&chunk).unwrap(), fs::read(&mark).unwrap());
+    let whole = fs::read(&chunk).unwrap();
+    let later_mark = fs::read(&mark).unwrap();
     assert!(whole.len() > acknowledged_bytes + 30);
     for cut in 0..whole.len() {
         fs::write(&mark, &later_mark).unwrap();
@@ -190,11 +192,14 @@ fn purged_files_are_removed() {
 fn any_sectors_of_the_last_write_may_be_missing() {
     let dir = tempfile::tempdir().unwrap();
     let before = acknowledged(dir.path());
-    let (chunk, mark) = (only_chunk(dir.path()), dir.path().join("mark"));
-    let (old_bytes, old_mark) = (fs::read(&chunk).unwrap().len(), fs::read(&mark).unwrap());
+    let chunk = only_chunk(dir.path());
+    let mark = dir.path().join("mark");
+    let old_bytes = fs::read(&chunk).unwrap().len();
+    let old_mark = fs::read(&mark).unwrap();
     let mut log = open(dir.path()).unwrap();
     append(&mut log, 10..32);
-    let (whole, sectors) = (fs::read(&chunk).unwrap(), (log.end as usize).div_ceil(SECTOR_BYTES));
+    let whole = fs::read(&chunk).unwrap();
+    let sectors = (log.end as usize).div_ceil(SECTOR_BYTES);
     assert!(whole.len() > sectors * SECTOR_BYTES, "zeros are written ahead");
     drop(log);
     for missing in 1..1 << sectors {
@@ -283,11 +288,15 @@ proptest! {
         let dir = tempfile::tempdir().unwrap();
         let config = Config { chunk_bytes: 500, cache_bytes, ..Config::default() };
         let open = || WalLog::open(dir.path(), &config, Arc::default()).unwrap();
-        let (mut log, mut model, mut purged, mut vote) = (open(), Vec::<Record>::new(), None, VOTE);
+        let mut log = open();
+        let mut model = Vec::<Record>::new();
+        let mut purged = None;
+        let mut vote = VOTE;
         let last = |model: &[Record], purged| model.last().map(|record| record.id).or(purged);
         log.save_vote(vote, Box::new(drop)).unwrap();
         for step in steps.into_iter().chain([Step::Restart]) {
-            let (term, next) = (vote.term, index_after(last(&model, purged)));
+            let term = vote.term;
+            let next = index_after(last(&model, purged));
             match step {
                 Step::Append(count) => {
                     let mut new = (next..next + count).map(|index| Record { id: EntryId { term, index }, ..record(index) });
@@ -325,7 +334,8 @@ proptest! {
 /// The format must not change, because existing logs use it.
 #[test]
 fn golden_records() {
-    let (id, earlier) = (record(7).id, record(1).id);
+    let id = record(7).id;
+    let earlier = record(1).id;
     let [one, two, seven] = [1, 2, 7].map(u64::to_be_bytes);
     let vote = [&two[..], &[1], &one].concat();
     let checkpoint = WalRecord::Checkpoint(Some(VOTE), Bounds { purged: Some(earlier), last: Some(id) });
@@ -337,7 +347,8 @@ fn golden_records() {
         (checkpoint, &[&[0, 0, 0, 5, 1, 1], &vote, &[1], &two, &seven, &[0, 1], &two, &one, &[0]]),
     ];
     for (record, parts) in samples {
-        let (mut golden, mut bytes) = (parts.concat(), Vec::new());
+        let mut golden = parts.concat();
+        let mut bytes = Vec::new();
         golden.extend(u64::from(crc32fast::hash(&golden)).to_be_bytes());
         record.encode(&mut bytes);
         assert_eq!(bytes, golden);

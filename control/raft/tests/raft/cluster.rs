@@ -219,7 +219,8 @@ async fn a_follower_that_gets_no_entries_lags_and_is_no_part_of_a_quorum() {
     cluster.replicate(0).await;
     let leader = cluster.leader().await;
     let followers: Vec<_> = leader.members().into_iter().filter(|member| !member.is_leader).collect();
-    let (stuck, other) = (&followers[0], &followers[1]);
+    let stuck = &followers[0];
+    let other = &followers[1];
     cluster.network.1.lock().insert(stuck.address.clone(), Link::Stuck);
     assert!(cluster.leader().await.remove_member(other.id).await.is_err());
     assert_eq!(leader.members().len(), 3);

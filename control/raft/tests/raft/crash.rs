@@ -35,7 +35,8 @@ fn child() {
         print_line("ready");
         let mut callers = tokio::task::JoinSet::new();
         for client in 0..CLIENTS {
-            let (raft, mut serial) = (raft.clone(), found.get(&client).copied().unwrap_or(0));
+            let raft = raft.clone();
+            let mut serial = found.get(&client).copied().unwrap_or(0);
             callers.spawn(async move {
                 loop {
                     serial += 1;

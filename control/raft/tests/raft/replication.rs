@@ -58,7 +58,9 @@ async fn a_batch_is_one_entry() {
 async fn entry_size_is_limited() {
     let dir = tempfile::tempdir().unwrap();
     let raft = open(dir.path(), Config::default()).await;
-    let (head, len, entry_bytes_max) = (16, 4, 16 << 20);
+    let head = 16;
+    let len = 4;
+    let entry_bytes_max = 16 << 20;
     raft.propose(command(1, 1, entry_bytes_max - head - len - 16)).await.unwrap();
     let refused = raft.propose(command(1, 2, entry_bytes_max - head - len - 15)).await;
     assert!(matches!(refused, Err(Error::TooLarge { bytes_max, .. }) if bytes_max == entry_bytes_max));

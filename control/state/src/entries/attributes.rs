@@ -38,7 +38,8 @@ pub(crate) struct AttributeEntry {
 pub(crate) struct Details {
     /// The extended attributes, sorted by name.
     extended: Vec<(String, Vec<u8>)>,
-    /// A time of day until which Citius itself may have stored or copied the content, which changes its real modification time.
+    /// A time of day until which Citius itself may have stored or copied the content, which changes its real
+    /// modification time.
     stored_ms: Option<u64>,
     /// Whether the next content is the target of a new symbolic link. Other content replaces a link by a file.
     awaits_target: bool,

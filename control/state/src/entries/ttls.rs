@@ -1,7 +1,7 @@
 //! Times to live (TTLs). If a path disappears without the log seeing it, the leader removes its TTL.
 //!
-//! An expired TTL stays until its job has ended. The delete checks it again, so that a path that was renamed, made anew or
-//! given more time meanwhile is safe.
+//! An expired TTL stays until its job has ended. The delete checks it again, so that a path that was renamed, made anew
+//! or given more time meanwhile is safe.
 
 use super::table::MountPath;
 use crate::command::Effect;

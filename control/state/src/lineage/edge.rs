@@ -1,7 +1,7 @@
 //! Chooses the outputs to persist: the Edge algorithm (Li et al., "Tachyon", SoCC 2014), with a bound on recovery.
 //!
-//! Persisting in the order of creation falls behind for ever once programs write faster than the under-store. Edge takes
-//! the leaves of the graph instead: one checkpoint then cuts off all work before it.
+//! Persisting in the order of creation falls behind for ever once programs write faster than the under-store. Edge
+//! takes the leaves of the graph instead: one checkpoint then cuts off all work before it.
 
 use citius_wire::{LineageId, MountId};
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Added to each run time: a worker has to get the job before its run starts.
 const DISPATCH_MS: u64 = 100;
-/// A rerun may take this many times as long as the slowest run: it follows a failure, on fewer workers and with cold caches.
+/// A rerun may take this many times as long as the slowest run: it follows a failure, on fewer workers and with cold
+/// caches.
 const RERUN_FACTOR: u64 = 2;
 /// A page of records ends when it has about this many bytes.
 const PAGE_BYTES: usize = 2 << 20;

@@ -127,7 +127,8 @@ impl State {
         self.input_files(&record.spec).filter(|file| self.is_lost(*file)).map(parent).collect()
     }
 
-    /// Fails the records whose first run has not ended. After a recovery it may have, and its outputs may have been replaced.
+    /// Fails the records whose first run has not ended. After a recovery it may have, and its outputs may have been
+    /// replaced.
     pub(crate) fn abandon_first_runs(&mut self) {
         let unpublished = self.lineage.iter().filter(|record| record.published_ms.is_none());
         for id in unpublished.map(|record| record.id).collect::<Vec<_>>() {

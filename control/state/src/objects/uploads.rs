@@ -1,5 +1,5 @@
-//! Multipart uploads. An upload is completed in the step that publishes its file, and is remembered for a while, so that a client
-//! which has missed the answer can repeat the completion.
+//! Multipart uploads. An upload is completed in the step that publishes its file, and is remembered for a while, so
+//! that a client which has missed the answer can repeat the completion.
 
 use super::{Charge, Objects, Weighed, weight};
 use crate::State;

@@ -129,7 +129,8 @@ fn a_symbolic_link_ignores_chmod_and_ends_with_other_content() {
     assert_eq!(modes(&fixture), []);
 }
 
-/// rsync sets the time and then renames. The copy in the bucket has a new time, which once looked like another program's change.
+/// rsync sets the time and then renames. The copy in the bucket has a new time, which once looked like another
+/// program's change.
 #[test]
 fn a_time_survives_a_rename_in_an_object_store() {
     let mut fixture = Fixture::new();

@@ -61,7 +61,8 @@ fn a_condition_is_compared_with_the_version_that_the_write_replaces() {
 
 #[test]
 fn an_upload_ends_with_the_publication_of_its_file_and_only_once() {
-    let (fixture, id) = (&mut Fixture::new(), UploadId([1; 16]));
+    let fixture = &mut Fixture::new();
+    let id = UploadId([1; 16]);
     let name = UploadName { path: "/f".to_owned(), id };
     let part = |number| {
         object(ObjectChange::AddPart(

@@ -162,7 +162,8 @@ impl Driver {
 
     /// The eventfd of this process. `None` if there is no descriptor left for it.
     fn eventfd(&self) -> Option<Arc<OwnedFd>> {
-        let (mut known, process) = (self.eventfd.lock(), std::process::id());
+        let mut known = self.eventfd.lock();
+        let process = std::process::id();
         if known.as_ref().is_none_or(|(owner, _)| *owner != process) {
             *known = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).ok().map(|fd| (process, Arc::new(fd)));
         }

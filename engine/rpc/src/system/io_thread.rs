@@ -70,7 +70,9 @@ impl IoThread {
 
     fn run(&self) {
         let mut driver = Entered::new(Arc::clone(&self.driver));
-        let (waker, mut tasks, mut busy_at) = (driver.waker(), FuturesUnordered::new(), Instant::now());
+        let waker = driver.waker();
+        let mut tasks = FuturesUnordered::new();
+        let mut busy_at = Instant::now();
         loop {
             {
                 let mut state = self.state.lock();

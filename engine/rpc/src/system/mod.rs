@@ -5,8 +5,8 @@
 //!                           └─anywhere else────► the driver of the I/O thread, which also runs background tasks
 //! ```
 //!
-//! A process has at most one I/O thread. It starts when it is needed, and ends when it is idle. A forked process shares nothing
-//! with the drivers of its parent, and can make calls on new connections.
+//! A process has at most one I/O thread. It starts when it is needed, and ends when it is idle. A forked process shares
+//! nothing with the drivers of its parent, and can make calls on new connections.
 
 mod driver;
 mod io_thread;

@@ -80,7 +80,8 @@ async fn connect_tcp(address: SocketAddr) -> io::Result<SystemSocket> {
 }
 
 async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
-    let (address, this) = (net::SocketAddrUnix::new(path)?, SystemSocket::new(AddressFamily::UNIX)?);
+    let address = net::SocketAddrUnix::new(path)?;
+    let this = SystemSocket::new(AddressFamily::UNIX)?;
     while let Err(error) = net::connect(&this.source.socket, &address) {
         if error != Errno::AGAIN {
             return Err(error.into());

@@ -3,7 +3,8 @@
 
 use core::time::Duration;
 
-/// The time since the machine has started. It comes from libc, because the clocks of rustix 1.1 crash under valgrind 3.19.
+/// The time since the machine has started. It comes from libc, because the clocks of rustix 1.1 crash under valgrind
+/// 3.19.
 pub(super) fn uptime() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call writes only to `time`.

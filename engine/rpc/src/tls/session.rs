@@ -10,7 +10,8 @@ use std::io::{self, IoSlice, Read as _, Write};
 
 /// Bytes that are encrypted for one system call: enough to outweigh its cost, few enough to stay in the CPU cache.
 const SEND_BYTES_MAX: usize = 256 << 10;
-/// The receive buffer starts small, because most connections of a master are idle, and grows whenever a receive fills it.
+/// The receive buffer starts small, because most connections of a master are idle, and grows whenever a receive fills
+/// it.
 const RECEIVE_BYTES: Range<usize> = (2 << 10)..(256 << 10);
 /// The label for exporting the channel binding, as defined in RFC 9266.
 const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
@@ -56,8 +57,8 @@ impl TlsSession {
         })
     }
 
-    /// Decrypts received bytes into `buffer`, which is not empty. Returns 0 if the peer has ended the session, and `None` if more
-    /// must be received first.
+    /// Decrypts received bytes into `buffer`, which is not empty. Returns 0 if the peer has ended the session, and
+    /// `None` if more must be received first.
     ///
     /// # Errors
     /// If the bytes are forged or damaged.
@@ -92,7 +93,8 @@ impl TlsSession {
     /// Encrypts and sends a prefix of `parts`, and returns the number of bytes sent.
     ///
     /// # Errors
-    /// Those of the socket. After `WouldBlock`, the next call must begin with the same bytes; it may have more or fewer.
+    /// Those of the socket. After `WouldBlock`, the next call must begin with the same bytes; it may have more or
+    /// fewer.
     pub fn send(&mut self, parts: &[IoSlice<'_>], socket: &mut dyn Write) -> io::Result<usize> {
         if self.unreported == 0 {
             self.flush(socket)?;

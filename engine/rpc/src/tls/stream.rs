@@ -12,8 +12,8 @@ use std::io::{self, IoSlice};
 
 /// A socket, and its TLS session if it has one. After a send had to wait, the next one must begin with the same bytes.
 ///
-/// The end of the socket is the end of the stream, without TLS's `close_notify`. Every message states its length, so a peer
-/// notices one that is cut off.
+/// The end of the socket is the end of the stream, without TLS's `close_notify`. Every message states its length, so a
+/// peer notices one that is cut off.
 #[derive(Debug)]
 pub struct Stream<S> {
     /// The socket below TLS.

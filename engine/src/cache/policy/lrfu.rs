@@ -1,16 +1,16 @@
 //! LRFU: evicts the block with the lowest combined recency and frequency (CRF).
 //!
-//! Every read of a block adds 1 to its CRF, and all CRFs halve in one half-life. A short half-life gives LRU, a long one
-//! LFU. A block that returns soon after its eviction continues with its old CRF.
+//! Every read of a block adds 1 to its CRF, and all CRFs halve in one half-life. A short half-life gives LRU, a long
+//! one LFU. A block that returns soon after its eviction continues with its old CRF.
 //!
-//! All CRFs decay alike, so the order of blocks changes only when one is read. A block therefore stores the time at which
-//! its CRF will have decayed to 1, its *score*: `CRF = 2^(score - now)`, with times in half-lives.
+//! All CRFs decay alike, so the order of blocks changes only when one is read. A block therefore stores the time at
+//! which its CRF will have decayed to 1, its *score*: `CRF = 2^(score - now)`, with times in half-lives.
 //!
-//! The paper fixes the half-life, and finds that the best one grows with the cache. Here it is proportional to the number
-//! of resident blocks, so that it needs no setting.
+//! The paper fixes the half-life, and finds that the best one grows with the cache. Here it is proportional to the
+//! number of resident blocks, so that it needs no setting.
 //!
-//! Source: Lee, Choi, Kim, Noh, Min, Cho and Kim, "LRFU: A spectrum of policies that subsumes the least recently used and
-//! least frequently used policies", IEEE Transactions on Computers 50(12), 2001.
+//! Source: Lee, Choi, Kim, Noh, Min, Cho and Kim, "LRFU: A spectrum of policies that subsumes the least recently used
+//! and least frequently used policies", IEEE Transactions on Computers 50(12), 2001.
 
 use super::ghosts::Ghosts;
 use super::{Item, Policy};

@@ -2,8 +2,8 @@
 //!
 //! It follows a changing working set at once, but one scan of more than the tier evicts everything.
 //!
-//! Source: Mattson, Gecsei, Slutz and Traiger, "Evaluation techniques for storage hierarchies", IBM Systems Journal 9(2),
-//! 1970.
+//! Source: Mattson, Gecsei, Slutz and Traiger, "Evaluation techniques for storage hierarchies", IBM Systems Journal
+//! 9(2), 1970.
 
 use super::queue::Queue;
 use super::{Item, Policy};

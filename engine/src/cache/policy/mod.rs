@@ -1,7 +1,7 @@
 //! Eviction policies: which block leaves a full tier next.
 //!
-//! A policy only orders items. The cache decides when to evict, and keeps dirty and pinned blocks away from it. Policies
-//! read no clock and use no randomness, so the same calls give the same victims.
+//! A policy only orders items. The cache decides when to evict, and keeps dirty and pinned blocks away from it.
+//! Policies read no clock and use no randomness, so the same calls give the same victims.
 //!
 //! docs/adding-a-policy.md shows how to add one; `clock` is its example.
 

@@ -1,4 +1,5 @@
-//! A queue whose entries can also be found and removed by id, each in constant time: a doubly linked list in a hash map.
+//! A queue whose entries can also be found and removed by id, each in constant time: a doubly linked list in a hash
+//! map.
 
 use hashbrown::HashMap;
 

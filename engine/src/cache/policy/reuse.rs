@@ -1,4 +1,5 @@
-//! Reuse: a block that returns after its eviction stays only if it is read more often than the block that it would displace.
+//! Reuse: a block that returns after its eviction stays only if it is read more often than the block that it would
+//! displace.
 //!
 //! ```text
 //!   new block --> once (FIFO, at least 10%) --read again--> main (LRU)
@@ -6,12 +7,13 @@
 //!   ghost returns ------------> returned (LRU, 2%) -----------+--otherwise--> evicted again
 //! ```
 //!
-//! Training reads each file once in every epoch, in a new order. If the files do not fit, the best that a cache can do is to keep
-//! any of them. Policies that admit a returning block evict files that the epoch has yet to read, for one that it will not read again.
-//! Between two reads of one file, epochs read another at most twice, so three reads tell a better block from an equal one.
+//! Training reads each file once in every epoch, in a new order. If the files do not fit, the best that a cache can do
+//! is to keep any of them. Policies that admit a returning block evict files that the epoch has yet to read, for one
+//! that it will not read again. Between two reads of one file, epochs read another at most twice, so three reads tell a
+//! better block from an equal one.
 //!
-//! Sources: the queues are those of 2Q (Johnson and Shasha, VLDB 1994). The comparison of two consecutive reuse distances with the
-//! age of a rival is from LIRS2 (Zhong, Zhao and Jiang, SYSTOR 2021).
+//! Sources: the queues are those of 2Q (Johnson and Shasha, VLDB 1994). The comparison of two consecutive reuse
+//! distances with the age of a rival is from LIRS2 (Zhong, Zhao and Jiang, SYSTOR 2021).
 
 use super::ghosts::Ghosts;
 use super::queue::Queue;

@@ -7,7 +7,8 @@
 //!                 evicted, and a ghost --returns
 //! ```
 //!
-//! A scan passes through the small queue and leaves the main queue alone. Two details differ from the paper's pseudocode:
+//! A scan passes through the small queue and leaves the main queue alone. Two details differ from the paper's
+//! pseudocode:
 //! - One re-read moves a block to the main queue, not two. The shard has already filtered out the reads of one pass.
 //! - The shares are of the bytes that the policy holds, not of the tier, much of which may be dirty or pinned.
 //!

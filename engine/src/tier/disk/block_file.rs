@@ -1,5 +1,5 @@
-//! The file of one block on a device, whose layout is in `block_format`. The index knows which ranges exist, and the checksum
-//! of the trailer.
+//! The file of one block on a device, whose layout is in `block_format`. The index knows which ranges exist, and the
+//! checksum of the trailer.
 
 use super::buffer::{Buffer, is_aligned};
 use super::folder::{DiskError, Folder};
@@ -113,7 +113,8 @@ impl<'a> FileWriter<'a> {
         Ok(Self { folder, file, crcs, tail, written: BlockFile { number, length, ranges: Vec::new(), trailer_crc: 0 } })
     }
 
-    /// Verifies and writes bytes that the file does not have yet. Only the last sector of a block is copied, and a packed block that is not aligned.
+    /// Verifies and writes bytes that the file does not have yet. Only the last sector of a block is copied, and a
+    /// packed block that is not aligned.
     pub(super) fn write(&mut self, offset: u32, bytes: &[u8], crcs: &[u32]) -> Result<(), DiskError> {
         verify(bytes, crcs)?;
         let _claim = DiskClaim::take(&self.file, bytes.len() as u64)?;

@@ -70,8 +70,8 @@ impl ReadBuffers {
         let mut buffer =
             idle.inspect(|_| self.idle_bytes.update(|idle| idle - size)).unwrap_or_else(|| Buffer::new(size));
         let start = NonNull::from(&mut buffer[..bytes]).cast();
-        // SAFETY: the bytes are initialised, do not move with their vector, and are reached only through the span until its
-        // owner is dropped.
+        // SAFETY: the bytes are initialised, do not move with their vector, and are reached only through the span until
+        // its owner is dropped.
         #[allow(unsafe_code)]
         unsafe {
             SpanMut::new(start, bytes, Rc::new(Taken { buffer, home: Rc::clone(self) }))

@@ -1,5 +1,5 @@
-//! The thread of a device. It does everything that may block, one job at a time and in order, so a file is deleted before the
-//! one that needs its space is written, and a device that hangs stops nothing else.
+//! The thread of a device. It does everything that may block, one job at a time and in order, so a file is deleted
+//! before the one that needs its space is written, and a device that hangs stops nothing else.
 
 use super::block_file::{BlockFile, FileWriter, Piece, name_of, number_of};
 use super::buffer::Buffer;
@@ -17,8 +17,8 @@ use tokio::sync::oneshot;
 /// Bytes of one write, on an idle device and on one that serves readers.
 const STEP_BYTES: u32 = 4 << 20;
 const PACED_STEP_BYTES: u32 = 256 << 10;
-/// While a device serves readers, a move pauses this many times as long as each step took. If a step stops reads completely,
-/// their mean latency rises by a fifth.
+/// While a device serves readers, a move pauses this many times as long as each step took. If a step stops reads
+/// completely, their mean latency rises by a fifth.
 const PAUSE_FACTOR: u32 = 5;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a device counts as serving readers after their last read.
@@ -59,7 +59,8 @@ struct Status {
 }
 
 impl Device {
-    /// Opens a device for the cluster that `owner` identifies, and returns the files on it. `report` gets the errors of jobs.
+    /// Opens a device for the cluster that `owner` identifies, and returns the files on it. `report` gets the errors of
+    /// jobs.
     pub(crate) fn start(
         folder: Arc<Folder>,
         owner: [u8; 16],

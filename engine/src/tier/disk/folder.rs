@@ -135,7 +135,8 @@ impl Folder {
 
     /// Fills `into`.
     pub(super) fn read(&self, file: &File, into: &mut [u8], offset: u64) -> Result<(), DiskError> {
-        let (wanted, allowed) = (into.len(), self.begin(into.len())?);
+        let wanted = into.len();
+        let allowed = self.begin(into.len())?;
         self.check_read(file.read_at(&mut into[..allowed], offset)?, wanted)
     }
 
@@ -147,7 +148,8 @@ impl Folder {
         into: SpanMut,
         offset: u64,
     ) -> Result<SpanMut, DiskError> {
-        let (wanted, allowed) = (into.len(), self.begin(into.len())?);
+        let wanted = into.len();
+        let allowed = self.begin(into.len())?;
         let (count, span) = io.read_at(file, into.split_at(allowed).0, offset).await;
         self.check_read(count?, wanted).map(|()| span)
     }

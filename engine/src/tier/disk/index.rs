@@ -4,8 +4,8 @@
 //! | "CITIUSD2" | owner, 16 bytes | change | change | ...        change: | length u32 LE | CRC32 u32 LE | rkyv archive |
 //! ```
 //!
-//! Replay ends at the first change that is torn or corrupt. A lost addition leaves an unknown file, which is removed; a lost
-//! deletion names a missing file, which is a miss. The index of another owner or format counts as empty.
+//! Replay ends at the first change that is torn or corrupt. A lost addition leaves an unknown file, which is removed; a
+//! lost deletion names a missing file, which is a miss. The index of another owner or format counts as empty.
 
 use super::block_file::BlockFile;
 use super::folder::{DiskError, Folder};
@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_torn_or_corrupt_log_loses_only_its_tail() {
-        let (mut log, mut ends) = (b"header".to_vec(), Vec::new());
+        let mut log = b"header".to_vec();
+        let mut ends = Vec::new();
         for change in [add(1), add(2), Change::Delete(1), add(3)] {
             log.extend(encode(&change));
             ends.push(log.len());

@@ -7,8 +7,8 @@
 //!   thread of the device -- writes, deletes, index ------>    ...
 //! ```
 //!
-//! A device holds only bytes that can be fetched again, so nothing is synchronised: the index has the checksum of each file's
-//! table of checksums, and whatever a power cut leaves incomplete is found out when it is read, and is a miss.
+//! A device holds only bytes that can be fetched again, so nothing is synchronised: the index has the checksum of each
+//! file's table of checksums, and whatever a power cut leaves incomplete is found out when it is read, and is a miss.
 //!
 //! | file | purpose |
 //! |---|---|

@@ -4,8 +4,8 @@
 //! segment  | page 0   | page 1   | page 2   | page 3   | ...      SEGMENT_PAGES pages of address space
 //! slots     aaabb..cccccccccdd...   (idle)    ....eee...          whole units; a slot may cross pages
 //! ```
-//! An object takes the smallest hole that fits, and idle pages only if none does. Size classes were rejected: each keeps a page
-//! partly empty, and it takes more than a hundred of them to waste less than a tenth of a slot.
+//! An object takes the smallest hole that fits, and idle pages only if none does. Size classes were rejected: each
+//! keeps a page partly empty, and it takes more than a hundred of them to waste less than a tenth of a slot.
 //!
 //! Invariant: each unit of a page that is not idle is in one slot or one hole, and holes do not touch each other.
 
@@ -304,7 +304,8 @@ mod tests {
     #[test]
     fn objects_of_one_size_leave_no_gaps() {
         for length in [4096, 16 << 10, 41_000, 300_000, 1_100_000, 2_200_000, PACKED_BYTES_MAX - 1] {
-            let (mut arena, count) = (Arena::default(), (100 << 20) / length);
+            let mut arena = Arena::default();
+            let count = (100 << 20) / length;
             let bytes: usize = (0..count).map(|_| allocate(&mut arena, length).bytes().len()).sum();
             assert_eq!(
                 (bytes / count, arena.page_count()),
@@ -330,7 +331,9 @@ mod tests {
 
     #[test]
     fn objects_of_all_sizes_that_replace_each_other_waste_less_than_a_tenth() {
-        let (mut arena, mut live, mut state) = (Arena::default(), Vec::new(), 1_usize);
+        let mut arena = Arena::default();
+        let mut live = Vec::new();
+        let mut state = 1_usize;
         let mut random = |below: usize| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) % below
@@ -349,7 +352,8 @@ mod tests {
 
         #[test]
         fn slots_never_overlap(steps in prop::collection::vec((0..6, 0..PACKED_BYTES_MAX, any::<prop::sample::Index>()), 1..300)) {
-            let (mut arena, mut live) = (Arena::default(), Vec::new());
+            let mut arena = Arena::default();
+            let mut live = Vec::new();
             for (kind, bytes, which) in steps {
                 if kind < 3 || live.is_empty() {
                     live.push(allocate(&mut arena, bytes >> (4 * kind)));

@@ -18,8 +18,8 @@ pub enum Backing {
     Hugetlb,
     /// Shared memory that the kernel backs with transparent 2 MiB pages where possible.
     Thp,
-    /// Transparent 2 MiB pages that are requested one by one, with `MADV_COLLAPSE` (Linux 6.1). Most systems give none to
-    /// shared memory by themselves.
+    /// Transparent 2 MiB pages that are requested one by one, with `MADV_COLLAPSE` (Linux 6.1). Most systems give none
+    /// to shared memory by themselves.
     Collapsed,
     /// Ordinary 4 KiB pages.
     Small,

@@ -48,8 +48,8 @@ enum Method {
     /// MADV_POPULATE_WRITE, for all other backings. fallocate does not see the mapping's advice, so it would allocate
     /// small pages, and the first touch would then cost 512 faults for each 2 MiB.
     Populate,
-    /// Allocates the first 4 KiB of this page, because the kernel does not collapse an empty range. Continues with the next
-    /// page, and after the last with `Collapse`.
+    /// Allocates the first 4 KiB of this page, because the kernel does not collapse an empty range. Continues with the
+    /// next page, and after the last with `Collapse`.
     Seed(u32),
     /// Turns the pages into hugepages. Continues with `Populate`, which gives 4 KiB pages to those for
     /// which the kernel has no hugepage.
@@ -116,8 +116,8 @@ impl Extent {
         }
     }
 
-    /// Starts to allocate the missing pages of `range`, each by itself, so that the first can be used before the last exists.
-    /// [`Extent::ensure_present`] waits for them, and repeats those that fail.
+    /// Starts to allocate the missing pages of `range`, each by itself, so that the first can be used before the last
+    /// exists. [`Extent::ensure_present`] waits for them, and repeats those that fail.
     pub(super) fn begin_allocation(self: &Rc<Self>, range: Range<u32>, owner: &Owner) -> Result<(), MemError> {
         self.allocate_absent(range, 1, owner, &FailureSlot::default())
     }

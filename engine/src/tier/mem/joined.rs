@@ -5,7 +5,8 @@
 //!  FilePart       shard 1   shard 0   shard 1
 //! ```
 //!
-//! No hole can be punched into a sealed memfd. So all of its pages stay granted until the last part is dropped, whose shard frees them.
+//! No hole can be punched into a sealed memfd. So all of its pages stay granted until the last part is dropped, whose
+//! shard frees them.
 
 use super::backing::{Backing, MADV_COLLAPSE};
 use super::error::MemError;

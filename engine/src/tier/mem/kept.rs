@@ -1,5 +1,5 @@
-//! Memory that the keeper holds: how it gets there, and how the next worker turns it into blocks and objects again. No byte is
-//! copied or touched.
+//! Memory that the keeper holds: how it gets there, and how the next worker turns it into blocks and objects again. No
+//! byte is copied or touched.
 
 use super::arena::{ObjectSlot, SEGMENT_PAGES};
 use super::backing::Backing;
@@ -37,7 +37,8 @@ impl Memory {
         parts.held.as_ref().map(|held| (held.id, slot))
     }
 
-    /// The record in the keeper's catalog. It belongs to the memory, so it is erased before a slot or an extent is reused.
+    /// The record in the keeper's catalog. It belongs to the memory, so it is erased before a slot or an extent is
+    /// reused.
     pub(crate) fn record(&self) -> &RefCell<Option<Record>> {
         match self {
             Self::Block(block) => &block.record,
@@ -144,11 +145,13 @@ impl KeptMemfd {
         self.blocks.first().is_some_and(|(label, _)| label.slot == NO_SLOT)
     }
 
-    /// Frees the pages that no block needs. Returns `None` if none is left, or if one is missing: touching it could kill the process.
+    /// Frees the pages that no block needs. Returns `None` if none is left, or if one is missing: touching it could
+    /// kill the process.
     pub(crate) fn free_unused_pages(self) -> Option<Self> {
         let mut page = 0;
         while let Some(unused) = self.pages.first_absent(page..self.pages.count()) {
-            let (bytes, mode) = (bytes_of(&unused), FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE);
+            let bytes = bytes_of(&unused);
+            let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             fs::fallocate(&self.fd, mode, bytes.start, bytes.end - bytes.start).ok()?;
             page = unused.end;
         }
@@ -182,11 +185,12 @@ impl KeptMemfd {
 }
 
 impl PagePool {
-    /// Adds `pages` pages that the previous worker has allocated, and returns the memory of the blocks in `memfds`. The pages that
-    /// are not in these become free.
+    /// Adds `pages` pages that the previous worker has allocated, and returns the memory of the blocks in `memfds`. The
+    /// pages that are not in these become free.
     pub(crate) fn adopt(&self, slab: &Slab, memfds: Vec<KeptMemfd>, pages: u32) -> Vec<(Label, Memory)> {
         self.core().add_used(pages);
-        let (mut blocks, mut pages_unused) = (Vec::new(), pages);
+        let mut blocks = Vec::new();
+        let mut pages_unused = pages;
         for memfd in memfds {
             let count = memfd.page_count();
             match memfd.adopt(self, slab) {

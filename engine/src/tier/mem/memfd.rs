@@ -86,8 +86,8 @@ impl Memfd {
         Ok(Self { fd: Rc::new(fd), backing: self.backing, bytes: self.bytes })
     }
 
-    /// Opens the file again for a client, with a lock on the new open file. The kernel keeps this lock until the client has
-    /// closed and unmapped the file, in all of its processes, or has died.
+    /// Opens the file again for a client, with a lock on the new open file. The kernel keeps this lock until the client
+    /// has closed and unmapped the file, in all of its processes, or has died.
     pub(super) fn reopen_locked(&self) -> io::Result<OwnedFd> {
         let reopened = self.reopen_read_only()?;
         reopened.lock_command(libc::F_OFD_SETLK, libc::F_RDLCK)?;

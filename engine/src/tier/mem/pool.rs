@@ -11,8 +11,8 @@
 //!
 //! A pool starts empty. The shard adds the pages that the cache grants, and gives free ones back at once.
 //!
-//! Hugepages that another process took are unreserved. They stay in the pool, and so reduce the memory of the worker, until the
-//! system lets the shard reserve them again. No access faults because of them.
+//! Hugepages that another process took are unreserved. They stay in the pool, and so reduce the memory of the worker,
+//! until the system lets the shard reserve them again. No access faults because of them.
 
 use super::backing::{Backing, BackingChoice, hugepages_available, hugepages_total, is_thp_granted};
 use super::changes::Changes;
@@ -322,7 +322,9 @@ impl PoolCore {
     }
 
     fn free_memfd(self: &Rc<Self>, memfd: Memfd, pages: &Pages) {
-        let (pool, count, is_sealed) = (Rc::clone(self), pages.present_count(), is_sealed(&memfd));
+        let pool = Rc::clone(self);
+        let count = pages.present_count();
+        let is_sealed = is_sealed(&memfd);
         let done = move |_| pool.finish_return(count);
         let started = match Rc::try_unwrap(memfd.into_fd()) {
             Ok(fd) if is_sealed => self.io.close_then(fd, done),

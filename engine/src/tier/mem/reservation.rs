@@ -1,7 +1,7 @@
 //! Reserves the hugepages that a worker does not use yet.
 //!
-//! Any process may take unreserved pages from the system's pool. So each worker has a hugepage memfd in which nothing is
-//! allocated. Mapping a part of it *reserves* its pages: the kernel gives them to no other process. The reservation
+//! Any process may take unreserved pages from the system's pool. So each worker has a hugepage memfd in which nothing
+//! is allocated. Mapping a part of it *reserves* its pages: the kernel gives them to no other process. The reservation
 //! stays with the file when the mapping is removed. Shrinking the file releases reservations, so a page moves to a
 //! block by shrinking this file by one page and allocating one page in the block's memfd.
 //!

@@ -1,4 +1,5 @@
-//! Short blocks, packed as objects into shared memfds. One memfd for each would exhaust descriptors, and waste the rest of its last page.
+//! Short blocks, packed as objects into shared memfds. One memfd for each would exhaust descriptors, and waste the rest
+//! of its last page.
 //!
 //! Each object has consecutive addresses in a segment. A page is allocated with the first object that touches it, and
 //! freed with the last. Segments are never exported to clients. An object that a client wants to map first moves to a
@@ -92,7 +93,8 @@ impl Slab {
     }
 
     fn object_in(&self, slot: ObjectSlot, length: usize) -> Rc<SlabObject> {
-        let (core, extent) = (Rc::clone(&self.core), self.core.extent(slot.segment));
+        let core = Rc::clone(&self.core);
+        let extent = self.core.extent(slot.segment);
         Rc::new(SlabObject {
             record: RefCell::default(),
             core,
@@ -106,7 +108,8 @@ impl Slab {
     /// Chooses pages to empty. `None` if too few can be freed that way.
     pub fn plan_compaction(&self) -> Option<Compaction> {
         let mut arena = self.core.arena.borrow_mut();
-        let (page_count, wasted) = (arena.page_count(), arena.wasted_pages());
+        let page_count = arena.page_count();
+        let wasted = arena.wasted_pages();
         if wasted <= page_count / COMPACTION_PART || self.core.compaction_pause_bytes.get() > 0 {
             return None;
         }
@@ -136,13 +139,15 @@ pub struct Compaction {
 }
 
 impl Compaction {
-    /// Copies an object out of these pages. `None` if it is elsewhere, if anybody else refers to it, or if it fits no hole.
+    /// Copies an object out of these pages. `None` if it is elsewhere, if anybody else refers to it, or if it fits no
+    /// hole.
     pub fn relocate(&self, object: &Rc<SlabObject>) -> Option<Rc<SlabObject>> {
         if !object.slot.page_ids().any(|page| self.pages.contains(&page)) || Rc::strong_count(object) > 1 {
             return None;
         }
         let slot = object.core.arena.borrow_mut().allocate_in_hole(object.length)?;
-        let (copy, all) = (self.slab.object_in(slot, object.length), 0..object.length);
+        let copy = self.slab.object_in(slot, object.length);
+        let all = 0..object.length;
         if !copy.extent.parts().pages.all_present(slot.pages()) {
             return None;
         }

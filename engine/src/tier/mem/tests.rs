@@ -508,7 +508,8 @@ fn a_block_counts_as_mapped_until_the_last_mapping_ends() {
         block.export().unwrap();
         assert_eq!(block.mapped_inode(), None);
         let map = || ClientMap::new(&block.descriptor().unwrap(), PAGE_BYTES, ProtFlags::READ).unwrap();
-        let (first, second) = (map(), map());
+        let first = map();
+        let second = map();
         drop(first);
         assert!(block.mapped_inode().is_some(), "its descriptor is closed, but the mapping is left");
         drop(second);

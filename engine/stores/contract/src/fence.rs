@@ -5,9 +5,9 @@
 //!  requests are sent         │ the change is dropped: no retry, connections are reset, threads stop
 //!                            │◀── lifetime of a request ──▶│ quiet: the paths may be given to others
 //! ```
-//! A change runs in [`Fence::run`]. Its requests find the fence by themselves, through [`Traffic`](crate::Traffic) or the
-//! blocking calls of a folder, so no adapter passes it on. The owner of the paths calls [`Fence::wait_until_quiet`] before it
-//! looks at what an interrupted change has done, and releases the paths only after that.
+//! A change runs in [`Fence::run`]. Its requests find the fence by themselves, through [`Traffic`](crate::Traffic) or
+//! the blocking calls of a folder, so no adapter passes it on. The owner of the paths calls [`Fence::wait_until_quiet`]
+//! before it looks at what an interrupted change has done, and releases the paths only after that.
 
 use std::{
     future::poll_fn,
@@ -89,8 +89,8 @@ impl Fence {
         .await
     }
 
-    /// Records that a request without an answer may take effect until `until`. A successor calls this for the requests of
-    /// its predecessor.
+    /// Records that a request without an answer may take effect until `until`. A successor calls this for the requests
+    /// of its predecessor.
     pub fn expect_requests_until(&self, until: Instant) {
         let mut known = self.0.unanswered_until.lock();
         *known = (*known).max(Some(until));
@@ -190,7 +190,8 @@ pub(crate) struct AbandonOnDrop(Arc<AtomicBool>);
 
 impl BlockingChange {
     pub(crate) fn new() -> (Self, AbandonOnDrop) {
-        let (fence, is_abandoned) = (Fence::current(), Arc::<AtomicBool>::default());
+        let fence = Fence::current();
+        let is_abandoned = Arc::<AtomicBool>::default();
         if let Some(fence) = &fence {
             fence.0.calls.fetch_add(1, SeqCst);
         }
@@ -270,7 +271,8 @@ mod tests {
         let count = move || std::fs::read_dir(&tree).unwrap().count();
         let left = count.clone();
         let fence = Fence::new(move || if left() > FILES / 2 { Lease::Held } else { Lease::Ended });
-        let (store, path) = (LocalStore::new(folder.path().to_owned()).unwrap(), StorePath::parse("tree").unwrap());
+        let store = LocalStore::new(folder.path().to_owned()).unwrap();
+        let path = StorePath::parse("tree").unwrap();
         let deleted = fence.run(store.delete_dir(&path, Depth::Recursive)).await;
         assert!(!matches!(deleted, Some(Ok(()))));
         fence.wait_until_quiet(&store).await.unwrap();

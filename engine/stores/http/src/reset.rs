@@ -1,8 +1,8 @@
 //! Makes connections end with a reset, so that a request that was given up is not delivered later.
 //!
-//! By default the kernel goes on sending what a closed socket has queued, also after its process has died. With `SO_LINGER`
-//! set to zero it drops that data. reqwest has no such option and hides its sockets, so a new connection is found among the
-//! descriptors of the process by its two addresses.
+//! By default the kernel goes on sending what a closed socket has queued, also after its process has died. With
+//! `SO_LINGER` set to zero it drops that data. reqwest has no such option and hides its sockets, so a new connection is
+//! found among the descriptors of the process by its two addresses.
 
 use std::{
     net::SocketAddr,
@@ -30,8 +30,8 @@ pub(crate) fn reset_on_close<C: Connection>(connection: C) -> C {
         |found: Option<_>, wanted| found.and_then(|address| SocketAddr::try_from(address).ok()) == Some(wanted);
     let count = getrlimit(Resource::Nofile).current.map_or(DESCRIPTORS_MAX, |limit| limit.min(DESCRIPTORS_MAX));
     for number in 0..count as RawFd {
-        // SAFETY: A descriptor that is closed or belongs to others is only asked for its addresses, which changes nothing.
-        // The one that has both addresses belongs to `connection`, which keeps it open.
+        // SAFETY: A descriptor that is closed or belongs to others is only asked for its addresses, which changes
+        // nothing. The one that has both addresses belongs to `connection`, which keeps it open.
         #[allow(unsafe_code)]
         let socket = unsafe { BorrowedFd::borrow_raw(number) };
         if is_address(getsockname(socket).ok(), info.local_addr())

@@ -56,7 +56,8 @@ fn seed_corpus() {
 /// Decodes all frames by `next_head` and again by `next_frame`, from a small buffer and in small receives. Both must
 /// agree.
 fn frames(bytes: &[u8]) {
-    let (mut heads, mut wholes) = (Vec::new(), Vec::new());
+    let mut heads = Vec::new();
+    let mut wholes = Vec::new();
     let mut payload_left = 0;
     receive(bytes, |buffer| {
         loop {

@@ -5,7 +5,9 @@ use citius_wire::*;
 const FOLDER: FolderId = FolderId { boot: [4; 16], device: 5, inode: 6 };
 
 pub(super) fn batch() -> Batch {
-    let (worker, incarnation, mount) = (WorkerId(1), Incarnation(2), MountId(3));
+    let worker = WorkerId(1);
+    let incarnation = Incarnation(2);
+    let mount = MountId(3);
     let samples = [None, Some(FolderSample::Entry { name: "a b".into(), inode: 7 }), Some(FolderSample::Empty)];
     let compare = |sample| {
         let same_as = Some(FolderId { device: 8, ..FOLDER });

@@ -4,7 +4,8 @@ use super::NOW_MS;
 use citius_wire::*;
 
 pub(super) fn attributes() -> Box<citius_wire::Attributes> {
-    let (owner, group) = (Some("ada".into()), Some("engineers".into()));
+    let owner = Some("ada".into());
+    let group = Some("engineers".into());
     Box::new(citius_wire::Attributes {
         owner,
         group,

@@ -22,7 +22,8 @@ fn share() -> Share {
 }
 
 fn tally() -> Tally {
-    let (errors, warnings) = (vec![Failure::new(Status::NotFound, "gone")], vec!["skipped".into()]);
+    let errors = vec![Failure::new(Status::NotFound, "gone")];
+    let warnings = vec!["skipped".into()];
     Tally { files: 1, bytes: 2, failed: 3, pinned: 4, is_cut_short: true, errors, warnings, log: "started".into() }
 }
 

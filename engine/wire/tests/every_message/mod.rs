@@ -507,7 +507,8 @@ fn mount_info() -> MountInfo {
 }
 
 fn members_and_writers(s: &mut Samples) {
-    let (address, path) = (|| "node2:7700".to_owned(), || "/data/a".to_owned());
+    let address = || "node2:7700".to_owned();
+    let path = || "/data/a".to_owned();
     let join = MastersOperation::Join { id: 7, address: address(), cluster: Some(ClusterId([3; 16])) };
     let asked = [MastersOperation::List, MastersOperation::Digest, join, MastersOperation::Remove { id: 7 }];
     let operations =

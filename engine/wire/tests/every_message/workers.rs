@@ -20,7 +20,8 @@ fn journal() -> JournalUsage {
 
 fn batch() -> Batch {
     use WorkersOperation::*;
-    let (worker, incarnation) = (WorkerId(1), Incarnation(5));
+    let worker = WorkerId(1);
+    let incarnation = Incarnation(5);
     let ended = vec![(FILE, Epoch(9), Ok(())), (FileKey([4; 16]), Epoch(9), Err(full()))];
     let operations = [
         List,

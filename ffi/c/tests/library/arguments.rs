@@ -12,7 +12,10 @@ fn null_is_refused_everywhere() {
     let file = open(client, "/data/x");
     let path = text("/data/x");
     let path = path.as_ptr();
-    let (mut buffer, mut listing, mut writer, mut queue) = ([0_u8; 8], null_mut(), null_mut(), null_mut());
+    let mut buffer = [0_u8; 8];
+    let mut listing = null_mut();
+    let mut writer = null_mut();
+    let mut queue = null_mut();
     let mut completion = CitiusCompletion::default();
     c!(citius_list(client, path, &raw mut listing));
     c!(citius_create(client, text("/data/y").as_ptr(), null(), &raw mut writer));

@@ -7,7 +7,9 @@ use core::ptr::{null, null_mut};
 
 /// Lists a directory: names, and whether each is a directory.
 fn list(client: *const CitiusClient, path: &str) -> Result<Vec<(String, bool)>, i32> {
-    let (mut listing, mut name, mut entries) = (null_mut(), null(), Vec::new());
+    let mut listing = null_mut();
+    let mut name = null();
+    let mut entries = Vec::new();
     assert_eq!(c!(citius_list(client, text(path).as_ptr(), &raw mut listing)), 0, "{}", last_error());
     let result = loop {
         let mut info: CitiusInfo = c!(core::mem::zeroed());
@@ -65,7 +67,9 @@ fn folder_is_mounted_loaded_and_freed() {
     let folder = server.scratch().join("more");
     std::fs::create_dir(&folder).unwrap();
     put(&folder.join("x"), vec![7; 100_000]);
-    let (at, path, uri) = (text("/more"), text("/more/x"), text(folder.to_str().unwrap()));
+    let at = text("/more");
+    let path = text("/more/x");
+    let uri = text(folder.to_str().unwrap());
     let options = CitiusMountOptions {
         struct_size: size_of::<CitiusMountOptions>(),
         options: null(),

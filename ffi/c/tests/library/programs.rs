@@ -92,7 +92,8 @@ fn check_examples(server: &Server, length: usize, run: impl Fn(&str, &[&str]) ->
 
 #[test]
 fn examples_run_as_c_and_cxx_with_the_shared_and_the_static_library() {
-    let (server, installation) = (Server::start(), Installation::new());
+    let server = Server::start();
+    let installation = Installation::new();
     let sources = ["upload", "checksum"].map(|name| checkout().join(format!("ffi/c/examples/{name}.c")));
     for language in LANGUAGES {
         sources.iter().for_each(|source| drop(installation.compile(language, source)));
@@ -122,7 +123,8 @@ fn examples_run_as_c_and_cxx_with_the_shared_and_the_static_library() {
 
 #[test]
 fn examples_are_clean_under_valgrind() {
-    let (server, installation) = (Server::start(), Installation::new());
+    let server = Server::start();
+    let installation = Installation::new();
     for name in ["upload", "checksum"] {
         installation.compile(LANGUAGES[0], &checkout().join(format!("ffi/c/examples/{name}.c")));
     }
@@ -142,7 +144,8 @@ fn blocks(language: &str) -> Vec<String> {
 
 #[test]
 fn guide_is_right() {
-    let (server, installation) = (Server::start(), Installation::new());
+    let server = Server::start();
+    let installation = Installation::new();
     put(&server.stored("hello"), "hello world");
     let dir = installation.0.path();
     let mut outputs = Vec::new();

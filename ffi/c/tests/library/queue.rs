@@ -30,7 +30,8 @@ fn queue_reads_more_than_it_holds() {
     let reads: Vec<_> = reads.collect();
     let queue = create(64, 4);
     let eventfd = c!(citius_queue_eventfd(queue));
-    let (mut submitted, mut is_done) = (0, vec![false; reads.len()]);
+    let mut submitted = 0;
+    let mut is_done = vec![false; reads.len()];
     while is_done.contains(&false) {
         let rest = &reads[submitted..];
         match c!(citius_queue_submit(queue, rest.as_ptr(), rest.len())) {

@@ -22,7 +22,8 @@ impl<T> Shared<T> {
 fn map(file: *const CitiusFile) -> (*mut CitiusMapping, &'static [u8]) {
     let mut mapping = null_mut();
     assert_eq!(c!(citius_map(file, &raw mut mapping)), 0, "{}", last_error());
-    let (data, size) = (c!(citius_mapping_data(mapping)), c!(citius_mapping_size(mapping)));
+    let data = c!(citius_mapping_data(mapping));
+    let size = c!(citius_mapping_size(mapping));
     (mapping, c!(core::slice::from_raw_parts(data, size)))
 }
 
@@ -42,7 +43,9 @@ fn reads_end_with_the_file() {
     }
     assert_eq!(c!(citius_pread(file, null_mut(), 0, 0)), 0);
 
-    let (mut first, mut second, mut third) = ([0_u8; 100], [0_u8; 7], [9_u8; 9]);
+    let mut first = [0_u8; 100];
+    let mut second = [0_u8; 7];
+    let mut third = [9_u8; 9];
     let ranges = [
         CitiusRange { buffer: second.as_mut_ptr().cast(), length: 7, offset: 299_998 },
         CitiusRange { buffer: first.as_mut_ptr().cast(), length: 100, offset: 50_000 },
@@ -65,8 +68,10 @@ fn map_outlives_file_client_and_server() {
     put(&server.stored("x"), &bytes);
     put(&server.stored("empty"), "");
     let client = server.connect();
-    let (file, empty) = (open(client, "/data/x"), open(client, "/data/empty"));
-    let ((mapping, mapped), (nothing, no_bytes)) = (map(file), map(empty));
+    let file = open(client, "/data/x");
+    let empty = open(client, "/data/empty");
+    let (mapping, mapped) = map(file);
+    let (nothing, no_bytes) = map(empty);
     assert_eq!(c!(citius_delete(client, text("/data/x").as_ptr(), 0)), 0, "{}", last_error());
     c!(citius_close(file));
     c!(citius_close(empty));
@@ -114,7 +119,10 @@ fn many_threads_share_all_handles() {
     let writer = Shared(writer);
     std::thread::scope(|scope| {
         for thread in 0..8_u8 {
-            let (bytes, client, file, writer) = (&bytes, &client, &file, &writer);
+            let bytes = &bytes;
+            let client = &client;
+            let file = &file;
+            let writer = &writer;
             scope.spawn(move || {
                 for round in 0..50 {
                     let offset = (usize::from(thread) * 50 + round) * 2000;

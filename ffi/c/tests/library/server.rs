@@ -125,7 +125,9 @@ pub(crate) fn connect(
     token_file: &Path,
     timeout_ms: u32,
 ) -> Result<*mut CitiusClient, c_int> {
-    let (home, master, token_file) = (text(home.to_str().unwrap()), text(master), text(token_file.to_str().unwrap()));
+    let home = text(home.to_str().unwrap());
+    let master = text(master);
+    let token_file = text(token_file.to_str().unwrap());
     let options = CitiusConnectOptions {
         struct_size: size_of::<CitiusConnectOptions>(),
         home: home.as_ptr(),
@@ -151,8 +153,8 @@ impl Drop for Server {
     }
 }
 
-/// Writes a file of an under-store as another program would, and waits until Citius may cache it: a file that was changed
-/// within the last 20 ms is read, but not kept in memory.
+/// Writes a file of an under-store as another program would, and waits until Citius may cache it: a file that was
+/// changed within the last 20 ms is read, but not kept in memory.
 pub(crate) fn put(path: &Path, bytes: impl AsRef<[u8]>) {
     std::fs::write(path, bytes).unwrap();
     let changed = std::fs::metadata(path).unwrap().modified().unwrap();

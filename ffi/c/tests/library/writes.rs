@@ -125,7 +125,8 @@ fn second_writer_and_old_readers_are_told() {
 #[test]
 fn edits_are_published_by_a_sync_and_not_by_an_abort() {
     let server = Server::start();
-    let (client, mut writer) = (server.connect(), null_mut());
+    let client = server.connect();
+    let mut writer = null_mut();
     let stored = || std::fs::read(server.stored("x")).unwrap();
     std::fs::write(server.stored("x"), "12345").unwrap();
     assert_eq!(c!(citius_edit(client, text("/data/x").as_ptr(), null(), &raw mut writer)), 0, "{}", last_error());

@@ -7,8 +7,8 @@ use crate::namespace::parse_path;
 use citius_wire::{CacheRuleInfo, Operation, Outcome, Status};
 
 impl AsyncClient {
-    /// Pins a file, or a directory with all present and future files below it in the same mount. Their blocks never leave
-    /// the cache while they fit. Workers load them in the background; [`AsyncClient::load_all`] waits for that.
+    /// Pins a file, or a directory with all present and future files below it in the same mount. Their blocks never
+    /// leave the cache while they fit. Workers load them in the background; [`AsyncClient::load_all`] waits for that.
     ///
     /// Waits until all live workers have the pin, which takes about one heartbeat.
     ///
@@ -30,8 +30,8 @@ impl AsyncClient {
     /// Waits like [`AsyncClient::pin`].
     ///
     /// # Errors
-    /// `PermissionDenied` with a client token; `NotADirectory`; `NotFound` also if there is no quota to remove; otherwise as
-    /// [`AsyncClient::pin`].
+    /// `PermissionDenied` with a client token; `NotADirectory`; `NotFound` also if there is no quota to remove;
+    /// otherwise as [`AsyncClient::pin`].
     pub async fn set_quota(&self, path: &str, quota_bytes: Option<u64>) -> Result<(), Error> {
         self.change_rule(path, |path| Operation::SetQuota { path, quota_bytes }).await
     }
@@ -54,7 +54,8 @@ impl AsyncClient {
     /// `TimedOut` if a worker has neither confirmed them nor left the ring within
     /// [`Config::timeout`](crate::Config::timeout). The changes stay in force.
     pub async fn wait_for_workers(&self) -> Result<(), Error> {
-        let (mut backoff, deadline) = (BACKOFF, self.0.deadline());
+        let mut backoff = BACKOFF;
+        let deadline = self.0.deadline();
         let mut cluster = self.cluster().await?;
         let wanted = cluster.view_version;
         while let Some(late) = cluster.workers.iter().find(|worker| worker.live && worker.view_version < wanted) {

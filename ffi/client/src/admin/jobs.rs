@@ -10,7 +10,8 @@ impl AsyncClient {
     /// Records a job in the log, and returns. Workers run it, whatever becomes of this client.
     ///
     /// # Errors
-    /// `InvalidArgument` if the job makes no sense, `Busy` if too many are active. A move is refused as a rename would be.
+    /// `InvalidArgument` if the job makes no sense, `Busy` if too many are active. A move is refused as a rename would
+    /// be.
     pub async fn submit_job(&self, spec: JobSpec) -> Result<JobId, Error> {
         match self.job_operation(JobOperation::Submit(Box::new(spec)), Duration::ZERO).await? {
             Some(JobOutcome::Submitted(id)) => Ok(id),
@@ -57,8 +58,8 @@ impl AsyncClient {
     /// Sets the TTL of a file or directory, or removes it.
     ///
     /// # Errors
-    /// `NotFound` if the path does not exist, or has no TTL to remove. A TTL that deletes is refused for a mount point and in
-    /// a read-only mount.
+    /// `NotFound` if the path does not exist, or has no TTL to remove. A TTL that deletes is refused for a mount point
+    /// and in a read-only mount.
     pub async fn set_ttl(&self, path: &str, ttl: Option<Ttl>) -> Result<(), Error> {
         let path = parse_path(path)?;
         self.execute_expecting_done(JobOperation::SetTtl(path.to_string(), ttl).into(), &path).await

@@ -48,7 +48,8 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::lineage_wait`].
     pub async fn lineage_wait_for(&self, id: LineageId, timeout: Duration) -> Result<Option<LineageInfo>, Error> {
-        let (runtime, started) = (self.0.config.runtime, self.0.config.runtime.now());
+        let runtime = self.0.config.runtime;
+        let started = self.0.config.runtime.now();
         loop {
             let info = self.lineage(id).await.map_err(|error| match error.status() {
                 Status::NotFound => error,
@@ -122,8 +123,8 @@ impl AsyncClient {
     /// Reports a step of the run with the number `run`. For workers.
     ///
     /// # Errors
-    /// `Aborted` if the run is no longer wanted, `Corrupt` if its files differ from the lost ones, or another status that
-    /// the master returns.
+    /// `Aborted` if the run is no longer wanted, `Corrupt` if its files differ from the lost ones, or another status
+    /// that the master returns.
     pub async fn lineage_report(&self, id: LineageId, run: u32, report: RunReport) -> Result<(), Error> {
         self.lineage_call(LineageOperation::Report(id, run, Box::new(report))).await.map(drop)
     }

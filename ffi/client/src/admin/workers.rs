@@ -22,7 +22,8 @@ impl AsyncClient {
     /// # Errors
     /// `PermissionDenied` with a client token; `Aborted` if the worker was restarted or removed since it was listed.
     pub async fn drain_worker(&self, listed: &WorkerStatus) -> Result<WorkerStatus, Error> {
-        let (worker, incarnation) = (listed.member.worker, listed.member.incarnation);
+        let worker = listed.member.worker;
+        let incarnation = listed.member.incarnation;
         match self.operate_workers(WorkersOperation::Drain { worker, incarnation }).await? {
             Some(WorkersOutcome::Status(status)) => Ok(status),
             _ => Err(self.unexpected_outcome()),

@@ -250,8 +250,8 @@ impl Client {
         self.load_all_while(crate::LoadScope::Owners, blocks_in_flight_max, next, done, &|| true);
     }
 
-    /// As [`Client::load_all`], but returns as soon as `should_continue` is false, also in the middle of a file. `done` is
-    /// not called for unfinished files.
+    /// As [`Client::load_all`], but returns as soon as `should_continue` is false, also in the middle of a file. `done`
+    /// is not called for unfinished files.
     pub fn load_all_while<T: AsRef<str>>(
         &self,
         scope: crate::LoadScope,
@@ -260,7 +260,9 @@ impl Client {
         mut done: impl FnMut(T, Result<u64, Error>),
         should_continue: &dyn Fn() -> bool,
     ) {
-        let (runtime, unfinished, mut pause) = (self.config().runtime, Cell::new(0_u64), None);
+        let runtime = self.config().runtime;
+        let unfinished = Cell::new(0_u64);
+        let mut pause = None;
         let paths = stream::poll_fn(|context| {
             loop {
                 let is_idle = unfinished.get() == 0;

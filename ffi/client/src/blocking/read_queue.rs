@@ -21,9 +21,9 @@ use std::thread::{self, JoinHandle};
 
 /// A queue of reads, used like io_uring: submit a batch, do something else, and take the completions.
 ///
-/// All submitted reads are in flight at once; a fixed number of threads copy their bytes. [`File::read_mapped`] is faster for
-/// bytes that are already mapped, because it wakes no thread. The queue's descriptor is readable while there are completions to
-/// take, for poll(2). Dropping the queue cancels its reads, and no buffer is written to afterwards.
+/// All submitted reads are in flight at once; a fixed number of threads copy their bytes. [`File::read_mapped`] is
+/// faster for bytes that are already mapped, because it wakes no thread. The queue's descriptor is readable while there
+/// are completions to take, for poll(2). Dropping the queue cancels its reads, and no buffer is written to afterwards.
 pub struct ReadQueue<B: AsMut<[u8]> + Send + 'static> {
     shared: Arc<Shared<B>>,
     entries_max: usize,
@@ -80,8 +80,9 @@ impl<B: AsMut<[u8]> + Send + 'static> ReadQueue<B> {
         let shared = Arc::new(Shared { state, has_completed: Condvar::new(), eventfd });
         let mut queue = Self { shared, entries_max, threads: Vec::new() };
         for _ in 0..(thread_count as usize).min(entries_max).max(1) {
-            let (shared, (reads, submitted), (running, stopped)) =
-                (Arc::clone(&queue.shared), mpsc::unbounded(), oneshot::channel());
+            let shared = Arc::clone(&queue.shared);
+            let (reads, submitted) = mpsc::unbounded();
+            let (running, stopped) = oneshot::channel();
             let run = move || {
                 let reading = submitted.for_each_concurrent(None, |read| shared.execute(read));
                 citius_rpc::block_on(citius_rpc::race(stopped.map(drop), reading));

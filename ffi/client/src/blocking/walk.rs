@@ -1,5 +1,5 @@
-//! Recursive listing of the namespace. Entries are listed while the caller processes earlier ones, so a tree is never in
-//! memory as a whole.
+//! Recursive listing of the namespace. Entries are listed while the caller processes earlier ones, so a tree is never
+//! in memory as a whole.
 
 use crate::{Client, EntryKind, Error, FileInfo, Listing, Status};
 

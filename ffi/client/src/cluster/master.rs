@@ -36,8 +36,8 @@ impl ClientInner {
         Ok(())
     }
 
-    /// Sends a batch to the master and retries until it answers or the deadline passes. The deadline starts anew while a delete
-    /// or rename of the batch makes progress.
+    /// Sends a batch to the master and retries until it answers or the deadline passes. The deadline starts anew while
+    /// a delete or rename of the batch makes progress.
     #[boxed]
     pub(crate) async fn call_master(&self, batch: &Batch, deadline: &mut Deadline) -> Result<BatchReply, FailedCall> {
         let mut retry = Retry::new(*deadline, self);
@@ -96,7 +96,8 @@ impl ClientInner {
         mut on_others: impl FnMut(&[Result<Outcome, Failure>]),
     ) -> Result<Outcome, Error> {
         let (operation, others) = batch.operations.split_last().expect("the batch has an operation");
-        let (mut retry, mut is_unanswered) = (Retry::new(deadline, self), false);
+        let mut retry = Retry::new(deadline, self);
+        let mut is_unanswered = false;
         if others.is_empty() {
             match self.masters.share_batch(batch.first, operation, deadline).await {
                 SharedCall::Answered(Err(failure)) if is_retried(failure.status) => retry.wait(failure.into()).await?,

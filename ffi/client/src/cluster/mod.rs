@@ -1,4 +1,5 @@
-//! How a client reaches its cluster: calls to the master, the routes to workers, and what happens while they do not answer.
+//! How a client reaches its cluster: calls to the master, the routes to workers, and what happens while they do not
+//! answer.
 
 pub(crate) mod master;
 pub(crate) mod retry;

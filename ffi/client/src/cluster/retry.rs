@@ -153,7 +153,8 @@ impl<'a> Retry<'a> {
         Ok(())
     }
 
-    /// The final error of the call. The last attempt may have had no time left, so an earlier error replaces its timeout.
+    /// The final error of the call. The last attempt may have had no time left, so an earlier error replaces its
+    /// timeout.
     fn give_up(&mut self, error: Error, allowed: Duration) -> Error {
         let cause = self.last_error.take().filter(|_| error.status() == Status::TimedOut);
         cause.unwrap_or(error).given_up_after(allowed)

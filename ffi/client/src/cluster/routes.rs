@@ -125,7 +125,8 @@ impl Routes {
 
     /// The peer to send requests for the owner to.
     pub(crate) fn peer(&self, owner: Owner, peers: &Peers) -> Arc<Peer> {
-        let (member, routes) = (&self.ring.members[owner.member], &self.members[owner.member]);
+        let member = &self.ring.members[owner.member];
+        let routes = &self.members[owner.member];
         let shard = usize::from(owner.shard);
         if self.is_local(owner) {
             let address = || peers.shard(Address::Unix(member.socket_path.clone()), member.worker, owner.shard);

@@ -102,8 +102,8 @@ impl Endpoint {
     /// identity is valid. With a socket identity, `master` may be empty.
     ///
     /// # Errors
-    /// `Unauthenticated` if the identity is not that of a user, or the server is not trusted; `Unavailable` or `TimedOut` if no leader
-    /// answers; as [`Endpoint::token_from_file`] for files.
+    /// `Unauthenticated` if the identity is not that of a user, or the server is not trusted; `Unavailable` or
+    /// `TimedOut` if no leader answers; as [`Endpoint::token_from_file`] for files.
     pub fn sign_in(master: &str, identity: Identity) -> Result<Self, Error> {
         block_on(identity.sign_in(master, &Config { interface: "", ..Config::default() }))
     }
@@ -149,10 +149,12 @@ pub(crate) async fn keep_signed_in(client: Weak<ClientInner>, config: Config) {
 /// Sends a sign-in request to each master in turn, and repeats the round while they are electing a leader.
 #[boxed]
 async fn ask_leader(dialer: &Dialer, masters: &str, request: &SignIn, timeout: Duration) -> Result<SignedIn, Error> {
-    let (mut known, deadline) = (KnownMasters::new(masters), Deadline::on(dialer.runtime, timeout));
+    let mut known = KnownMasters::new(masters);
+    let deadline = Deadline::on(dialer.runtime, timeout);
     let mut backoff = Backoff::new(Duration::from_millis(50), CHECK_INTERVAL);
     loop {
-        let (mut tried, mut errors) = (Vec::new(), Vec::new());
+        let mut tried = Vec::new();
+        let mut errors = Vec::new();
         while let Some(master) = known.next(&tried) {
             let asked = async {
                 let mut channel = dialer.connect(&Address::Tcp(master.clone()), Target::SignIn, deadline).await?;

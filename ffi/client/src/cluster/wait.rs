@@ -74,7 +74,8 @@ impl Config {
     }
 }
 
-/// A request to the master that may take long: it waits for the lock on a path, or an under-store works through a large tree.
+/// A request to the master that may take long: it waits for the lock on a path, or an under-store works through a large
+/// tree.
 pub(crate) struct MasterWait<'a> {
     client: &'a ClientInner,
     request: Awaited<'a>,
@@ -133,7 +134,8 @@ impl<'a> MasterWait<'a> {
     /// Asks the leader why the request has not been answered, and returns whether to keep waiting.
     async fn ask(&mut self, leader: &Arc<Peer>) -> bool {
         let Some(questions) = self.request.questions() else { return true };
-        let (client, runtime) = (self.client, self.client.config.runtime);
+        let client = self.client;
+        let runtime = self.client.config.runtime;
         let waited = runtime.elapsed(*self.since.get_or_insert(runtime.now())) + QUESTION_INTERVAL;
         match ask(client, leader, &questions, self.deadline).await.map(|reply| reply.results) {
             Some(answers) if answers.contains(&Ok(Outcome::Progressing)) => {

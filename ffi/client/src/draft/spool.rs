@@ -1,4 +1,5 @@
-//! The bytes of a draft that differ from its published version: a sparse file, in memory while it is short and not saved.
+//! The bytes of a draft that differ from its published version: a sparse file, in memory while it is short and not
+//! saved.
 
 use super::spool_file::{DraftFolder, Loaded, SpoolFile, descriptors_max};
 use super::spool_usage::{Holder, Usage};
@@ -241,7 +242,8 @@ impl Spool {
     pub(super) fn overlay(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
         let wanted = offset..offset + buffer.len() as u64;
         for range in self.ranges.overlapping(&wanted) {
-            let (start, end) = (range.start.max(wanted.start), range.end.min(wanted.end));
+            let start = range.start.max(wanted.start);
+            let end = range.end.min(wanted.end);
             let part = &mut buffer[(start - offset) as usize..(end - offset) as usize];
             match &self.file {
                 Some(file) => file.read(part, start).map_err(|error| self.failed(&error))?,
@@ -295,7 +297,8 @@ impl Spool {
         if let Some(file) = &self.file {
             return file.write(bytes, range.start);
         }
-        let (space, growth) = (&self.space.shared, range.end.saturating_sub(self.memory.len() as u64));
+        let space = &self.space.shared;
+        let growth = range.end.saturating_sub(self.memory.len() as u64);
         if range.end <= IN_MEMORY_BYTES_MAX && take(&space.memory_bytes, growth, MEMORY_BYTES_MAX) {
             self.memory.extend_from_slice(&vec![0; growth as usize]);
             self.memory[range.start as usize..range.end as usize].copy_from_slice(bytes);
@@ -364,10 +367,12 @@ mod tests {
         let space = SpoolSpace::temporary().saving_in(&folder.path().join("drafts")).unwrap();
         let changes: Vec<_> = (0..4).flat_map(|start| (start..=4).map(move |end| start..end)).collect();
         for sequence in 0..changes.len().pow(3) {
-            let (mut spool, mut model, mut number) = (Spool::new(space.clone()), [0; 4], 0);
+            let mut spool = Spool::new(space.clone());
+            let mut model = [0; 4];
+            let mut number = 0;
             for step in 0..3 {
-                let (Range { start, end }, byte) =
-                    (changes[sequence / changes.len().pow(step) % changes.len()].clone(), step as u8 + 1);
+                let Range { start, end } = changes[sequence / changes.len().pow(step) % changes.len()].clone();
+                let byte = step as u8 + 1;
                 if start == end {
                     spool.truncate(start as u64).unwrap();
                     model[start..].fill(0);
@@ -376,7 +381,8 @@ mod tests {
                     spool.write(start as u64, &model[start..end], Need::OnlyCopy).unwrap();
                 }
                 number = spool.save(Some(&[byte])).unwrap();
-                let ((next, state), mut read) = (Spool::load(&space, number).unwrap(), [0; 4]);
+                let (next, state) = Spool::load(&space, number).unwrap();
+                let mut read = [0; 4];
                 next.overlay(0, &mut read).unwrap();
                 assert_eq!((read, &next.ranges, state), (model, &spool.ranges, vec![byte]));
                 spool = if sequence % 3 == step as usize { spool } else { next };
@@ -430,7 +436,8 @@ mod tests {
     #[test]
     fn spools_share_their_limit_and_spare_copies_leave_room() {
         let space = SpoolSpace::new(std::env::temp_dir(), Some(8));
-        let (mut one, mut other) = (Spool::new(space.clone()), Spool::new(space));
+        let mut one = Spool::new(space.clone());
+        let mut other = Spool::new(space);
         one.write(0, &[1; 6], Need::SpareCopy).unwrap();
         assert!(one.write(6, &[1], Need::SpareCopy).is_err());
         other.write(0, &[1; 2], Need::OnlyCopy).unwrap();

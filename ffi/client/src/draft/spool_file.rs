@@ -122,7 +122,8 @@ impl SpoolFile {
     }
 
     pub(super) fn load(folder: &Arc<DraftFolder>, number: u64) -> io::Result<Loaded> {
-        let (file, mut page) = (folder.file(number, OFlags::empty())?, [0; PAGE_BYTES]);
+        let file = folder.file(number, OFlags::empty())?;
+        let mut page = [0; PAGE_BYTES];
         let damaged = || io::Error::from(io::ErrorKind::InvalidData);
         let count = file.read_at(&mut page, 0)?;
         let (logged, rest) = page[..count].split_first_chunk().ok_or_else(damaged)?;
@@ -130,7 +131,8 @@ impl SpoolFile {
         let (length, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
         let state = rest.get(..u16::from_le_bytes(*length).into()).ok_or_else(damaged)?.to_vec();
         let logged = Some(u64::from_le_bytes(*logged)).filter(|logged| *logged <= ENTRIES_MAX).ok_or_else(damaged)?;
-        let (mut log, mut ranges) = (vec![0; logged as usize * ENTRY_BYTES], RangeSet::new());
+        let mut log = vec![0; logged as usize * ENTRY_BYTES];
+        let mut ranges = RangeSet::new();
         file.read_exact_at(&mut log, PAGE_BYTES as u64)?;
         for entry in log.as_chunks().0.iter().chain([newest]).map(decode).filter(|entry| !entry.is_empty()) {
             if entry.end == TRUNCATION { ranges.remove(entry) } else { ranges.insert(entry) }
@@ -175,11 +177,13 @@ impl SpoolFile {
         Ok(())
     }
 
-    /// Stores the state of the draft together with the ranges, which end at `content_end`. Returns the number of the file. The first failure is final.
+    /// Stores the state of the draft together with the ranges, which end at `content_end`. Returns the number of the
+    /// file. The first failure is final.
     pub(super) fn save(&mut self, state: &[u8], content_end: u64) -> Option<u64> {
         let mut name = self.name.take()?;
         let newest = name.unlogged.pop().unwrap_or_default();
-        let (log_end, added) = (PAGE_BYTES as u64 + name.logged * ENTRY_BYTES as u64, name.unlogged.len() as u64);
+        let log_end = PAGE_BYTES as u64 + name.logged * ENTRY_BYTES as u64;
+        let added = name.unlogged.len() as u64;
         name.logged += added;
         if name.logged > ENTRIES_MAX || STATE_START + state.len() > PAGE_BYTES {
             return None;

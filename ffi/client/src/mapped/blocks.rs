@@ -206,8 +206,8 @@ impl BlockCache {
         !unmapped.is_empty()
     }
 
-    /// Unmaps the blocks whose memfds are in `recalled`, which has the time of each recall. Returns false if one was left for a
-    /// later call, because it was read since the last, or its reader has not yet reached its end.
+    /// Unmaps the blocks whose memfds are in `recalled`, which has the time of each recall. Returns false if one was
+    /// left for a later call, because it was read since the last, or its reader has not yet reached its end.
     pub(crate) fn unmap_recalled(&self, recalled: &HashMap<u64, Instant>, stats: &Stats) -> bool {
         let slots: Vec<_> = self.state.lock().clock.iter().cloned().collect();
         let mut is_done = true;
@@ -279,7 +279,8 @@ mod tests {
 
     #[test]
     fn unmaps_blocks_that_are_not_read_when_full() {
-        let (cache, stats) = (BlockCache::new(4), Stats::default());
+        let cache = BlockCache::new(4);
+        let stats = Stats::default();
         let slots: Vec<_> = (0..20).map(|i| cache.slot(id(i))).collect();
         for slot in &slots {
             cache.insert(slot, block(), &stats);
@@ -291,7 +292,8 @@ mod tests {
 
     #[test]
     fn keeps_blocks_being_read_and_shares_slots() {
-        let (cache, stats) = (BlockCache::new(1), Stats::default());
+        let cache = BlockCache::new(1);
+        let stats = Stats::default();
         let first = cache.slot(id(0));
         assert!(Arc::ptr_eq(&first, &cache.slot(id(0))));
         cache.insert(&first, block(), &stats);
@@ -302,7 +304,8 @@ mod tests {
 
     #[test]
     fn unmaps_only_blocks_of_the_given_file() {
-        let (cache, stats) = (BlockCache::new(4), Stats::default());
+        let cache = BlockCache::new(4);
+        let stats = Stats::default();
         let mine = [cache.slot(id(0)), cache.slot(id(7))];
         let other = cache.slot(BlockId { file: FileKey([2; 16]), index: 0 });
         for slot in mine.iter().chain([&other]) {
@@ -314,7 +317,8 @@ mod tests {
 
     #[test]
     fn unmaps_all_idle_blocks() {
-        let (cache, stats) = (BlockCache::new(4), Stats::default());
+        let cache = BlockCache::new(4);
+        let stats = Stats::default();
         let slots: Vec<_> = (0..4).map(|i| cache.slot(id(i))).collect();
         slots.iter().for_each(|slot| cache.insert(slot, block(), &stats));
         let view = slots[1].block().unwrap();

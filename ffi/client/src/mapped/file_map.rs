@@ -5,10 +5,10 @@
 //!                                                             ──► map it at its offset ──► verify its checksums
 //! ```
 //!
-//! Blocks that other workers own are copied by the local worker, which keeps them for all processes of the host. Some blocks
-//! are copied into this process instead: those of a file that is only in the memory of another worker, those that stay
-//! corrupt in the memory of the local one, and a few that it cannot keep, because it is full or the file was changed a
-//! moment ago.
+//! Blocks that other workers own are copied by the local worker, which keeps them for all processes of the host. Some
+//! blocks are copied into this process instead: those of a file that is only in the memory of another worker, those
+//! that stay corrupt in the memory of the local one, and a few that it cannot keep, because it is full or the file was
+//! changed a moment ago.
 
 use crate::client::ClientInner;
 use crate::config::{MAPS_IN_FLIGHT_MAX, READ_PIECE_BYTES};
@@ -37,8 +37,8 @@ const ATTEMPTS_MAX: usize = 2;
 
 /// The content of a whole file in contiguous memory. Dereferences to `[u8]`.
 ///
-/// The bytes stay valid and never change as long as the map lives, even if the file is deleted, the worker ends or the client
-/// is dropped. Cloning is cheap. While a map lives, the worker cannot reuse the memory of the file.
+/// The bytes stay valid and never change as long as the map lives, even if the file is deleted, the worker ends or the
+/// client is dropped. Cloning is cheap. While a map lives, the worker cannot reuse the memory of the file.
 #[derive(Clone)]
 pub struct FileMap {
     /// `None` for an empty file.
@@ -85,13 +85,13 @@ impl AsyncFile {
     /// Maps the whole file into contiguous, read-only memory, without copying it. All processes of the host share this
     /// memory.
     ///
-    /// Waits until the worker of this host holds the whole file and the checksums are verified. What it does not hold, it
-    /// fetches from the workers that do, or from the under-store. Each block may take
+    /// Waits until the worker of this host holds the whole file and the checksums are verified. What it does not hold,
+    /// it fetches from the workers that do, or from the under-store. Each block may take
     /// [`Config::transfer_timeout`](crate::Config::transfer_timeout).
     ///
     /// # Errors
-    /// `Unsupported` if no worker runs on this host, or mapping is turned off in the configuration; `NoSpace` if the file does
-    /// not fit into the worker's memory; otherwise as [`AsyncFile::read_at`].
+    /// `Unsupported` if no worker runs on this host, or mapping is turned off in the configuration; `NoSpace` if the
+    /// file does not fit into the worker's memory; otherwise as [`AsyncFile::read_at`].
     #[boxed]
     pub async fn map(&self) -> Result<FileMap, Error> {
         let file = &self.0;
@@ -126,7 +126,8 @@ impl FileState {
             return Err(Error::new(Status::NoSpace, message));
         }
         let reservation = Reservation::new(version.info.length).map_err(|error| map_error(error, "the file"))?;
-        let (reservation, uncached_bytes) = (Arc::new(reservation), AtomicU64::new(0));
+        let reservation = Arc::new(reservation);
+        let uncached_bytes = AtomicU64::new(0);
         let place = |index| self.place_block(version, &reservation, index, &uncached_bytes);
         stream::iter(0..version.block_count()).map(Ok).try_for_each_concurrent(MAPS_IN_FLIGHT_MAX, place).await?;
         let region = Arc::new(Arc::into_inner(reservation).expect("all blocks are placed").into_region());

@@ -146,8 +146,8 @@ impl Reservation {
         }
         let at = self.place(offset, length);
         let flags = MapFlags::SHARED | MapFlags::FIXED | MapFlags::POPULATE;
-        // SAFETY: the target lies in the reserved space, as `place` has checked, and no reference to it exists yet: each
-        // block is placed by one thread, and `into_region` needs the reservation itself.
+        // SAFETY: the target lies in the reserved space, as `place` has checked, and no reference to it exists yet:
+        // each block is placed by one thread, and `into_region` needs the reservation itself.
         unsafe { rustix::mm::mmap(at.cast(), bytes, ProtFlags::READ, flags, descriptor.as_fd(), block.offset) }
             .map_err(|error| PlaceError::Map(error.into()))?;
         // SAFETY: mapped above, sealed against shrinking and writing, and valid until `self` is dropped.
@@ -165,7 +165,8 @@ impl Reservation {
     pub(crate) fn private(&self, offset: usize, length: usize) -> Result<PrivateBlock<'_>, MapError> {
         let at = self.place(offset, length);
         let flags = MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE;
-        let (bytes, access) = (length.next_multiple_of(PAGE_BYTES), ProtFlags::READ | ProtFlags::WRITE);
+        let bytes = length.next_multiple_of(PAGE_BYTES);
+        let access = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: as in `map`. The slice is the only reference to these bytes, and ends before `into_region`.
         let content = unsafe {
             rustix::mm::mmap_anonymous(at.cast(), bytes, access, flags)?;
@@ -211,8 +212,8 @@ pub(crate) struct Region {
 
 impl Region {
     pub(crate) fn bytes(&self) -> &[u8] {
-        // SAFETY: all blocks are in their places, and nobody can change them: they are sealed, or memory of this process to
-        // which no other reference exists.
+        // SAFETY: all blocks are in their places, and nobody can change them: they are sealed, or memory of this
+        // process to which no other reference exists.
         unsafe { core::slice::from_raw_parts(self.space.base.as_ptr(), self.length) }
     }
 }
@@ -271,13 +272,14 @@ impl MappedBlock {
         })
     }
 
-    /// Keeps the block out of forked processes. They do not use the client of their parent, and would never answer a recall.
+    /// Keeps the block out of forked processes. They do not use the client of their parent, and would never answer a
+    /// recall.
     pub(crate) fn hide_from_forks(&mut self) {
         *self.is_inherited.get_mut() = self.mapping.set_inherited(false).is_err();
     }
 
-    /// Undoes [`MappedBlock::hide_from_forks`], because a forked process may use the views of its parent. Returns false if the
-    /// kernel refuses, as Linux 7.3 does for pages of the hugepage pool (`MADV_DOFORK` fails with `EINVAL`).
+    /// Undoes [`MappedBlock::hide_from_forks`], because a forked process may use the views of its parent. Returns false
+    /// if the kernel refuses, as Linux 7.3 does for pages of the hugepage pool (`MADV_DOFORK` fails with `EINVAL`).
     pub(crate) fn show_to_forks(&self) -> bool {
         if !self.is_inherited.load(Ordering::Acquire) && self.mapping.set_inherited(true).is_ok() {
             self.is_inherited.store(true, Ordering::Release);
@@ -347,9 +349,11 @@ impl MappedBlock {
 
     /// Whether all grains of a range were verified. The range must not be empty.
     fn is_verified(&self, range: &Range<usize>) -> bool {
-        let (mut grain, last) = (range.start / GRAIN_BYTES, range.end.saturating_sub(1) / GRAIN_BYTES);
+        let mut grain = range.start / GRAIN_BYTES;
+        let last = range.end.saturating_sub(1) / GRAIN_BYTES;
         while grain <= last {
-            let (word, first_bit) = (grain / 64, grain % 64);
+            let word = grain / 64;
+            let first_bit = grain % 64;
             let bits = (last - grain + 1).min(64 - first_bit);
             let mask = (u64::MAX >> (64 - bits)) << first_bit;
             // Relaxed would do, since the bytes never change. Acquire matches the store and costs nothing on common
@@ -363,7 +367,8 @@ impl MappedBlock {
     }
 
     fn verify_grain(&self, grain: usize) -> Result<(), BadSector> {
-        let (word, bit) = (&self.verified[grain / 64], 1_u64 << (grain % 64));
+        let word = &self.verified[grain / 64];
+        let bit = 1_u64 << (grain % 64);
         if word.load(Ordering::Acquire) & bit != 0 {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! Unmaps blocks when their worker needs the memory.
 //!
-//! A mapped block counts against the memory of its worker, so a program that has read much and is idle now must not keep its
-//! mappings. One task for each local worker waits for the list of blocks that the worker wants back.
+//! A mapped block counts against the memory of its worker, so a program that has read much and is idle now must not
+//! keep its mappings. One task for each local worker waits for the list of blocks that the worker wants back.
 
 use crate::client::ClientInner;
 use citius_rpc::{Deadline, Fault, Peer};
@@ -27,7 +27,8 @@ impl ClientInner {
         if !self.recall_listeners.0.lock().insert(name.clone()) {
             return;
         }
-        let (client, deadline) = (Arc::downgrade(self), self.deadline());
+        let client = Arc::downgrade(self);
+        let deadline = self.deadline();
         let run = async move {
             let ended = listen(&client, &peer, deadline).await;
             let Some(client) = client.upgrade() else { return };

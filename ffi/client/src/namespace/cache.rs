@@ -185,7 +185,8 @@ impl MetadataCache {
         if *expired_opens >= EXPIRED_OPENS_MIN.max((answers.len() / ANSWERS_PER_EXPIRED_OPEN) as u32) {
             (*expired_opens, *expired) = (0, answers.keys().filter(|name| is_expired(name)).cloned().collect());
         }
-        let (parent, names) = (path.parent()?, core::iter::from_fn(|| expired.pop()));
+        let parent = path.parent()?;
+        let names = core::iter::from_fn(|| expired.pop());
         let paths: Vec<_> = names
             .filter(|sibling| sibling != name && is_expired(sibling))
             .take(RENEWALS_MAX)
@@ -214,7 +215,8 @@ impl MetadataCache {
             return;
         }
         self.enter_session(grant.session, asked_at);
-        let (size, until) = (answer.size(), asked_at + Duration::from_millis(grant.valid_ms.into()));
+        let size = answer.size();
+        let until = asked_at + Duration::from_millis(grant.valid_ms.into());
         let replaced = self.directory_with_room(directory, size).answers.insert(name.to_owned(), (answer, until));
         self.size = self.size + size - replaced.map_or(0, |(answer, _)| answer.size());
     }
@@ -430,7 +432,8 @@ mod tests {
         rig.cache.size_max = 1000;
         let mut read = |pause: u64, files: u32| {
             rig.now += Duration::from_secs(pause);
-            let (mut misses, mut renewed) = (0, 0);
+            let mut misses = 0;
+            let mut renewed = 0;
             for path in (0..files).map(|number| NamespacePath::parse(&format!("/d/{number}")).unwrap()) {
                 rig.cache.on_recalls(
                     RecallPoll { session: GRANT.session, acknowledged: 0, is_renewal: true, can_wait: false },
@@ -486,7 +489,8 @@ mod tests {
     fn a_late_reply_renews_from_the_time_of_its_request() {
         let mut rig = Rig::new();
         assert!(rig.hits("/a/x"));
-        let (sent, poll) = (rig.now, rig.cache.next_poll(rig.now).unwrap());
+        let sent = rig.now;
+        let poll = rig.cache.next_poll(rig.now).unwrap();
         rig.now += SESSION_TERM;
         rig.cache.on_recalls(poll, sent..rig.now, Some(Recalls { count: 0, directories: Some(Vec::new()) }));
         assert!(!rig.hits("/a/x"));

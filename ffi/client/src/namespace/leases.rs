@@ -1,7 +1,7 @@
 //! Reads metadata through the cache, and keeps the lease session with the master alive.
 //!
-//! Budget: a hit costs no system call. A miss costs one round trip, in which the request for the lease precedes the read; a
-//! listing costs one more. While there are hits, a background task sends about three polls a second.
+//! Budget: a hit costs no system call. A miss costs one round trip, in which the request for the lease precedes the
+//! read; a listing costs one more. While there are hits, a background task sends about three polls a second.
 
 use super::cache::{Answer, Lookup, MetadataCache, Query, Ticket};
 use crate::client::ClientInner;
@@ -20,8 +20,10 @@ const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RECALL_POL
 
 impl ClientInner {
     pub(crate) fn look_up(&self, query: Query, path: &NamespacePath) -> Lookup {
-        let (runtime, mut cache) = (self.config.runtime, self.metadata.lock());
-        let (lookup, must_poll) = (cache.look_up(query, path, runtime.lease_time()), cache.start_polling());
+        let runtime = self.config.runtime;
+        let mut cache = self.metadata.lock();
+        let lookup = cache.look_up(query, path, runtime.lease_time());
+        let must_poll = cache.start_polling();
         drop(cache);
         if must_poll {
             self.spawn_poller();

@@ -105,7 +105,8 @@ impl AsyncListing {
     /// Receives the next page, with retries.
     #[boxed]
     async fn fetch_page(&mut self) -> Result<(), Error> {
-        let (client, path) = (Arc::clone(&self.client), self.path.clone());
+        let client = Arc::clone(&self.client);
+        let path = self.path.clone();
         let deadline = client.deadline();
         if matches!(self.stream, PageStream::Cacheable) {
             match client.look_up(Query::List, &path) {

@@ -73,8 +73,8 @@ impl AsyncClient {
         self.list_from(path, "", None)
     }
 
-    /// As [`AsyncClient::list`], starting after the name `after` and returning at most `limit` entries. An empty `after`
-    /// starts at the first entry.
+    /// As [`AsyncClient::list`], starting after the name `after` and returning at most `limit` entries. An empty
+    /// `after` starts at the first entry.
     ///
     /// # Errors
     /// As [`AsyncClient::list`].
@@ -116,7 +116,8 @@ impl AsyncClient {
     /// `NotFound`, `AlreadyExists`, `CrossMount` if the paths are in different mounts, or another status that the
     /// master returns.
     pub async fn rename(&self, from: &str, to: &str, overwrite: bool) -> Result<(), Error> {
-        let (from, to) = (parse_path(from)?, parse_path(to)?);
+        let from = parse_path(from)?;
+        let to = parse_path(to)?;
         self.execute_expecting_done(Operation::Rename { from: from.to_string(), to: to.to_string(), overwrite }, &from)
             .await
     }
@@ -238,7 +239,8 @@ impl AsyncClient {
         let mut results = Vec::with_capacity(operations.len());
         let mut rest = operations.into_iter().peekable();
         while rest.peek().is_some() {
-            let (mut part, mut bytes) = (Vec::new(), 0);
+            let mut part = Vec::new();
+            let mut bytes = 0;
             while let Some(operation) = rest.next_if(|operation| {
                 part.is_empty()
                     || (part.len() < OPERATIONS_MAX && bytes + operation_bytes(operation) <= BATCH_BYTES_MAX)
@@ -269,8 +271,8 @@ impl AsyncClient {
         }
     }
 
-    /// Passes on a message with change events of the object store at a mount, in its own JSON. Returns when no client has the old
-    /// metadata of these objects any more.
+    /// Passes on a message with change events of the object store at a mount, in its own JSON. Returns when no client
+    /// has the old metadata of these objects any more.
     ///
     /// # Errors
     /// `NotFound` if the path is no mount; `InvalidArgument` for another kind of store or of message.

@@ -114,7 +114,8 @@ impl AsyncClient {
     /// Replaces or renews the advisory locks of a holder on a file. It does not wait for other holders.
     ///
     /// # Errors
-    /// `FileBusy` if another holder has a conflicting lock, `Aborted` if earlier locks were lost, `NoSpace` for too many locks.
+    /// `FileBusy` if another holder has a conflicting lock, `Aborted` if earlier locks were lost, `NoSpace` for too
+    /// many locks.
     pub async fn set_locks(&self, change: LockChange) -> Result<(), Error> {
         let path = parse_path(&change.file.path)?;
         if change.locks.len() > LOCKS_MAX {

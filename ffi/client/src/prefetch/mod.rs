@@ -77,11 +77,13 @@ impl FileState {
     /// Reports a successful read to the prefetcher. A file counts only once half of it has been read, so that programs
     /// that read only headers cause no prefetching.
     pub(crate) fn record_read(&self, bytes: usize, began: Instant) {
-        let (version, runtime) = (self.current(), self.client.config.runtime);
+        let version = self.current();
+        let runtime = self.client.config.runtime;
         if !version.may_prefetch || version.read_type == ReadType::NoCache || version.info.length > FILE_BYTES_MAX {
             return;
         }
-        let (now, mut history) = (runtime.now(), self.history.0.lock());
+        let now = runtime.now();
+        let mut history = self.history.0.lock();
         let read = history.bytes..history.bytes + bytes as u64;
         (history.bytes, history.has_waited) = (read.end, history.has_waited || now >= began + SLOW_READ_MIN);
         let has_waited = history.has_waited;
@@ -108,7 +110,8 @@ impl ClientInner {
 
     async fn list_siblings(self: &Arc<Self>, directory: &NamespacePath, after: String, limit: usize) {
         let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), after, Some(limit as u64));
-        let (mut files, mut entries) = (Vec::new(), 0);
+        let mut files = Vec::new();
+        let mut entries = 0;
         while let Some(Ok(info)) = listing.next().await {
             entries += 1;
             let is_stored = info.kind == EntryKind::File && info.persistence == Persistence::Persisted;
@@ -116,7 +119,8 @@ impl ClientInner {
                 files.push(Sibling { name: info.path, bytes: info.length });
             }
         }
-        let (memory_bytes, mut prefetcher) = (self.memory_bytes(), self.prefetcher.lock());
+        let memory_bytes = self.memory_bytes();
+        let mut prefetcher = self.prefetcher.lock();
         files.truncate(
             SIBLINGS_MAX
                 .saturating_sub(prefetcher.directories.values().map(|(siblings, _)| siblings.known_files()).sum()),

@@ -205,10 +205,13 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Reads some of `count` files of 100 KB. Returns how many reads have waited, and how many files were fetched in vain.
+    /// Reads some of `count` files of 100 KB. Returns how many reads have waited, and how many files were fetched in
+    /// vain.
     fn run(count: usize, memory_bytes: u64, reads: impl Iterator<Item = usize>) -> (usize, usize) {
-        let (mut siblings, mut fetched, mut read, mut waits) =
-            (Siblings::default(), BTreeSet::new(), BTreeSet::new(), 0);
+        let mut siblings = Siblings::default();
+        let mut fetched = BTreeSet::new();
+        let mut read = BTreeSet::new();
+        let mut waits = 0;
         let name_of = |number| format!("{number:06}");
         for name in reads.map(name_of) {
             let has_waited = fetched.insert(name.clone());

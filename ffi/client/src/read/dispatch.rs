@@ -143,7 +143,8 @@ pub(crate) async fn dispatch_retrying<R: ShardRequest>(
     let mut is_access_renewed = false;
     while !requests.iter().all(|tracked| tracked.is_done) {
         let routes = version.routes(client, retry.deadline()).await?;
-        let (access, outcome) = (version.access(), Mutex::default());
+        let access = version.access();
+        let outcome = Mutex::default();
         let attempt =
             Attempt { client, version, routes: &routes, access: &access, deadline: retry.deadline(), outcome };
         match assign(&routes, version, &mut requests) {
@@ -225,7 +226,8 @@ impl Attempt<'_> {
         if requests[0].is_at_copy && !R::LOCAL_ONLY {
             deadline = self.client.deadline_after(deadline.remaining().unwrap_or_default() / COPY_TIME_PART);
         }
-        let (owner, peers) = (requests[0].owner, &self.client.peers);
+        let owner = requests[0].owner;
+        let peers = &self.client.peers;
         let is_small = matches!(&*requests, [only] if only.request.expected_payload_bytes() <= SMALL_REPLY_BYTES_MAX);
         let usage = if is_small { Usage::Small } else { Usage::Bulk };
         let not_local = || {
@@ -263,7 +265,9 @@ impl Attempt<'_> {
             let at_once = deadline.at_most(self.client.config.connect_timeout);
             handle = at_once.limit(channel.attach(self.version.handle_key(), Access::Read, capability)).await?;
         }
-        let (first_id, mut sent, mut oldest_in_flight) = (channel.request_id_next(), 0, 0);
+        let first_id = channel.request_id_next();
+        let mut sent = 0;
+        let mut oldest_in_flight = 0;
         for answered in 0..requests.len() {
             // Refills the window when half of it is free, so that many small reads share one system call.
             if sent < requests.len() && sent - answered <= PIPELINE_MAX / 2 {
@@ -280,7 +284,8 @@ impl Attempt<'_> {
             while !requests[oldest_in_flight].is_in_flight {
                 oldest_in_flight += 1;
             }
-            let (owner, expected) = (requests[0].owner, requests[oldest_in_flight].request.expected_payload_bytes());
+            let owner = requests[0].owner;
+            let expected = requests[oldest_in_flight].request.expected_payload_bytes();
             let id = self.receive(channel, owner, expected, deadline).await?;
             let tracked = id.checked_sub(first_id).and_then(|index| requests.get_mut(usize::try_from(index).ok()?));
             let tracked = tracked.filter(|tracked| tracked.is_in_flight).ok_or(Fault::UNKNOWN_REPLY)?;
@@ -338,7 +343,8 @@ impl Attempt<'_> {
     /// Takes the steps that the errors call for, and returns when it is time for the next attempt.
     async fn recover(self, retry: &mut Retry<'_>, is_access_renewed: &mut bool) -> Result<(), Error> {
         let Self { client, version, routes, access, outcome, .. } = self;
-        let (outcome, deadline) = (outcome.into_inner(), retry.deadline());
+        let outcome = outcome.into_inner();
+        let deadline = retry.deadline();
         if let Some(error) = outcome.fatal {
             return Err(error);
         }
@@ -376,7 +382,8 @@ impl Attempt<'_> {
                 _ => retry.wait_unreachable(error).await?,
             }
             if version.info.persistence == Persistence::Pending {
-                // The file may have been persisted meanwhile, and then no longer needs the workers that it was written to.
+                // The file may have been persisted meanwhile, and then no longer needs the workers that it was written
+                // to.
                 version.renew(client, access, deadline).await.map_err(|error| retry.root_cause(error))?;
             }
             if outcome.is_peer_unreachable && version.is_in_memory_only() {

@@ -106,8 +106,8 @@ impl AsyncClient {
 
     /// Like [`AsyncClient::open`], with a read type instead of that of the configuration or the mount.
     ///
-    /// With [`ReadType::NoCache`] reads go through a socket, since mapping a block caches it. [`AsyncFile::load`], [`AsyncFile::view`]
-    /// and [`AsyncFile::map`] cache with every read type.
+    /// With [`ReadType::NoCache`] reads go through a socket, since mapping a block caches it. [`AsyncFile::load`],
+    /// [`AsyncFile::view`] and [`AsyncFile::map`] cache with every read type.
     ///
     /// # Errors
     /// As [`AsyncClient::open`].
@@ -121,7 +121,8 @@ impl AsyncClient {
 impl AsyncFile {
     /// An open file that starts with this version.
     pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
-        let (client, version_lock) = (Arc::clone(client), Mutex::new(()));
+        let client = Arc::clone(client);
+        let version_lock = Mutex::new(());
         Self(Arc::new(FileState {
             client,
             first,
@@ -150,10 +151,12 @@ impl AsyncFile {
         &self.0.pinned().properties
     }
 
-    /// Whether this handle reads the bytes of `earlier`, a version that [`AsyncFile::info`] of any handle has returned. A file gets a new
-    /// version when it is persisted or recomputed, and keeps its bytes. May ask the master, and is false if that does not answer.
+    /// Whether this handle reads the bytes of `earlier`, a version that [`AsyncFile::info`] of any handle has returned.
+    /// A file gets a new version when it is persisted or recomputed, and keeps its bytes. May ask the master, and is
+    /// false if that does not answer.
     pub async fn has_content_of(&self, earlier: FileKey) -> bool {
-        let (current, client) = (self.0.pinned(), &self.0.client);
+        let current = self.0.pinned();
+        let client = &self.0.client;
         self.0.versions().any(|version| version.key() == earlier && version.is_pinned.load(Ordering::Acquire))
             || is_same_content(client, earlier, current.key(), client.deadline()).await
     }
@@ -204,7 +207,8 @@ impl AsyncFile {
     }
 
     /// Reads many ranges, each an offset and a buffer, from all their workers in parallel. Returns the total number of
-    /// bytes read. A buffer is filled only in part if the file ends within its range. Waits like [`AsyncFile::read_at`].
+    /// bytes read. A buffer is filled only in part if the file ends within its range. Waits like
+    /// [`AsyncFile::read_at`].
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].
@@ -236,9 +240,9 @@ impl AsyncFile {
             .await
     }
 
-    /// Like [`AsyncFile::view`], but only where a read of these bytes would map their block too: the worker is local, the read
-    /// type allows caching, the range is not small, and the block is either cached or needed to a large part. Returns `None`
-    /// otherwise, and if the worker has no room for the block; read the bytes then.
+    /// Like [`AsyncFile::view`], but only where a read of these bytes would map their block too: the worker is local,
+    /// the read type allows caching, the range is not small, and the block is either cached or needed to a large part.
+    /// Returns `None` otherwise, and if the worker has no room for the block; read the bytes then.
     ///
     /// If `length` reaches into later blocks, they are mapped ahead.
     ///
@@ -273,8 +277,8 @@ impl AsyncFile {
             .await
     }
 
-    /// Drops the file's clean blocks from all tiers of all workers, unless it is pinned, and unmaps them in this client.
-    /// Returns the number of bytes dropped.
+    /// Drops the file's clean blocks from all tiers of all workers, unless it is pinned, and unmaps them in this
+    /// client. Returns the number of bytes dropped.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].
@@ -375,7 +379,8 @@ impl FileState {
 
     /// Sends a request to each shard that may hold blocks of the file.
     async fn ask_shards<R: ShardRequest>(&self, request: fn((WorkerId, u16)) -> R) -> Result<Vec<R>, Error> {
-        let (client, deadline) = (&self.client, self.client.deadline());
+        let client = &self.client;
+        let deadline = self.client.deadline();
         let ask = |version| async move {
             let shards = Version::live_shards(version, client, deadline).await?;
             dispatch(client, version, shards.into_iter().map(request).map(Tracked::new).collect(), deadline).await
@@ -457,8 +462,8 @@ impl FileState {
         version.replacement.get().is_some()
     }
 
-    /// Continues with the persisted, recomputed or renamed version of a file, if that is why reading `version` failed. The bytes are
-    /// the same, so a pinned version is replaced too.
+    /// Continues with the persisted, recomputed or renamed version of a file, if that is why reading `version` failed.
+    /// The bytes are the same, so a pinned version is replaced too.
     async fn follow(&self, version: &Version, error: &Error, retry: &mut Retry<'_>) -> bool {
         if !matches!(error.status(), Status::DataLost | Status::VersionChanged | Status::NotFound) {
             return false;
@@ -539,12 +544,14 @@ impl FileState {
         if !version.is_pinned.load(Ordering::Acquire) {
             return None;
         }
-        let (length, block_bytes) = (version.info.length, u64::from(version.info.block_bytes));
+        let length = version.info.length;
+        let block_bytes = u64::from(version.info.block_bytes);
         let total = length.saturating_sub(offset).min(buffer.len() as u64) as usize;
         let mut done = 0;
         while done < total {
             let at = offset + done as u64;
-            let (index, start) = ((at / block_bytes) as u32, at % block_bytes);
+            let index = (at / block_bytes) as u32;
+            let start = at % block_bytes;
             let count = (total - done).min((block_bytes - start) as usize);
             if count >= READ_PIECE_BYTES && should_stop() {
                 return None;
@@ -566,8 +573,8 @@ impl FileState {
     ) -> BoxFuture<'a, Result<usize, Error>> {
         // This repeats the loop of `with_version`, because the closure that it takes could not borrow the buffers.
         Box::pin(async move {
-            let (mut retry, began) =
-                (Retry::new(self.client.deadline(), &self.client), self.client.config.runtime.now());
+            let mut retry = Retry::new(self.client.deadline(), &self.client);
+            let began = self.client.config.runtime.now();
             loop {
                 let version = self.current();
                 match self.read_version(version, ranges).await {
@@ -587,7 +594,9 @@ impl FileState {
         version: &Version,
         ranges: &mut [(u64, &mut [u8])],
     ) -> Result<usize, Error> {
-        let (client, mut requests, mut total) = (&*self.client, Vec::new(), 0);
+        let client = &*self.client;
+        let mut requests = Vec::new();
+        let mut total = 0;
         let mut budget = TimeBudget::new(client);
         let mut rest = ranges;
         let mut run = 0..0;
@@ -629,7 +638,8 @@ impl FileState {
             MappedRead::Corrupt => ReadMode::Refetch,
             MappedRead::Unmapped => version.read_type.mode(),
         };
-        let (mut offset, mut rest) = (span.offset, span.buffer);
+        let mut offset = span.offset;
+        let mut rest = span.buffer;
         while !rest.is_empty() {
             // Pieces end at sector boundaries, so that no sector is requested twice.
             let sector_offset = (offset % SECTOR_BYTES as u64) as usize;

@@ -39,7 +39,8 @@ impl AsyncFile {
         if offset >= self.len() || length == 0 {
             return Ok(Vec::new());
         }
-        let (client, length) = (&*self.0.client, length.min(READ_PIECE_BYTES - offset as usize % SECTOR_BYTES));
+        let client = &*self.0.client;
+        let length = length.min(READ_PIECE_BYTES - offset as usize % SECTOR_BYTES);
         let read = |version| async move {
             let mut piece = vec![0; length.min((Version::block_end(version, offset) - offset) as usize)];
             self.0.note_read(version, &(offset..offset + piece.len() as u64), Outlook::StreamedUntil(range.end));

@@ -40,19 +40,22 @@ impl AsyncFile {
     /// or if it uses the hugepage pool. Read the file then.
     #[boxed]
     pub async fn descriptor(&self) -> Result<OwnedFd, Error> {
-        let (client, version) = (&*self.0.client, self.0.pinned());
+        let client = &*self.0.client;
+        let version = self.0.pinned();
         let routes = version.routes(client, client.deadline()).await?;
         let not_local = || Error::new(Status::Unsupported, "no worker shares its memory with this client");
         let owner = routes.owner(version.place(), 0).filter(|owner| routes.is_local(*owner));
         let member = owner.map(|owner| owner.member).or_else(|| routes.local_member());
-        let (ring, member) = (routes.ring(), member.filter(|_| client.config.map).ok_or_else(not_local)?);
+        let ring = routes.ring();
+        let member = member.filter(|_| client.config.map).ok_or_else(not_local)?;
         let target = Target::Shard(ring.members[member].worker, ring.copy_holder(member, version.place(), 0).shard);
         let request = Tracked::new(MapFileRequest { target, length: version.info.length, descriptor: None });
         let mut answered = dispatch(client, version, vec![request], client.deadline()).await?;
         answered.pop().and_then(|request| request.descriptor).ok_or_else(not_local)
     }
 
-    /// Like [`AsyncFile::read_mapped`] without the copy, for bytes of one block. A forked process must not use this view.
+    /// Like [`AsyncFile::read_mapped`] without the copy, for bytes of one block. A forked process must not use this
+    /// view.
     pub fn view_mapped(&self, offset: u64, length: usize) -> Option<View> {
         let (view, touch) = self.view_without_read_ahead(offset, length)?;
         self.0.note_mapped_read(self.0.pinned(), offset..offset + view.len() as u64, touch);
@@ -61,11 +64,13 @@ impl AsyncFile {
 
     pub(super) fn view_without_read_ahead(&self, offset: u64, length: usize) -> Option<(View, Touch)> {
         let version = self.0.pinned();
-        let (block_bytes, end) = (u64::from(version.info.block_bytes), offset.saturating_add(length as u64));
+        let block_bytes = u64::from(version.info.block_bytes);
+        let end = offset.saturating_add(length as u64);
         let end =
             Some(end.min(version.info.length)).filter(|end| offset < *end && *end <= version.block_end(offset))?;
         let slot = version.slots.get_or_make((offset / block_bytes) as u32, &self.0.client.blocks)?;
-        let (block, start) = (slot.block()?, (offset % block_bytes) as usize);
+        let block = slot.block()?;
+        let start = (offset % block_bytes) as usize;
         let range = start..start + (end - offset) as usize;
         let (_, touch) = block.view(range.clone()).ok()?;
         Some((View::new(block, range, touch), touch))
@@ -91,7 +96,8 @@ impl ShardRequest for MapFileRequest {
 
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
         channel.reply::<MapFile>()?;
-        let (descriptor, seals) = (channel.take_descriptor()?, SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE);
+        let descriptor = channel.take_descriptor()?;
+        let seals = SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE;
         let is_sealed = fcntl_get_seals(&descriptor).is_ok_and(|found| found.contains(seals));
         if !is_sealed || !fstat(&descriptor).is_ok_and(|stat| stat.st_size as u64 == self.length) {
             return Err(Fault::Unexpected("it sent memory without seals, or with another length than the file's"));

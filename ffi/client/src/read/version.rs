@@ -42,7 +42,8 @@ pub(crate) struct Version {
     access: Mutex<ReadAccess>,
 }
 
-/// The capability and the ring by which a reader reaches the blocks. Renewed when the capability expires or the blocks move.
+/// The capability and the ring by which a reader reaches the blocks. Renewed when the capability expires or the blocks
+/// move.
 #[derive(Clone)]
 pub(crate) struct ReadAccess {
     pub(crate) capability: Arc<[u8]>,
@@ -85,7 +86,8 @@ impl Version {
 
     /// Builds a version from the master's reply to an open.
     fn from_opened(client: &ClientInner, path: &NamespacePath, opened: Opened) -> Result<Self, Error> {
-        let (length, block_bytes) = (opened.info.length, opened.info.block_bytes);
+        let length = opened.info.length;
+        let block_bytes = opened.info.block_bytes;
         if opened.info.kind != EntryKind::File {
             return Err(Error::new(Status::IsADirectory, "it is a directory: list it instead").with_path(path));
         }

@@ -29,12 +29,13 @@ impl<'a> CopyTarget<'a> {
 }
 
 impl AsyncClient {
-    /// Copies a file: by [`AsyncClient::copy_in_store`] if its under-store can, and else by [`AsyncClient::copy_by_reading`].
+    /// Copies a file: by [`AsyncClient::copy_in_store`] if its under-store can, and else by
+    /// [`AsyncClient::copy_by_reading`].
     ///
     /// Only users who can read the source can read the copy.
     ///
-    /// `on_progress` is told the number of bytes so far, which stays 0 while the under-store copies. Returning `false` cancels
-    /// the copy.
+    /// `on_progress` is told the number of bytes so far, which stays 0 while the under-store copies. Returning `false`
+    /// cancels the copy.
     ///
     /// # Errors
     /// As `copy_in_store` and `copy_by_reading`.

@@ -40,8 +40,8 @@ pub enum LoadScope {
 }
 
 impl AsyncClient {
-    /// Loads many files into the memory of their workers, with at most `blocks_in_flight_max` blocks requested at the same time.
-    /// The files share calls to the master and connections to the workers, which suits many small files.
+    /// Loads many files into the memory of their workers, with at most `blocks_in_flight_max` blocks requested at the
+    /// same time. The files share calls to the master and connections to the workers, which suits many small files.
     ///
     /// Yields each file once, in any order, with its length in bytes or its error.
     pub fn load_all<T: AsRef<str>, Paths: Stream<Item = T>>(

@@ -34,8 +34,9 @@ impl AsyncClient {
         self.backlog(Operation::Backlog { path: path.to_string(), until_ms: u64::MAX }).await
     }
 
-    /// As [`AsyncClient::start_persist`], and waits until these files and the pending `async-through` files there are in
-    /// their under-store. It does not wait for files that are closed later, or that are deleted or moved away meanwhile.
+    /// As [`AsyncClient::start_persist`], and waits until these files and the pending `async-through` files there are
+    /// in their under-store. It does not wait for files that are closed later, or that are deleted or moved away
+    /// meanwhile.
     ///
     /// Waits without a time limit while nothing fails.
     ///
@@ -61,8 +62,9 @@ impl AsyncClient {
         self.wait_for_backlog(self.start_persist(path).await?, query, on_progress).await
     }
 
-    /// Waits until the output that jobs have committed to a directory is in its under-store. Unlike [`AsyncClient::persist`], it leaves
-    /// alone `must-cache` files, and what other jobs still have in their staging directories.
+    /// Waits until the output that jobs have committed to a directory is in its under-store. Unlike
+    /// [`AsyncClient::persist`], it leaves alone `must-cache` files, and what other jobs still have in their staging
+    /// directories.
     ///
     /// # Errors
     /// As [`AsyncClient::persist`].

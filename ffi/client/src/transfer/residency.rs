@@ -53,7 +53,8 @@ impl AsyncClient {
         mark.is_none() || mark != self.eviction_mark().await
     }
 
-    /// Asks the owners of their blocks how much of these files is cached now. Files that do not exist any more count as not cached.
+    /// Asks the owners of their blocks how much of these files is cached now. Files that do not exist any more count as
+    /// not cached.
     ///
     /// # Errors
     /// If the master or a worker does not answer.
@@ -62,7 +63,8 @@ impl AsyncClient {
             let version = self.open_version(path.as_ref()).await?;
             Ok::<_, Error>((cached_by_block(&self.0, &version).await?.into_iter().sum::<u64>(), version.info.length))
         };
-        let (mut answers, mut sum) = (stream::iter(paths).map(ask).buffer_unordered(FILES_MAX), Cached::default());
+        let mut answers = stream::iter(paths).map(ask).buffer_unordered(FILES_MAX);
+        let mut sum = Cached::default();
         while let Some(found) = answers.next().await {
             match found {
                 Ok((bytes, length)) => {
@@ -75,8 +77,8 @@ impl AsyncClient {
         Ok(sum)
     }
 
-    /// Loads the blocks of a file that no tier of their owner has completely. Unlike [`AsyncFile::load`](crate::File::load), it leaves
-    /// the blocks on disk tiers where they are.
+    /// Loads the blocks of a file that no tier of their owner has completely. Unlike
+    /// [`AsyncFile::load`](crate::File::load), it leaves the blocks on disk tiers where they are.
     ///
     /// # Errors
     /// As [`AsyncClient::open`] and [`AsyncFile::load`](crate::File::load).

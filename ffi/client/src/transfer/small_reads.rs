@@ -21,8 +21,8 @@ impl AsyncClient {
         read_whole(&self.0, Version::open_leased(&self.0, &parse_path(path)?).await).await
     }
 
-    /// Reads whole files, and returns their contents in the order of the paths. This is much faster than one after the other, if
-    /// they are small. All contents are in memory at the same time.
+    /// Reads whole files, and returns their contents in the order of the paths. This is much faster than one after the
+    /// other, if they are small. All contents are in memory at the same time.
     ///
     /// Waits for at most [`Config::timeout`](crate::Config::timeout) without progress.
     ///

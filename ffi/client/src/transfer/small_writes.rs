@@ -12,8 +12,8 @@ const FILES_MAX: usize = 256;
 const BYTES_MAX: usize = 4 << 20;
 
 impl AsyncClient {
-    /// Writes whole files, each a path and its content, and returns their results in the same order. This is much faster than
-    /// one after the other, if they are small. They appear in any order, and no path may be there twice.
+    /// Writes whole files, each a path and its content, and returns their results in the same order. This is much
+    /// faster than one after the other, if they are small. They appear in any order, and no path may be there twice.
     ///
     /// # Errors
     /// For each file, as [`AsyncClient::write_file`].
@@ -24,7 +24,8 @@ impl AsyncClient {
     ) -> Vec<Result<Written, Error>> {
         let mut results = Vec::with_capacity(files.len());
         while !files.is_empty() {
-            let (mut writes, mut bytes) = (Vec::new(), 0);
+            let mut writes = Vec::new();
+            let mut bytes = 0;
             while let [(path, content), rest @ ..] = files
                 && (writes.is_empty() || (writes.len() < FILES_MAX && bytes + content.len() <= BYTES_MAX))
             {

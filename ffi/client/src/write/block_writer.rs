@@ -148,7 +148,8 @@ impl BlockWriter {
                 && block.channel.is_unix()
                 && let Err(fault) = block.map(client, created.block_bytes, deadline).await
             {
-                let (peer, was_idle) = (Arc::clone(block.channel.peer()), block.channel.was_idle());
+                let peer = Arc::clone(block.channel.peer());
+                let was_idle = block.channel.was_idle();
                 drop(block);
                 retry.wait_after(fault, &peer, was_idle).await?;
                 continue;
@@ -267,8 +268,10 @@ pub(super) async fn watch_memory<T>(
     first_shard: &Arc<Peer>,
     deadline: Deadline,
 ) -> Result<T, Fault> {
-    let (config, since) = (&client.config, client.config.runtime.now());
-    let (mut ask_after, mut reason) = (config.wait_timeout.unwrap_or(Duration::MAX).min(QUESTION_INTERVAL), None);
+    let config = &client.config;
+    let since = client.config.runtime.now();
+    let mut ask_after = config.wait_timeout.unwrap_or(Duration::MAX).min(QUESTION_INTERVAL);
+    let mut reason = None;
     loop {
         drop(deadline.at_most(STALL_CHECK_INTERVAL).limit(pending::<Result<(), Fault>>()).await);
         let waited = config.runtime.elapsed(since);

@@ -67,7 +67,8 @@ impl LeaseRenewer {
     ) -> Result<Lease, Error> {
         let interval = (lease / RENEWALS_PER_LEASE).max(RENEWAL_INTERVAL_MIN);
         let lost = Arc::new(OnceLock::new());
-        let (runtime, mut state) = (client.config.runtime, self.state.lock());
+        let runtime = client.config.runtime;
+        let mut state = self.state.lock();
         if !state.is_running {
             runtime.spawn(Box::pin(Arc::clone(self).run(Arc::downgrade(client), runtime))).map_err(|error| {
                 Error::new(Status::Unavailable, format!("cannot start a thread to renew the writer lease: {error}"))

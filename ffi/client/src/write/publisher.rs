@@ -50,7 +50,8 @@ impl<'a> Attempts<'a> {
         self.retry.deadline()
     }
 
-    /// Runs beside a copy, which may take any time. Fails once `should_continue` returns false or the worker has left the ring.
+    /// Runs beside a copy, which may take any time. Fails once `should_continue` returns false or the worker has left
+    /// the ring.
     async fn watch_copy<T>(&self, should_continue: &impl Fn() -> bool) -> Result<T, Fault> {
         let runtime = self.target.client.config.runtime;
         let mut checked_at = runtime.now();
@@ -81,7 +82,8 @@ impl Publisher {
         self.staging.push_back(StagingBlock { index, length, copied, id: None });
         // When many files are open, wait for the staging to finish and release the connection, so that connections do
         // not run out.
-        let (is_crowded, mut attempts) = (target.is_crowded(), Attempts::new(target)?);
+        let is_crowded = target.is_crowded();
+        let mut attempts = Attempts::new(target)?;
         let unstaged_max = if is_crowded { 0 } else { STAGES_OUTSTANDING_MAX };
         while let Err(failed) = self.receive_staged(&attempts, unstaged_max).await.map(drop) {
             self.before_retry(&mut attempts, failed).await?;
@@ -120,7 +122,8 @@ impl Publisher {
         length: u64,
         closing: Closing,
     ) -> Result<Published, Error> {
-        let (mut attempts, mut is_interrupted) = (Attempts::new(target)?, false);
+        let mut attempts = Attempts::new(target)?;
+        let mut is_interrupted = false;
         loop {
             let failed = match self.receive_staged(&attempts, 0).await {
                 Ok((channel, handle)) => {
@@ -151,7 +154,8 @@ impl Publisher {
         attempts.target.before_retry(&mut attempts.retry, attempts.owner, failed).await
     }
 
-    /// Reports the blocks not yet reported, and waits until at most `unstaged_max` blocks are left to stage. Returns the channel.
+    /// Reports the blocks not yet reported, and waits until at most `unstaged_max` blocks are left to stage. Returns
+    /// the channel.
     async fn receive_staged(
         &mut self,
         attempts: &Attempts<'_>,

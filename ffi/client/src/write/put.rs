@@ -34,7 +34,8 @@ pub(super) async fn put(target: Target<'_>, content: Vec<u8>, closing: Closing) 
 }
 
 async fn put_at(target: Target<'_>, holder: Owner, request: &Put) -> Result<Published, Error> {
-    let (mut retry, mut is_interrupted) = (Retry::new(target.client.transfer_deadline(), target.client), false);
+    let mut retry = Retry::new(target.client.transfer_deadline(), target.client);
+    let mut is_interrupted = false;
     loop {
         let failed = match attempt(target, holder, request, retry.deadline()).await {
             Ok(published) => return Ok(published),

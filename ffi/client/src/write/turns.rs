@@ -22,7 +22,8 @@ impl AsyncClient {
         &self,
         change: impl Fn() -> Change,
     ) -> Result<T, Error> {
-        let (deadline, mut backoff) = (self.0.deadline(), BACKOFF);
+        let deadline = self.0.deadline();
+        let mut backoff = BACKOFF;
         loop {
             let busy = match change().await {
                 Err(error) if error.status() == Status::FileBusy => error,
@@ -37,7 +38,8 @@ impl AsyncClient {
     /// Aborts a new writer, and waits until the pending version at its path is persisted. A timeout is not an error.
     #[boxed]
     pub(super) async fn give_way_to_upload(&self, writer: AsyncWriter) {
-        let (path, mut backoff) = (writer.path().clone(), BACKOFF);
+        let path = writer.path().clone();
+        let mut backoff = BACKOFF;
         let deadline = self.0.deadline_after(UPLOAD_TIMEOUT.min(self.config().timeout / 2));
         writer.abort().await;
         while self.stat(path.as_str()).await.is_ok_and(|info| info.persistence == Persistence::Pending)

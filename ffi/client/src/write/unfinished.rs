@@ -40,7 +40,9 @@ impl Unfinished {
     }
 
     fn start_discarding(&mut self, abort: fn(FileKey) -> Operation) -> Option<oneshot::Receiver<()>> {
-        let (client, file, (running, done)) = (Arc::clone(&self.client), self.file.take()?, oneshot::channel());
+        let client = Arc::clone(&self.client);
+        let file = self.file.take()?;
+        let (running, done) = oneshot::channel();
         let abort = async move {
             drop(client.execute(abort(file), client.deadline_after(ABORT_TIMEOUT)).await);
             drop(running);

@@ -51,7 +51,8 @@ fn aborts(server: &Server) -> usize {
 #[test]
 fn writes_lists_loads_and_reads() {
     for local in [Local::Never, Local::Always] {
-        let (server, bytes) = (Server::start(2, "x"), pattern(2 * BLOCK as usize + 5));
+        let server = Server::start(2, "x");
+        let bytes = pattern(2 * BLOCK as usize + 5);
         let client = connect(&server, config(local)).as_async().clone();
         let work = async move {
             let mut writer = client.create("/d/f", CreateOptions { block_bytes: BLOCK, ..Default::default() }).await?;
@@ -61,7 +62,8 @@ fn writes_lists_loads_and_reads() {
             assert_eq!((listed.len(), listed[0].length), (1, client.stat("/d/f").await?.length));
             let loaded = client.load_all(8, stream::iter([String::from("/d/f")])).boxed().next().await;
             assert_eq!(loaded.unwrap().1?, bytes.len() as u64);
-            let (file, mut found) = (client.open("/d/f").await?, vec![0; bytes.len()]);
+            let file = client.open("/d/f").await?;
+            let mut found = vec![0; bytes.len()];
             file.read_exact_at(&mut found, 0).await?;
             assert!(found == bytes && client.read_files(&["/d/f"]).await.remove(0)? == bytes);
             assert!(local == Local::Never || *file.map().await? == *bytes && *file.view(0, 9).await? == bytes[..9]);
@@ -73,11 +75,13 @@ fn writes_lists_loads_and_reads() {
 
 #[test]
 fn a_read_passes_thousands_that_wait_on_the_same_thread() {
-    let (server, bytes) = (Server::start(1, "x"), pattern(10_000));
+    let server = Server::start(1, "x");
+    let bytes = pattern(10_000);
     server.put("/f", bytes.clone(), BLOCK);
     server.inject(Kind::Read, vec![InjectedFault::NoReply; WAITING_READS]);
     let client = connect(&server, Config { connections_max: 8, ..patient(Local::Never) });
-    let (file, client) = (client.open("/f").unwrap().as_async().clone(), client.as_async());
+    let file = client.open("/f").unwrap().as_async().clone();
+    let client = client.as_async();
     let read = || async {
         let mut buffer = vec![0; 100];
         file.read_exact_at(&mut buffer, 5000).await.map(|()| buffer)

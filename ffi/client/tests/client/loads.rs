@@ -193,7 +193,9 @@ fn accepts_files_that_arrive_late() {
     let server = Server::start(1, "x");
     let paths = put_files(&server, 100);
     let client = connect(&server, config(Local::Never));
-    let (mut left, mut asked, mut results) = (paths.iter(), 0, 0);
+    let mut left = paths.iter();
+    let mut asked = 0;
+    let mut results = 0;
     let next = |may_wait| {
         asked += 1;
         if may_wait || asked % 3 == 0 { left.next() } else { None }

@@ -127,7 +127,8 @@ fn a_random_read_does_not_wait_for_the_rest_of_its_block() {
     server.mark_all_blocks_partial("/f");
     let client = connect(&server, config(Local::Always));
     let file = client.open("/f").unwrap();
-    let (block, piece) = (BLOCK as usize, BLOCK as usize / 8);
+    let block = BLOCK as usize;
+    let piece = BLOCK as usize / 8;
     for start in [3 * block + 5 * piece, block + 2 * piece, 2 * block] {
         check(&file, &bytes, start, piece);
     }

@@ -27,7 +27,8 @@ fn connect_fails_at_once_without_a_master_or_valid_token() {
 fn connect_waits_as_long_for_several_silent_masters_as_for_one() {
     let silent = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let master = silent.each_ref().map(|listener| listener.local_addr().unwrap().to_string()).join(",");
-    let (start, connect_timeout) = (std::time::Instant::now(), Duration::from_secs(3));
+    let start = std::time::Instant::now();
+    let connect_timeout = Duration::from_secs(3);
     let config = Config { connect_timeout, ..Config::default() };
     let error = Client::connect(Endpoint::new(master, Token([1; 32])), config).unwrap_err();
     assert!(start.elapsed() >= connect_timeout && error.message().ends_with("did not answer within 3s"), "{error}");

@@ -7,7 +7,8 @@ use citius_client::{Local, QueuedRead, ReadQueue};
 #[test]
 fn one_thread_reads_a_file_through_a_queue_that_is_smaller() {
     const PIECE: usize = 100_000;
-    let (server, content) = (Server::start(2, "x"), pattern(2 * BLOCK as usize + 5));
+    let server = Server::start(2, "x");
+    let content = pattern(2 * BLOCK as usize + 5);
     server.put("/f", content.clone(), BLOCK);
     let file = connect(&server, config(Local::Never)).open("/f").unwrap();
     let mut pieces = vec![Vec::new(); content.len().div_ceil(PIECE)];

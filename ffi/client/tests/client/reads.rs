@@ -104,7 +104,8 @@ fn one_handle_serves_many_threads() {
         let file = client.open("/f").unwrap();
         std::thread::scope(|scope| {
             for thread in 0..8_usize {
-                let (file, bytes) = (&file, &bytes);
+                let file = &file;
+                let bytes = &bytes;
                 scope.spawn(move || {
                     let mut buffer = vec![0; 70_000];
                     for i in 0..60_usize {
@@ -267,7 +268,8 @@ fn follows_a_replaced_file_only_before_its_first_byte() {
     let server = Server::start(1, "elsewhere");
     let client = tcp(&server);
     server.put("/f", vec![1; 5_000], BLOCK);
-    let (fresh, used) = (client.open("/f").unwrap(), client.open("/f").unwrap());
+    let fresh = client.open("/f").unwrap();
+    let used = client.open("/f").unwrap();
     let mut buffer = [0; 10];
     assert_eq!(used.read_at(&mut buffer, 0).unwrap(), 10);
     server.put("/f", vec![2; 7_000], BLOCK);
@@ -317,7 +319,8 @@ fn reads_an_unpersisted_file_by_the_ring_that_placed_it() {
 fn reads_the_successor_of_an_unpersisted_file_whose_ring_is_gone() {
     let server = Server::start(1, "elsewhere");
     server.put_as("/m", vec![1], BLOCK, Persistence::MemoryOnly, Epoch(1));
-    let (file, mut buffer) = (tcp(&server).open("/m").unwrap(), [0]);
+    let file = tcp(&server).open("/m").unwrap();
+    let mut buffer = [0];
     server.set_ring(2, &[0]);
     server.put("/m", vec![2], BLOCK);
     server.state.rings.lock().unwrap().remove(0);

@@ -9,7 +9,8 @@ use citius_wire::{Failure, Kind};
 fn put_files(server: &Server, count: usize) -> (Vec<String>, Vec<Vec<u8>>) {
     let put = |number: usize| {
         let length = if number == 17 { 2 * BLOCK as usize + 5 } else { number % 10 * 1000 + number };
-        let (path, content) = (format!("/f{number}"), pattern(length + number)[number..].to_vec());
+        let path = format!("/f{number}");
+        let content = pattern(length + number)[number..].to_vec();
         server.put(&path, content.clone(), BLOCK);
         (path, content)
     };
@@ -59,7 +60,8 @@ fn failures_of_single_files_do_not_affect_others() {
 fn a_whole_file_costs_one_request_to_its_worker() {
     let server = Server::start(1, "x");
     server.put("/f", pattern(100_000), BLOCK);
-    let (file, mut buffer) = (connect(&server, config(Local::Never)).open("/f").unwrap(), vec![0; 100_000]);
+    let file = connect(&server, config(Local::Never)).open("/f").unwrap();
+    let mut buffer = vec![0; 100_000];
     file.read_exact_at(&mut buffer, 0).unwrap();
     assert!(buffer == pattern(100_000));
     assert_eq!([Kind::Attach, Kind::Read].map(|kind| server.requests(kind)), [0, 1]);

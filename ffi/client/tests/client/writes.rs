@@ -30,7 +30,8 @@ fn writes_each_write_type_over_tcp_and_mapped_memory() {
         // The fake workers share one copy of each block, so `async-through` is tested with real ones.
         for write_type in [WriteType::CacheThrough, WriteType::Through, WriteType::MustCache] {
             for length in [0, 1, 1 << 20, (1 << 20) + 1, BLOCK as usize, 3 * BLOCK as usize + 5] {
-                let (bytes, path) = (pattern(length), format!("/{}-{length}", write_type.name()));
+                let bytes = pattern(length);
+                let path = format!("/{}-{length}", write_type.name());
                 let written = write(&client, &path, &bytes, write_type);
                 assert_eq!((written.length, written.path.as_str()), (length as u64, path.as_str()));
                 assert!(*server.bytes_of(&path).unwrap() == bytes, "{path}");
@@ -136,7 +137,8 @@ fn staging_and_publishing_survive_broken_connections() {
 #[test]
 fn a_small_file_takes_one_request_to_its_worker_which_can_be_repeated() {
     let server = Server::start(2, "x");
-    let (client, bytes) = (connect(&server, config(Local::Never)), pattern(citius_wire::PUT_BYTES_MAX));
+    let client = connect(&server, config(Local::Never));
+    let bytes = pattern(citius_wire::PUT_BYTES_MAX);
     write(&client, "/f", &bytes, WriteType::CacheThrough);
     let kinds = [Kind::Put, Kind::Attach, Kind::Write, Kind::Seal, Kind::Stage, Kind::Publish];
     assert_eq!(kinds.map(|kind| server.requests(kind)), [1, 0, 0, 0, 0, 0]);
@@ -175,7 +177,8 @@ const THROUGH: CreateOptions =
 fn copies_within_an_under_store() {
     let server = Server::start(2, "x");
     let client = connect(&server, config(Local::Never));
-    let (old, new) = (pattern(9 << 20), pattern((10 << 20) + 1));
+    let old = pattern(9 << 20);
+    let new = pattern((10 << 20) + 1);
     server.put("/from", old.clone(), BLOCK);
     let copy = |to: &str| client.copy_in_store(&client.open("/from").unwrap(), to, THROUGH, &|| true);
     server.inject(

@@ -215,7 +215,9 @@ impl Device {
             }
         };
         let mut header = Fields(&buffer[..length]);
-        let ([_, opcode], [unique, node], [uid, gid, thread, _]) = (header.u32s()?, header.u64s()?, header.u32s()?);
+        let [_, opcode] = header.u32s()?;
+        let [unique, node] = header.u64s()?;
+        let [uid, gid, thread, _] = header.u32s()?;
         let body = buffer[REQUEST_HEADER_BYTES..length].to_vec();
         Ok(Some(Request { opcode: opcode.into(), unique, node: NodeId(node), uid, gid, thread, body }))
     }

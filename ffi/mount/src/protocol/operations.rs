@@ -101,7 +101,8 @@ impl Server {
         request: &'a Request,
         signalled: &'a Notify,
     ) -> BoxFuture<'a, Answer> {
-        let (node, arguments) = (request.node, request.arguments());
+        let node = request.node;
+        let arguments = request.arguments();
         match request.opcode {
             Opcode::Lookup => self.lookup(vfs, request).boxed(),
             Opcode::GetAttr => self.get_attributes(vfs, request).boxed(),
@@ -131,7 +132,8 @@ impl Server {
     }
 
     fn answer_at_once(&self, request: &Request) -> Answer {
-        let (mut arguments, reply) = (request.arguments(), Reply::default());
+        let mut arguments = request.arguments();
+        let reply = Reply::default();
         match request.opcode {
             Opcode::Init => {
                 let [_, _, _, offered] = arguments.u32s()?;
@@ -188,7 +190,8 @@ impl Server {
     }
 
     async fn set_attributes(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
-        let ([valid, _], [handle, length, owner, accessed, modified, _]) = (arguments.u32s()?, arguments.u64s()?);
+        let [valid, _] = arguments.u32s()?;
+        let [handle, length, owner, accessed, modified, _] = arguments.u64s()?;
         let [accessed_ns, modified_ns, _, mode, _, uid, gid] = arguments.u32s()?;
         let [has_mode, has_uid, has_gid, has_length, has_accessed, has_modified, has_handle, _, _, has_owner] =
             core::array::from_fn(|bit| valid >> bit & 1 == 1);
@@ -205,12 +208,14 @@ impl Server {
             accessed_ns: has_accessed.then(|| time(accessed, accessed_ns)),
             modified_ns: (has_modified && !has_length).then(|| time(modified, modified_ns)),
         };
-        let (handle, author) = (has_handle.then_some(Handle(handle)), has_owner.then_some(owner));
+        let handle = has_handle.then_some(Handle(handle));
+        let author = has_owner.then_some(owner);
         Ok(self.attributes(&vfs.set_metadata(node, handle, author, change).await?))
     }
 
     async fn add_name(&self, vfs: &Vfs, request: &Request) -> Answer {
-        let (mut arguments, call) = (request.arguments(), request.call());
+        let mut arguments = request.arguments();
+        let call = request.call();
         let entry = match request.opcode {
             Opcode::Symlink => {
                 vfs.symlink(self.new_node(request, [0; 2], arguments.name()?), arguments.text()?, call).await
@@ -282,7 +287,8 @@ impl Server {
     }
 
     async fn read(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
-        let ([handle, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
+        let [handle, offset] = arguments.u64s()?;
+        let [length] = arguments.u32s()?;
         let bytes = vfs.read(node, Some(Handle(handle)), offset, length as usize).await?;
         self.meter.count_read(&bytes);
         vfs.note_given_to_kernel(node, bytes.as_ref().len());
@@ -294,11 +300,14 @@ impl Server {
 
     async fn write(&self, vfs: &Vfs, request: &Request) -> Answer {
         let mut arguments = request.arguments();
-        let ([handle, offset], [length, kind], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
+        let [handle, offset] = arguments.u64s()?;
+        let [length, kind] = arguments.u32s()?;
+        let [owner] = arguments.u64s()?;
         let [flags, _] = arguments.u32s()?;
         let call = (kind & WRITE_OF_PAGE_CACHE == 0).then(|| request.call());
         let appends = flags & OFlags::APPEND.bits() != 0 && call.is_some();
-        let (offset, author) = ((!appends).then_some(offset), (kind & WRITE_HAS_OWNER != 0).then_some(owner));
+        let offset = (!appends).then_some(offset);
+        let author = (kind & WRITE_HAS_OWNER != 0).then_some(owner);
         vfs.write(
             request.node,
             Handle(handle),
@@ -334,7 +343,8 @@ impl Server {
     }
 
     async fn flush(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
-        let (node, mut arguments) = (request.node, request.arguments());
+        let node = request.node;
+        let mut arguments = request.arguments();
         let handle = Handle(arguments.u64s::<2>()?[0]);
         let result = match request.opcode {
             Opcode::Flush => {
@@ -354,8 +364,11 @@ impl Server {
     }
 
     async fn release(&self, vfs: &Vfs, request: &Request) -> Answer {
-        let (node, mut arguments) = (request.node, request.arguments());
-        let ([handle], [_, flags], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
+        let node = request.node;
+        let mut arguments = request.arguments();
+        let [handle] = arguments.u64s()?;
+        let [_, flags] = arguments.u32s()?;
+        let [owner] = arguments.u64s()?;
         self.meter.count_reread(vfs.bytes_read_in_kernel(node, Handle(handle)));
         vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner), request.call()).await?;
         Ok(Reply::default())
@@ -378,16 +391,20 @@ impl Server {
     }
 
     async fn set_extended(&self, vfs: &Vfs, request: &Request) -> Answer {
-        let (mut arguments, is_set) = (request.arguments(), request.opcode == Opcode::SetXattr);
+        let mut arguments = request.arguments();
+        let is_set = request.opcode == Opcode::SetXattr;
         let [_, flags] = if is_set { arguments.u32s()? } else { [0; 2] };
-        let (name, value) = (arguments.name()?, is_set.then_some(arguments.0));
+        let name = arguments.name()?;
+        let value = is_set.then_some(arguments.0);
         vfs.set_extended_attribute(request.node, name, value, XattrFlags::from_bits_retain(flags)).await?;
         Ok(Reply::default())
     }
 
     async fn lock(self: &Arc<Self>, vfs: &Vfs, request: &Request, signalled: &Notify) -> Answer {
-        let (node, mut arguments) = (request.node, request.arguments());
-        let ([handle, owner, first, last], [kind, pid, flags]) = (arguments.u64s()?, arguments.u32s()?);
+        let node = request.node;
+        let mut arguments = request.arguments();
+        let [handle, owner, first, last] = arguments.u64s()?;
+        let [kind, pid, flags] = arguments.u32s()?;
         let lock =
             Lock { owner, first, last, pid, is_exclusive: kind == WRITE_LOCK, is_flock: flags & LOCK_IS_FLOCK != 0 };
         match request.opcode {
@@ -454,7 +471,8 @@ impl Server {
     }
 
     async fn read_directory(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
-        let ([handle, offset], [room]) = (arguments.u64s()?, arguments.u32s()?);
+        let [handle, offset] = arguments.u64s()?;
+        let [room] = arguments.u32s()?;
         let mut used = 0;
         let fits = |name: &str| {
             used += Reply::listed_bytes(name);

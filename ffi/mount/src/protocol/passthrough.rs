@@ -66,7 +66,8 @@ pub(crate) fn is_kernel_at_least(version: [u32; 2]) -> bool {
 pub fn flag_of_mounts(attribute: &'static str) -> Vec<(PathBuf, bool)> {
     let (sender, answers) = std::sync::mpsc::channel();
     for dir in mounted_directories() {
-        let (sender, mut value) = (sender.clone(), [0]);
+        let sender = sender.clone();
+        let mut value = [0];
         // Ask each mount on its own thread, because the call blocks if the mount's cluster is unreachable.
         drop(std::thread::Builder::new().spawn(move || {
             if rustix::fs::getxattr(&dir, attribute, &mut value).is_ok() {

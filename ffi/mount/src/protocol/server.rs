@@ -51,7 +51,8 @@ pub struct ServerConfig {
     pub write_type: WriteType,
     /// Whether the upload of a `cache-through` file with a temporary name is delayed until the file is renamed.
     pub holds_back_temporary: bool,
-    /// Whether new files, mkdirs and deletes are acknowledged from the spool; see [`Config`](crate::Config::writes_back).
+    /// Whether new files, mkdirs and deletes are acknowledged from the spool; see
+    /// [`Config`](crate::Config::writes_back).
     pub writes_back: bool,
     /// Room for the changes of open files.
     pub spool: SpoolSpace,
@@ -59,7 +60,8 @@ pub struct ServerConfig {
     pub attribute_timeout: Duration,
     /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
     pub wants_passthrough: bool,
-    /// Whether the kernel caches names until their lease is recalled. See [`can_die_in_recall`](crate::can_die_in_recall).
+    /// Whether the kernel caches names until their lease is recalled. See
+    /// [`can_die_in_recall`](crate::can_die_in_recall).
     pub wants_leases: bool,
     /// How the programs on the mount get their permissions.
     pub callers: Callers,
@@ -193,7 +195,8 @@ impl Server {
             },
             nodes.into(),
         )?;
-        let (recall_turns, meter) = (Semaphore::new(DIRECTORIES_MAX), TrafficMeter::new(Interface::Fuse, None));
+        let recall_turns = Semaphore::new(DIRECTORIES_MAX);
+        let meter = TrafficMeter::new(Interface::Fuse, None);
         // The kernel has one attribute cache for all users, so turn it off if users have different permissions.
         let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
         let timeouts = Timeouts { names: attribute_timeout, attributes };
@@ -325,7 +328,9 @@ impl Server {
     /// Waits for a request, and starts a thread for [`Server::read_requests`].
     async fn read_until_idle(self: &Arc<Self>) -> io::Result<()> {
         self.device.until_ready().await?;
-        let (reader, runtime, (end, ended)) = (Arc::clone(self), tokio::runtime::Handle::current(), oneshot::channel());
+        let reader = Arc::clone(self);
+        let runtime = tokio::runtime::Handle::current();
+        let (end, ended) = oneshot::channel();
         // Use a dedicated thread, because many mounts would exhaust the runtime's pool of blocking threads.
         std::thread::Builder::new().name("citius-fuse".to_owned()).spawn(move || {
             let _entered = runtime.enter();
@@ -400,7 +405,8 @@ impl Server {
     }
 
     fn begin(self: &Arc<Self>, request: Request, is_inline: bool) {
-        let (signalled, mut calls) = (Arc::new(Notify::new()), self.calls.lock());
+        let signalled = Arc::new(Notify::new());
+        let mut calls = self.calls.lock();
         if !calls.admits(request.opcode) {
             return;
         }

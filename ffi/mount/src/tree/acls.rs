@@ -1,6 +1,7 @@
 //! POSIX ACLs as the extended attributes of Linux, and the permissions of new entries.
 //!
-//! Budget: the kernel asks for an ACL in most checks of permissions. That costs a request only if `stat` has said that there is one.
+//! Budget: the kernel asks for an ACL in most checks of permissions. That costs a request only if `stat` has said that
+//! there is one.
 
 use super::metadata::{PERMISSIONS, now_ns};
 use super::path_locks::Access;
@@ -51,7 +52,8 @@ impl Vfs {
     /// Replaces an ACL, or removes it if `value` is `None`.
     pub(super) async fn set_acl(&self, id: NodeId, kind: AclKind, value: Option<&[u8]>) -> Result<()> {
         let ([path], guard) = self.lock_names([(id, None)], Access::Use).await?;
-        let (old, shown) = (self.acl(id, kind).await?, self.nodes.lock().get(id)?.record.metadata);
+        let old = self.acl(id, kind).await?;
+        let shown = self.nodes.lock().get(id)?.record.metadata;
         let new = match (value, kind) {
             (Some(value), _) => decode(value, old.as_ref(), &self.config).ok_or(Errno::INVAL)?,
             (None, _) if old.is_none() => return Ok(()),
@@ -94,7 +96,8 @@ impl Vfs {
         kind: FileType,
         new: &NewNode<'_>,
     ) -> Result<(Metadata, Attributes)> {
-        let (config, parent) = (&self.config, self.nodes.lock().get(new.parent)?.record.metadata);
+        let config = &self.config;
+        let parent = self.nodes.lock().get(new.parent)?.record.metadata;
         let default = if kind == FileType::Symlink { None } else { self.acl(new.parent, AclKind::Default).await? };
         let mode = new.mode & default.as_ref().map_or(!new.umask, |acl| acl.mode() | !RIGHTS);
         let mut metadata = Metadata { has_acl: default.is_some(), ..parent.of_child(kind, &NewNode { mode, ..*new }) };

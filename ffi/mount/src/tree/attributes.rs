@@ -68,7 +68,8 @@ impl Vfs {
         let found = info.map(|info| (info, Metadata::of(info, &self.config)));
         let mut nodes = self.nodes.lock();
         if let Some(node) = nodes.child(parent, name) {
-            let (id, kind) = (node.record.id, node.record.metadata.kind());
+            let id = node.record.id;
+            let kind = node.record.metadata.kind();
             let is_newer_here = node.record.is_private || node.changed_at > asked_at && kind != FileType::Directory;
             match found.filter(|(_, metadata)| metadata.kind() == kind) {
                 _ if is_newer_here => return count_lookup(&mut nodes, id),
@@ -150,7 +151,8 @@ impl Vfs {
             if change.length.is_some() { self.edit(id).await? } else { self.edit_even_if_queued(id).await? };
         let locks_out =
             change.mode.is_some_and(|mode| !mode & OWNER_READS_AND_WRITES != 0) && file.record()?.is_private;
-        let (is_foreign, mut must_publish) = (file.is_of_another_user()?, false);
+        let is_foreign = file.is_of_another_user()?;
+        let mut must_publish = false;
         if (change.uid.is_some() || change.gid.is_some() || locks_out) && self.restricted_user().await?.is_some() {
             // Ignore ids that the file already shows, which `cp -a` and tar set again. They may stand in for names that
             // this host does not know.

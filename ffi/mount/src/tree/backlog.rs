@@ -27,8 +27,8 @@ impl LeftInBacklog {
 }
 
 impl Vfs {
-    /// Waits until the under-stores have all that this mount has left in the backlog. That includes the earlier files of
-    /// other hosts in the same directories.
+    /// Waits until the under-stores have all that this mount has left in the backlog. That includes the earlier files
+    /// of other hosts in the same directories.
     ///
     /// # Errors
     /// As [`AsyncClient::persist`], but a conflict is only logged.

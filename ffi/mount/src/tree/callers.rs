@@ -183,7 +183,9 @@ impl Vfs {
         let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
         node.observe(info, metadata);
         if self.config.acts_for_callers && !is_overtaken {
-            let (uid, now, changed_ns) = (self.caller.uid, self.now(), node.record.metadata.changed_ns);
+            let uid = self.caller.uid;
+            let now = self.now();
+            let changed_ns = node.record.metadata.changed_ns;
             node.viewers.retain(|viewer| viewer.uid != uid && now < viewer.until);
             node.viewers.push(Viewer { uid, asked_at, changed_ns, until: now + self.config.attribute_timeout });
         }
@@ -242,7 +244,9 @@ impl Editor<'_> {
     /// Asks the master to authorize an open that it would otherwise never check, because a local draft serves the open
     /// or another user may publish its writes.
     pub(super) async fn authorize(&mut self, flags: OpenFlags) -> Result<()> {
-        let (vfs, record, is_foreign) = (self.vfs, self.record()?, self.is_of_another_user()?);
+        let vfs = self.vfs;
+        let record = self.record()?;
+        let is_foreign = self.is_of_another_user()?;
         if !vfs.config.acts_for_callers || record.is_private && record.version.is_none() && !is_foreign {
             return Ok(());
         }

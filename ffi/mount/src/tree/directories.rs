@@ -1,5 +1,5 @@
-//! Listings. Entries are ordered by a hash of their names, which is also their offset. So a reader neither misses nor repeats an
-//! entry when the directory changes, or when another process takes the mount over.
+//! Listings. Entries are ordered by a hash of their names, which is also their offset. So a reader neither misses nor
+//! repeats an entry when the directory changes, or when another process takes the mount over.
 //!
 //! Sorting by hash needs all entries. To answer sooner, a directory of several pages is *split* after the last name of
 //! its first page: the entries up to that name (the *head*) come first. The split name is kept as long as the node
@@ -259,7 +259,8 @@ impl Vfs {
     }
 
     fn keep_listing(&self, leased: Option<&LeasedListing>, listing: Listing) -> Arc<Listing> {
-        let (count, listing) = (listing.by_offset.len(), Arc::new(listing));
+        let count = listing.by_offset.len();
+        let listing = Arc::new(listing);
         let Some(leased) = leased else { return listing };
         let is_unpersisted =
             |listed: &Listed| matches!(listed, Listed::Published(info) if info.persistence != Persistence::Persisted);

@@ -79,7 +79,8 @@ impl Vfs {
         recalled.into_iter().flat_map(names).collect()
     }
 
-    /// The names, and the directories with listings, that the kernel may have cached under the leases of the previous process.
+    /// The names, and the directories with listings, that the kernel may have cached under the leases of the previous
+    /// process.
     pub fn inherited_leases(&self) -> (Vec<LeasedName>, Vec<NodeId>) {
         let nodes = self.nodes.lock();
         let mut names = Vec::new();
@@ -127,7 +128,8 @@ impl Vfs {
     /// Extends an entry's cache lifetime to the end of `lease`, if the entry matches what the cluster reported under
     /// that lease.
     pub(super) fn with_lease(&self, entry: Entry, info: &FileInfo, lease: &Lease, asked_at: Stamp) -> Entry {
-        let (now, mut nodes) = (self.lease_time(), self.nodes.lock());
+        let now = self.lease_time();
+        let mut nodes = self.nodes.lock();
         let Ok(Node { record, changed_at, .. }) = nodes.get(entry.node) else { return entry };
         let is_same_version = record.handles == 0 || record.version.is_some_and(|version| version.key == info.version);
         let is_covered = self.uses_leases() && is_same_version && !record.is_private && *changed_at <= asked_at;

@@ -1,4 +1,5 @@
-//! Locks of `flock` and `fcntl`. This mount settles conflicts between its processes, and the master those between mounts.
+//! Locks of `flock` and `fcntl`. This mount settles conflicts between its processes, and the master those between
+//! mounts.
 //!
 //! As in NFS, locks also synchronize the content. Taking a lock switches to the newest version, and releasing a lock
 //! publishes the draft. A draft whose locks were lost is never published.
@@ -288,7 +289,8 @@ mod tests {
         let changes: Vec<_> =
             ranges.flat_map(|range| [None, Some(false), Some(true)].map(|kind| (range, kind))).collect();
         for sequence in 0..changes.len().pow(3) {
-            let (mut locks, mut model) = (Vec::new(), [None; 4]);
+            let mut locks = Vec::new();
+            let mut model = [None; 4];
             for step in 0..3 {
                 let ((first, last), kind) = changes[sequence / changes.len().pow(step) % changes.len()];
                 let lock = Lock { owner: 1, first, last, pid: 1, is_exclusive: kind == Some(true), is_flock: false };

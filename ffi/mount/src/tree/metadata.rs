@@ -90,7 +90,8 @@ impl Metadata {
     /// Returns the metadata for a new entry in this directory.
     pub(super) fn of_child(&self, kind: FileType, new: &super::NewNode<'_>) -> Self {
         let inherited = if kind == FileType::Directory { self.mode & SETGID } else { 0 };
-        let (mode, now) = (kind.as_raw_mode() | new.mode & PERMISSIONS | inherited, now_ns());
+        let mode = kind.as_raw_mode() | new.mode & PERMISSIONS | inherited;
+        let now = now_ns();
         let gid = if self.mode & SETGID == 0 { new.gid } else { self.gid };
         Self {
             mode,

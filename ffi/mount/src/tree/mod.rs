@@ -103,7 +103,8 @@ pub struct Config {
     pub groups: Box<dyn Accounts>,
     /// Registers backing files with the kernel for FUSE passthrough.
     pub backing_files: Box<dyn BackingFiles>,
-    /// Whether each user has the rights of the cluster's user of that name; see [`Vfs::for_user`]. The kernel must then cache no metadata.
+    /// Whether each user has the rights of the cluster's user of that name; see [`Vfs::for_user`]. The kernel must then
+    /// cache no metadata.
     pub acts_for_callers: bool,
     /// How long a mount with `acts_for_callers` caches metadata for each user.
     pub attribute_timeout: Duration,
@@ -155,8 +156,8 @@ pub struct NewNode<'a> {
     pub gid: u32,
 }
 
-/// One mount, with the rights of one user. Any number of calls can be in flight, and each can be cancelled; a cancelled change of a file loses its
-/// draft. Calls that find or create a name count a lookup, which [`Vfs::forget`] takes back.
+/// One mount, with the rights of one user. Any number of calls can be in flight, and each can be cancelled; a cancelled
+/// change of a file loses its draft. Calls that find or create a name count a lookup, which [`Vfs::forget`] takes back.
 #[derive(Clone)]
 pub struct Vfs {
     caller: Arc<Caller>,
@@ -199,7 +200,8 @@ struct StoreMount {
 type Target<'a> = (NodeId, Option<&'a str>);
 
 impl Vfs {
-    /// Starts a mount, or takes one over. `saved` is a file in memory that is empty at first, and passed to each process in turn.
+    /// Starts a mount, or takes one over. `saved` is a file in memory that is empty at first, and passed to each
+    /// process in turn.
     ///
     /// # Errors
     /// If `saved` cannot be read, or was written by a release with another format.
@@ -322,7 +324,8 @@ impl Vfs {
 
     /// The path in the namespace; `None` if the node has no name.
     fn path(&self, (node, name): Target<'_>) -> Option<String> {
-        let (root, below) = (self.config.root.as_str().trim_end_matches('/'), self.nodes.lock().path(node)?);
+        let root = self.config.root.as_str().trim_end_matches('/');
+        let below = self.nodes.lock().path(node)?;
         let is_root = root.is_empty() && below.is_empty();
         Some([root, &below, if name.is_some() || is_root { "/" } else { "" }, name.unwrap_or_default()].concat())
     }

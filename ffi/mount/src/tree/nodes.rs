@@ -174,7 +174,8 @@ impl Node {
 
     /// Updates the node with the cluster's metadata. An open file keeps the length of its own version.
     pub(super) fn observe(&mut self, info: &FileInfo, mut new: Metadata) {
-        let (old, set) = (self.record.metadata, info.attributes.as_deref());
+        let old = self.record.metadata;
+        let set = info.attributes.as_deref();
         self.link.take_if(|link| link.version != info.version);
         let has_version = info.version != FileKey([0; 16]);
         let time = if has_version { set.and_then(|set| set.modified) } else { Some(info.modified()) };
@@ -364,7 +365,8 @@ impl Nodes {
     pub(super) fn update<T>(&mut self, id: NodeId, update: impl FnOnce(&mut Node) -> T) -> Result<T> {
         self.table.sweep(SWEEP_STEPS_PER_UPDATE);
         let node = self.table.get_mut(id).ok_or(Errno::STALE)?;
-        let (mut before, result) = (node.record.without_places(), update(node));
+        let mut before = node.record.without_places();
+        let result = update(node);
         if node.record.is_private {
             // Ignore changes of the metadata, which is saved with the draft. That spares each write a system call here.
             before.metadata = node.record.metadata;
@@ -611,7 +613,8 @@ mod tests {
 
     #[test]
     fn the_next_process_has_the_same_tree_and_frees_it_in_any_order() {
-        let (file, long) = (tempfile::tempfile().unwrap(), "n".repeat(255));
+        let file = tempfile::tempfile().unwrap();
+        let long = "n".repeat(255);
         let mut nodes = take_over(&file);
         let directory = nodes.insert(NodeId::ROOT, "d", Metadata::default());
         let files: Vec<_> = (0..30).map(|i| nodes.insert(directory, &long[i..], Metadata::default())).collect();

@@ -1,5 +1,5 @@
-//! Keeps a path valid while a call uses it. The kernel names nodes and the cluster names paths, so a rename or delete waits for
-//! the calls at and below its paths, and later ones wait for it. Other calls go on.
+//! Keeps a path valid while a call uses it. The kernel names nodes and the cluster names paths, so a rename or delete
+//! waits for the calls at and below its paths, and later ones wait for it. Other calls go on.
 
 use citius_wire::is_at_or_below;
 use parking_lot::Mutex;

@@ -211,7 +211,8 @@ impl Vfs {
 impl Editor<'_> {
     /// Saves the draft for the next process, and returns the number of its file.
     pub(super) fn save(&mut self) -> Option<u64> {
-        let (vfs, id) = (self.vfs, self.id);
+        let vfs = self.vfs;
+        let id = self.id;
         self.draft_if_any()?.save(|| vfs.nodes.lock().get(id).ok()?.note())
     }
 

@@ -13,7 +13,8 @@ async fn a_directory_is_no_object_and_stays_when_emptied() {
     store.put(&file, "x".into()).await.unwrap();
     for source in [&dir, &below] {
         let read = store.get_ranges(source, &[0..1, 0..1]).await.map(drop);
-        let (renamed, copied) = (store.rename(source, &other).await, store.copy(source, &other).await);
+        let renamed = store.rename(source, &other).await;
+        let copied = store.copy(source, &other).await;
         for result in [read, renamed, copied, store.delete(source).await] {
             assert!(matches!(result, Err(Error::NotFound { .. })), "{source}: {result:?}");
         }

@@ -15,7 +15,8 @@ async fn chunks(store: &CitiusStore, location: &Path) -> Vec<Bytes> {
 #[tokio::test]
 async fn large_ranges_of_a_cached_block_are_its_memory() {
     let server = Server::start();
-    let (store, data) = (server.store().await, pattern(8 * MIB));
+    let store = server.store().await;
+    let data = pattern(8 * MIB);
     let location = server.put_cold("file", &data, 8 * MIB);
     store.client().open("/data/file").await.unwrap().load().await.unwrap();
 
@@ -40,7 +41,8 @@ async fn large_ranges_of_a_cached_block_are_its_memory() {
 #[tokio::test]
 async fn the_footer_of_a_cold_file_does_not_fetch_its_block() {
     let server = Server::start();
-    let (store, location) = (server.store().await, server.put_cold("file", b"", 64 * MIB));
+    let store = server.store().await;
+    let location = server.put_cold("file", b"", 64 * MIB);
     assert_eq!(store.get_range(&location, 63 * MIB..64 * MIB).await.unwrap().len() as u64, MIB);
     store.get_ranges(&location, &[0..MIB, 9 * MIB..9 * MIB + 8]).await.unwrap();
     assert_eq!(store.client().stats().maps, 0);
@@ -72,7 +74,8 @@ async fn a_large_get_streams_blocks_or_bounded_copies() {
 #[tokio::test]
 async fn a_reader_that_keeps_more_than_the_worker_has_gets_copies() {
     let server = Server::start();
-    let (store, location) = (server.store().await, server.put_cold("file", b"", 320 * MIB));
+    let store = server.store().await;
+    let location = server.put_cold("file", b"", 320 * MIB);
     let chunks = chunks(&store, &location).await;
     assert_eq!(chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>(), 320 * MIB);
     assert!((1..5).contains(&store.client().stats().maps));
@@ -82,7 +85,8 @@ async fn a_reader_that_keeps_more_than_the_worker_has_gets_copies() {
 async fn a_stream_never_mixes_versions() {
     let server = Server::start();
     let store = server.store_with(Config { read_type: Some(ReadType::NoCache), ..Config::default() }).await;
-    let (small, large) = (server.put_cold("small", b"old", 3), server.put_cold("large", b"", 9 * MIB));
+    let small = server.put_cold("small", b"old", 3);
+    let large = server.put_cold("large", b"", 9 * MIB);
     let gets = (store.get(&small).await.unwrap(), store.get(&large).await.unwrap());
     store.put(&small, "new".into()).await.unwrap();
     store.put(&large, pattern(9 * MIB).into()).await.unwrap();
@@ -95,7 +99,8 @@ async fn a_stream_never_mixes_versions() {
 fn refuses_bad_ranges_and_versions_without_tokio() {
     let server = Server::start();
     futures::executor::block_on(async {
-        let (store, location) = (server.store().await, Path::from("file"));
+        let store = server.store().await;
+        let location = Path::from("file");
         store.put(&location, "abc".into()).await.unwrap();
         assert_eq!(store.get_ranges(&location, &[0..1, 1..u64::MAX]).await.unwrap(), ["a", "bc"]);
         for (start, end) in [(3, 4), (2, 1)] {

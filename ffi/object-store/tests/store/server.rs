@@ -15,7 +15,8 @@ pub(crate) const MIB: u64 = 1 << 20;
 /// The time limit for the server's start, which is far more than it should need.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster in one process with 256 MiB, and folders mounted at `/data` and `/other`. It is killed at the end of the test.
+/// A cluster in one process with 256 MiB, and folders mounted at `/data` and `/other`. It is killed at the end of the
+/// test.
 pub(crate) struct Server {
     child: Child,
     dir: TempDir,
@@ -45,7 +46,8 @@ impl Server {
         command.arg("--home").arg(dir.path().join("home"));
         let log = std::fs::File::create(dir.path().join("log")).unwrap();
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        let (mut server, deadline) = (Self { child, dir }, Instant::now() + START_TIMEOUT);
+        let mut server = Self { child, dir };
+        let deadline = Instant::now() + START_TIMEOUT;
         while !server.dir.path().join("home/endpoint").exists() {
             let exited = server.child.try_wait().unwrap();
             assert!(exited.is_none() && Instant::now() < deadline, "citius is not ready: {exited:?}");
@@ -69,8 +71,8 @@ impl Server {
         self.dir.path().join("data").join(name)
     }
 
-    /// Writes a file as another program would: `bytes`, and zeros up to `length`. Waits until Citius may cache it, which
-    /// it does not within 20 ms of a change.
+    /// Writes a file as another program would: `bytes`, and zeros up to `length`. Waits until Citius may cache it,
+    /// which it does not within 20 ms of a change.
     pub(crate) fn put_cold(&self, name: &str, bytes: &[u8], length: u64) -> Path {
         std::fs::write(self.stored(name), bytes).unwrap();
         std::fs::File::options().write(true).open(self.stored(name)).unwrap().set_len(length).unwrap();

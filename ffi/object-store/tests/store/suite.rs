@@ -18,7 +18,8 @@ async fn run_suite(store: CitiusStore) -> usize {
             Box::pin(integration::$function(&store $(, $argument)?)).await
         }};
     }
-    let (supports_update, last_writer_wins) = (false, true);
+    let supports_update = false;
+    let last_writer_wins = true;
     run!(put_get_delete_list);
     run!(put_get_attributes);
     run!(get_opts);

@@ -10,7 +10,8 @@ use std::time::Duration;
 #[tokio::test]
 async fn concurrent_puts_take_turns_and_one_creates() {
     let server = Server::start();
-    let (store, location) = (server.store().await, Path::from("log/0.json"));
+    let store = server.store().await;
+    let location = Path::from("log/0.json");
     let put_all = |mode: PutMode| {
         join_all((0..6).map(|writer: u8| store.put_opts(&location, vec![writer].into(), mode.clone().into())))
     };
@@ -26,7 +27,8 @@ async fn concurrent_puts_take_turns_and_one_creates() {
 #[tokio::test]
 async fn a_put_does_not_report_an_unfinished_upload_as_an_object() {
     let server = Server::start();
-    let (store, location) = (server.store().await, Path::from("file"));
+    let store = server.store().await;
+    let location = Path::from("file");
     let upload = store.put_multipart(&location).await.unwrap();
     let impatient = server.store_with(Config { timeout: Duration::from_secs(3), ..Config::default() }).await;
     let error = impatient.put_opts(&location, "a".into(), PutMode::Create.into()).await.unwrap_err();
@@ -39,7 +41,8 @@ async fn a_put_does_not_report_an_unfinished_upload_as_an_object() {
 #[tokio::test]
 async fn parts_that_are_dropped_or_left_behind_leave_no_gap() {
     let server = Server::start();
-    let (store, data) = (server.store().await, pattern(24 * MIB));
+    let store = server.store().await;
+    let data = pattern(24 * MIB);
     let mut upload = store.put_multipart(&Path::from("file")).await.unwrap();
     let mut left_behind = upload.put_part(data.slice(..12 << 20).into());
     assert!(futures::poll!(&mut left_behind).is_pending());
@@ -61,10 +64,12 @@ async fn parts_that_are_dropped_or_left_behind_leave_no_gap() {
 #[tokio::test]
 async fn an_abort_during_a_part_keeps_the_old_object() {
     let server = Server::start();
-    let (store, location) = (server.store().await, Path::from("file"));
+    let store = server.store().await;
+    let location = Path::from("file");
     store.put(&location, "old".into()).await.unwrap();
     let mut upload = store.put_multipart(&location).await.unwrap();
-    let (mut started, queued) = (upload.put_part(pattern(4 * MIB).into()), upload.put_part("x".into()));
+    let mut started = upload.put_part(pattern(4 * MIB).into());
+    let queued = upload.put_part("x".into());
     assert!(futures::poll!(&mut started).is_pending());
     upload.abort().await.unwrap();
     queued.await.unwrap_err();
@@ -76,7 +81,8 @@ async fn an_abort_during_a_part_keeps_the_old_object() {
 #[tokio::test]
 async fn an_upload_that_overtakes_another_makes_it_fail() {
     let server = Server::start();
-    let (store, location) = (server.store().await, Path::from("file"));
+    let store = server.store().await;
+    let location = Path::from("file");
     let mut first = store.put_multipart(&location).await.unwrap();
     let mut second = store.put_multipart(&location).await.unwrap();
     first.put_part("first".into()).await.unwrap();
@@ -108,11 +114,13 @@ async fn temporary_files_are_shown_only_when_their_program_must_have_died() {
 #[tokio::test]
 async fn a_read_only_mount_denies_changes() {
     let server = Server::start();
-    let (store, folder) = (server.store().await, tempfile::tempdir().unwrap());
+    let store = server.store().await;
+    let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("file"), "kept").unwrap();
     let options = MountOptions { read_only: true, ..MountOptions::default() };
     store.client().mount_add("/archive", &format!("file://{}", folder.path().display()), options).await.unwrap();
-    let (store, location) = (store.with_root(Path::from("archive")), Path::from("file"));
+    let store = store.with_root(Path::from("archive"));
+    let location = Path::from("file");
     for result in [store.put(&location, "x".into()).await.map(drop), store.delete(&location).await] {
         assert!(matches!(result, Err(Error::PermissionDenied { .. })), "{result:?}");
     }

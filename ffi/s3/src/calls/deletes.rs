@@ -54,7 +54,8 @@ impl Calls {
         }
         self.find_bucket(&input.bucket).await?;
         Exchange::of(&extensions).allow_padding();
-        let (bucket, mut objects) = (&input.bucket, input.delete.objects.into_iter().enumerate().collect::<Vec<_>>());
+        let bucket = &input.bucket;
+        let mut objects = input.delete.objects.into_iter().enumerate().collect::<Vec<_>>();
         let delete = |(index, object)| async move { (index, self.delete(bucket, &object).await, object) };
         // Delete directories after their entries. Then restore the request's order in the response, because some
         // clients rely on it.
@@ -63,7 +64,9 @@ impl Calls {
         let files = stream::iter(objects).map(delete).buffer_unordered(DELETES_IN_FLIGHT_MAX);
         let mut results: Vec<_> = files.chain(stream::iter(directories).then(delete)).collect().await;
         results.sort_by_key(|(index, ..)| *index);
-        let (mut deleted, mut errors, mut emptied) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut deleted = Vec::new();
+        let mut errors = Vec::new();
+        let mut emptied = BTreeSet::new();
         for (_, result, ObjectIdentifier { key, version_id, .. }) in results {
             match result.map_err(S3Error::from) {
                 Ok(directory) => {
@@ -71,7 +74,8 @@ impl Calls {
                     deleted.push(DeletedObject { key: Some(key), version_id, ..Default::default() });
                 }
                 Err(error) => {
-                    let (code, message) = (Some(error.code().as_str().to_owned()), error.message().map(str::to_owned));
+                    let code = Some(error.code().as_str().to_owned());
+                    let message = error.message().map(str::to_owned);
                     errors.push(dto::Error { key: Some(key), version_id, code, message });
                 }
             }

@@ -1,4 +1,5 @@
-//! Listings of objects and uploads. A page is truncated only if another entry was seen, so no page is empty while keys remain.
+//! Listings of objects and uploads. A page is truncated only if another entry was seen, so no page is empty while keys
+//! remain.
 
 use super::Calls;
 use crate::error::{Result, refusal};
@@ -66,7 +67,10 @@ impl PageRequest {
 impl Calls {
     async fn page(&self, bucket: &str, request: &PageRequest, with_owner: bool) -> Result<Page> {
         let mut listing = KeyListing::new(self.client.clone(), bucket_path(bucket)?, request.query.clone());
-        let (mut page, mut last, mut room, began) = (Page::default(), None, request.entries_max, Instant::now());
+        let mut page = Page::default();
+        let mut last = None;
+        let mut room = request.entries_max;
+        let began = Instant::now();
         while request.entries_max > 0
             && let Some(Listed { key, info }) = listing.next().await?
         {
@@ -159,7 +163,8 @@ impl Calls {
             input.max_keys,
             input.encoding_type.as_ref(),
         )?;
-        let (page, null) = (self.page(&input.bucket, &request, true).await?, || Some("null".to_owned()));
+        let page = self.page(&input.bucket, &request, true).await?;
+        let null = || Some("null".to_owned());
         let version = |Object { key, e_tag, size, last_modified, owner, .. }| dto::ObjectVersion {
             key,
             e_tag,
@@ -196,7 +201,9 @@ impl Calls {
             input.max_uploads,
             input.encoding_type.as_ref(),
         )?;
-        let (query, mut room, mut last) = (&request.query, request.entries_max, request.query.after.clone());
+        let query = &request.query;
+        let mut room = request.entries_max;
+        let mut last = request.query.after.clone();
         let id = input.upload_id_marker.as_deref().and_then(UploadId::from_hex).unwrap_or(LAST_UPLOAD);
         let mut after = UploadName { path: format!("{top}{last}"), id };
         let mut output = dto::ListMultipartUploadsOutput {
@@ -213,7 +220,8 @@ impl Calls {
         loop {
             let uploads = self.client.open_uploads(format!("{top}{}", query.prefix), after).await?;
             for upload in &uploads {
-                let (key, upload_id) = (&upload.name.path[top.len()..], Some(upload.name.id.to_string()));
+                let key = &upload.name.path[top.len()..];
+                let upload_id = Some(upload.name.id.to_string());
                 let group = query.group_of(key);
                 match group {
                     Some(group) if group <= last.as_str() => continue,

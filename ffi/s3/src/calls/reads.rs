@@ -85,7 +85,8 @@ macro_rules! select {
 macro_rules! describe {
     ($object:ident, $selected:expr, $output:ident) => {{
         let (part, parts_count) = $selected;
-        let (length, property) = ($object.info.length, |name| find(&$object.properties, name).map(str::to_owned));
+        let length = $object.info.length;
+        let property = |name| find(&$object.properties, name).map(str::to_owned);
         let range = part.clone().unwrap_or(0..length);
         $output {
             accept_ranges: Some("bytes".to_owned()),

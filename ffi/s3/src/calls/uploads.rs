@@ -36,7 +36,9 @@ impl Calls {
         &self,
         mut input: dto::CreateMultipartUploadInput,
     ) -> Result<dto::CreateMultipartUploadOutput> {
-        let (properties, key, id) = (properties_of!(input)?, Key::parse(&input.bucket, &input.key)?, new_id()?);
+        let properties = properties_of!(input)?;
+        let key = Key::parse(&input.bucket, &input.key)?;
+        let id = new_id()?;
         if key.is_directory {
             return Err(refusal!(InvalidRequest, "a key that ends with a slash is a directory, which has no parts"));
         }
@@ -58,7 +60,8 @@ impl Calls {
         &self,
         mut request: S3Request<dto::UploadPartInput>,
     ) -> Result<S3Response<dto::UploadPartOutput>> {
-        let (mut payload, input) = (Payload::receive(request.input.body.take(), &request).await?, &request.input);
+        let mut payload = Payload::receive(request.input.body.take(), &request).await?;
+        let input = &request.input;
         let stored = async {
             let (upload, _) = self.open_upload(name_of(&input.bucket, &input.key, &input.upload_id)?, false).await?;
             let (part, writer) = self.begin_part(&upload, input.part_number, WriteType::AsyncThrough).await?;
@@ -105,13 +108,15 @@ impl Calls {
             Some(part) => part,
             None => {
                 let (part, mut writer) = self.begin_part(&upload, input.part_number, WriteType::AsyncThrough).await?;
-                let (length, mut crc) = (range.end - range.start, Crc64Nvme::new());
+                let length = range.end - range.start;
+                let mut crc = Crc64Nvme::new();
                 close(append(&mut writer, RangeReader::new(file, range), |bytes| crc.update(bytes)).await, writer)
                     .await?;
                 Part { length, digest: crc.finalize(), ..part }
             }
         };
-        let (last_modified, e_tag) = (Some(timestamp(part.modified_ms)), Some(self.add_part(&upload, part).await?));
+        let last_modified = Some(timestamp(part.modified_ms));
+        let e_tag = Some(self.add_part(&upload, part).await?);
         let copy_part_result = Some(dto::CopyPartResult { e_tag, last_modified, ..Default::default() });
         Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result, ..Default::default() }))
     }
@@ -205,7 +210,8 @@ impl Calls {
         chosen: &[CompletedPart],
         request: &S3Request<dto::CompleteMultipartUploadInput>,
     ) -> Result<ETag> {
-        let ((upload, parts), input) = (self.open_upload(name, true).await?, &request.input);
+        let (upload, parts) = self.open_upload(name, true).await?;
+        let input = &request.input;
         let used = choose(&parts, chosen)?;
         let lengths: Vec<_> = used.iter().map(|part| part.length).collect();
         if input.mpu_object_size.is_some_and(|size| size.cast_unsigned() != lengths.iter().sum::<u64>()) {
@@ -314,7 +320,8 @@ impl Calls {
 
     pub(super) async fn list_parts(&self, input: dto::ListPartsInput) -> Result<dto::ListPartsOutput> {
         let (_, parts) = self.open_upload(name_of(&input.bucket, &input.key, &input.upload_id)?, true).await?;
-        let (after, count_max) = (input.part_number_marker.unwrap_or(0), entries_max(input.max_parts)?);
+        let after = input.part_number_marker.unwrap_or(0);
+        let count_max = entries_max(input.max_parts)?;
         let mut later = parts.iter().filter(|part| i32::from(part.number) > after).map(|part| dto::Part {
             part_number: Some(part.number.into()),
             e_tag: Some(etag_of(part)),
@@ -456,7 +463,8 @@ fn choose<'a>(parts: &'a [Part], chosen: &[CompletedPart]) -> Result<Vec<&'a Par
 }
 
 fn digest_of(chosen: &[CompletedPart]) -> [u8; 16] {
-    let (mut hasher, mut digest) = (blake3::Hasher::new(), [0; 16]);
+    let mut hasher = blake3::Hasher::new();
+    let mut digest = [0; 16];
     for part in chosen {
         hasher
             .update(&part.part_number.unwrap_or(0).to_le_bytes())
@@ -473,7 +481,8 @@ fn checksum_of_content<'a>(headers: &'a HeaderMap, parts: &[&Part]) -> Option<(A
         .into_iter()
         .filter(Algorithm::is_of_objects)
         .find_map(|algorithm| Some((algorithm, headers.get(algorithm.header)?)))?;
-    let (given, mut composite) = (given.as_bytes().split(|byte| *byte == b'-').next()?, (algorithm.start)());
+    let given = given.as_bytes().split(|byte| *byte == b'-').next()?;
+    let mut composite = (algorithm.start)();
     parts.iter().for_each(|part| composite.add(&part.checksum));
     let is_composite =
         parts.iter().all(|part| !part.checksum.is_empty()) && algorithm.verify(given, &composite.finish()).is_ok();

@@ -1,4 +1,5 @@
-//! Puts and copies. The master checks their conditions while the write holds its path, so they are atomic against every client.
+//! Puts and copies. The master checks their conditions while the write holds its path, so they are atomic against every
+//! client.
 
 use super::Calls;
 use super::reads::{Conditions, Object, precondition_failed};
@@ -67,7 +68,8 @@ impl Calls {
             let parsed = headers.get(name).map(|value| ETagCondition::parse_http_header(value.as_bytes()));
             parsed.transpose().map_err(|_| refusal!(InvalidArgument, "a condition must be * or one ETag"))
         };
-        let (if_match, if_none_match) = (condition(header::IF_MATCH)?, condition(header::IF_NONE_MATCH)?);
+        let if_match = condition(header::IF_MATCH)?;
+        let if_none_match = condition(header::IF_NONE_MATCH)?;
         if if_none_match.as_ref().is_some_and(|condition| !condition.is_any()) {
             return Err(refusal!(NotImplemented, "as in S3, If-None-Match of a write must be *"));
         }
@@ -194,7 +196,8 @@ impl Calls {
         &self,
         mut request: S3Request<CopyObjectInput>,
     ) -> Result<S3Response<CopyObjectOutput>> {
-        let (given, input) = (properties_of!(request.input)?, &request.input);
+        let given = properties_of!(request.input)?;
+        let input = &request.input;
         let source = open_source!(self, input).await?.with_stored_metadata().await?;
         let has_new_metadata = is_replaced(input.metadata_directive.as_ref().map(|directive| directive.as_str()))?;
         let has_new_tags = is_replaced(input.tagging_directive.as_ref().map(|directive| directive.as_str()))?;
@@ -234,7 +237,8 @@ impl Calls {
     /// Copies an object, on the server side if possible, which preserves the encryption and metadata that only the
     /// under-store knows.
     async fn copy(&self, source: Option<AsyncFile>, target: &Target, exchange: &Exchange) -> Result<FileKey> {
-        let (Target { key, terms, options }, client) = (target, &self.client);
+        let Target { key, terms, options } = target;
+        let client = &self.client;
         if let Some(file) = source.as_ref().filter(|file| *file.path() != key.path) {
             let on_progress = || {
                 exchange.allow_padding();

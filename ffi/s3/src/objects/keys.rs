@@ -87,7 +87,8 @@ impl KeyListing {
     /// As [`AsyncClient::list`].
     pub(crate) async fn next(&mut self) -> Result<Option<Listed>, Error> {
         while let Some((key, info)) = self.next_name().await? {
-            let (prefix, after) = (&self.query.prefix, &self.query.after);
+            let prefix = &self.query.prefix;
+            let after = &self.query.after;
             let listed = match self.query.group_of(&key) {
                 Some(group) => Listed { key: group.to_owned(), info: None },
                 None if info.kind == EntryKind::File => Listed { key, info: Some(info) },

@@ -43,7 +43,8 @@ impl RangeReader {
     /// # Errors
     /// As [`AsyncFile::read_at`].
     pub(crate) async fn next(&mut self, may_map: bool, copied_bytes_max: usize) -> Result<ReadBytes, Error> {
-        let (offset, block) = (self.rest.start, Some(self.rest.start / self.block_bytes));
+        let offset = self.rest.start;
+        let block = Some(self.rest.start / self.block_bytes);
         if may_map && self.uncached_block != block && self.remaining() > 0 {
             if let Some(view) = self.file.view_if_cached(offset, self.remaining().min(VIEW_BYTES_MAX) as usize).await {
                 self.rest.start += view.len() as u64;

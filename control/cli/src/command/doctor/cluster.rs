@@ -40,7 +40,8 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
         Contact::Reached { cluster, unreachable, unlistable } => (cluster, unreachable, unlistable),
     };
     let live = || cluster.workers.iter().filter(|worker| worker.live);
-    let (workers, mounts) = (counted(live().count() as u64, "worker"), counted(cluster.mounts.len() as u64, "mount"));
+    let workers = counted(live().count() as u64, "worker");
+    let mounts = counted(cluster.mounts.len() as u64, "mount");
     let mut findings = vec![Finding::new("cluster", format!("master {}, {workers}, {mounts}", cluster.endpoints.rpc))];
     let severity = if cluster.health.state == HealthState::Unavailable { Error } else { Warning };
     findings.extend(cluster.health.problems.iter().map(|problem| Finding {
@@ -62,7 +63,9 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
 }
 
 fn worker(worker: &Worker) -> Vec<Finding> {
-    let (mut findings, totals, pinned_bytes) = (Vec::new(), worker.totals(), worker.counter("memory_pinned_bytes"));
+    let mut findings = Vec::new();
+    let totals = worker.totals();
+    let pinned_bytes = worker.counter("memory_pinned_bytes");
     let fact = || Finding::new("worker", &worker.data);
     if worker.backing == Backing::Small.name() {
         findings.push(fact().problem(Warning, "it has no hugepages", "run `citius doctor` on its machine"));
@@ -80,7 +83,8 @@ fn worker(worker: &Worker) -> Vec<Finding> {
 }
 
 fn mount(mount: &Mount) -> Vec<Finding> {
-    let (mut findings, traffic) = (Vec::new(), &mount.under_store);
+    let mut findings = Vec::new();
+    let traffic = &mount.under_store;
     let fact = || Finding::new("mount", &mount.path);
     let path = shell_quoted(&mount.path);
     let requests = traffic.read_requests.saturating_add(traffic.other_requests);

@@ -143,7 +143,8 @@ fn cores(machine: &Machine) -> Finding {
 }
 
 fn memory(machine: &Machine) -> Finding {
-    let (installed, cache) = (human_bytes(machine.memory_bytes), human_bytes(machine.cache_bytes()));
+    let installed = human_bytes(machine.memory_bytes);
+    let cache = human_bytes(machine.cache_bytes());
     let fact = Finding::new("memory", format!("{installed}, of which a worker takes {cache} by default"));
     match machine.cgroup_bytes_max {
         Some(limit) if limit <= machine.cache_bytes() => fact.problem(
@@ -212,7 +213,8 @@ fn home(path: &str, disk: &Result<Disk, String>) -> Finding {
             return Finding::new("home", format!("cannot write in {path}")).problem(Warning, error, fix);
         }
     };
-    let (free, sync) = (human_bytes(disk.free_bytes), human_nanos(disk.sync_time.as_nanos() as f64));
+    let free = human_bytes(disk.free_bytes);
+    let sync = human_nanos(disk.sync_time.as_nanos() as f64);
     let fact = Finding::new("home", format!("{path}, {free} free, {sync} per sync"));
     let fix = "use `--home DIR` on a local SSD";
     if disk.is_in_memory {

@@ -29,9 +29,11 @@ pub(crate) fn run(global: &GlobalArgs, args: &DoctorArgs) -> Result<(), CliError
         print(finding, global, &mut out)?;
     }
     let count = |severity| findings.iter().filter(|finding| finding.severity == severity).count() as u64;
-    let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
+    let errors = count(Severity::Error);
+    let warnings = count(Severity::Warning);
     if errors > 0 || (args.strict && warnings > 0) {
-        let (errors, warnings) = (counted(errors, "error"), counted(warnings, "warning"));
+        let errors = counted(errors, "error");
+        let warnings = counted(warnings, "warning");
         return Err(CliError::failure(format!("found {errors} and {warnings}")));
     }
     Ok(())

@@ -58,7 +58,8 @@ fn sentences(argument: &Arg) -> Vec<String> {
 
 /// A help text on one line. Its brackets and stars are not markup, but its code spans are.
 fn prose(help: Option<&StyledStr>) -> String {
-    let (mut text, mut is_code) = (String::new(), false);
+    let mut text = String::new();
+    let mut is_code = false;
     for c in help.map(ToString::to_string).unwrap_or_default().replace("\n\n", " ").chars() {
         is_code ^= c == '`';
         if !is_code && matches!(c, '[' | ']' | '*') {

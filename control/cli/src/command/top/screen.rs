@@ -28,7 +28,8 @@ fn summary(now: &Cluster) -> String {
         now.tiers.iter().map(|Tier { name, used_bytes, capacity_bytes }| bar(name, *used_bytes, *capacity_bytes)),
     );
     let backlog = &now.backlog;
-    let (bytes, limit) = (human_bytes(backlog.bytes), human_bytes(backlog.bytes_max));
+    let bytes = human_bytes(backlog.bytes);
+    let limit = human_bytes(backlog.bytes_max);
     lines.push(format!("backlog {bytes} (at most {limit} for each mount), {}", counted(backlog.files, "file")));
     lines.iter().map(|line| escape_unprintable(line) + "\n").collect()
 }

@@ -1,11 +1,13 @@
-//! Metadata leases: grants them, and recalls them before a change becomes visible. `citius_wire` describes the protocol.
+//! Metadata leases: grants them, and recalls them before a change becomes visible. `citius_wire` describes the
+//! protocol.
 //!
 //! ```text
 //!  recall ▶ holders acknowledge, or lapse ▶ log ▶ applied ▶ under-store ▶ logged as done
 //!  └──────────── no lease: a ChangeGuard exists ────────┘└─ no lease: the state has the intent ─┘
 //! ```
-//! Leases are only in the memory of their leader, so its successor waits them out. They never cover an unpersisted file, which can
-//! be lost or moved without a change of its path. A mount whose sync interval is 0 has none, and its changes skip all of this.
+//! Leases are only in the memory of their leader, so its successor waits them out. They never cover an unpersisted
+//! file, which can be lost or moved without a change of its path. A mount whose sync interval is 0 has none, and its
+//! changes skip all of this.
 
 mod table;
 

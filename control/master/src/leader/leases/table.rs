@@ -1,7 +1,7 @@
 //! Which client holds a lease on which directory, as a pure state machine.
 //!
-//! A change of a path *touches* the directories at, above and below it: it may create or imply those above, and moves or removes
-//! those below. Invariants:
+//! A change of a path *touches* the directories at, above and below it: it may create or imply those above, and moves
+//! or removes those below. Invariants:
 //! - No directory has a holder while a change touches it.
 //! - A change waits for each earlier holder until the holder has acknowledged the recall, or its session has lapsed. A
 //!   later renewal does not prolong the wait, because its reply carries the recall.
@@ -15,7 +15,8 @@ use tokio::time::Instant;
 
 use crate::path_locks::ancestors;
 
-/// A directory gets no lease until it has been unchanged for this long, so that a busy writer waits for readers only once.
+/// A directory gets no lease until it has been unchanged for this long, so that a busy writer waits for readers only
+/// once.
 const QUIET_INTERVAL: Duration = Duration::from_secs(2);
 /// Limit for the leases of all clients together. The numbers of directories and of sessions have the same limit.
 pub(super) const LEASES_MAX: usize = 1 << 20;
@@ -128,8 +129,8 @@ impl LeaseTable {
         Some(session.id)
     }
 
-    /// Recalls the leases that a change of a path touches, and grants none until [`LeaseTable::end_change`]. Returns the recalls
-    /// to wait for.
+    /// Recalls the leases that a change of a path touches, and grants none until [`LeaseTable::end_change`]. Returns
+    /// the recalls to wait for.
     pub(super) fn begin_change(&mut self, path: &str, now: Instant) -> Vec<PendingRecall> {
         *self.changes.entry(path.to_owned()).or_default() += 1;
         let mut pending = Vec::new();

@@ -57,7 +57,9 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 /// Makes the calls, then evicts the rest. Checks and returns the victims.
 fn victims(mut policy: Box<dyn Policy>, steps: &[Step]) -> Vec<u64> {
-    let (mut ids, mut resident, mut victims) = (vec![u64::MAX], Vec::new(), Vec::new());
+    let mut ids = vec![u64::MAX];
+    let mut resident = Vec::new();
+    let mut victims = Vec::new();
     for step in steps.iter().chain(std::iter::repeat_n(&Step::Evict { busy: 0 }, steps.len())) {
         match *step {
             Step::Insert { key, bytes } => {

@@ -17,7 +17,8 @@ fn block(id: u64) -> Item {
 
 /// The keys that a full tier holds after these reads.
 fn cached_after(eviction: Eviction, keys: impl Iterator<Item = u64>) -> Vec<u64> {
-    let (mut policy, mut resident) = (eviction.build(CAPACITY_BYTES), Vec::<Item>::new());
+    let mut policy = eviction.build(CAPACITY_BYTES);
+    let mut resident = Vec::<Item>::new();
     for (id, key) in (0..).zip(keys) {
         if let Some(item) = resident.iter().find(|item| item.key == key) {
             policy.touch(item.id);

@@ -64,8 +64,8 @@ impl Naive {
         let read = |id, back| *self.resident[at(id)].read_at.iter().rev().take(back).next_back().unwrap();
         let total = bytes_of(self.resident.iter());
         let heads = first(&mut once.clone()).into_iter().chain(first(&mut main.clone()));
-        let (oldest, tried) =
-            (heads.min_by(|one, other| read(*one, 1).total_cmp(&read(*other, 1))), first(&mut trial.clone()));
+        let oldest = heads.min_by(|one, other| read(*one, 1).total_cmp(&read(*other, 1)));
+        let tried = first(&mut trial.clone());
         let usual = first(&mut once.clone()).filter(|_| bytes_of(once) > total / 10).or(oldest);
         let admitted = tried.filter(|id| oldest.is_some_and(|rival| read(*id, 3) > read(rival, 1)));
         let is_crowded = bytes_of(trial.clone()) > total / if trial.count() > 6 { 50 } else { 4 };
@@ -93,7 +93,8 @@ impl Naive {
 impl Policy for Naive {
     fn insert(&mut self, item: Item) {
         let ghost = self.ghosts.extract_if(.., |ghost| ghost.item.key == item.key).next();
-        let (is_main, read_at) = (ghost.is_some(), ghost.map_or(Vec::new(), |ghost| ghost.read_at));
+        let is_main = ghost.is_some();
+        let read_at = ghost.map_or(Vec::new(), |ghost| ghost.read_at);
         self.resident.push(Block { item, read_at, is_main, rounds: 0, is_on_trial: is_main });
         self.read(self.resident.len() - 1);
     }
@@ -118,7 +119,8 @@ impl Policy for Naive {
     }
 
     fn evict(&mut self, can_evict: &dyn Fn(u64) -> bool) -> Option<u64> {
-        let (now, capacity_bytes) = (self.now, self.capacity_bytes);
+        let now = self.now;
+        let capacity_bytes = self.capacity_bytes;
         Some(match self.eviction {
             Eviction::Lru => self.take_lowest(can_evict, |read_at| read_at[read_at.len() - 1])?.item.id,
             Eviction::Lrfu => {

@@ -1,8 +1,8 @@
 //! Tells whether two processes have the same folder at the path of a mount.
 //!
-//! On one machine they compare [`FolderId`]s. Between machines one takes a [`FolderSample`], and the other looks for it. A
-//! sample is a new, empty file with a random, reserved name, so no cache of a network file system has an answer about it.
-//! None of these calls counts as traffic of the mount.
+//! On one machine they compare [`FolderId`]s. Between machines one takes a [`FolderSample`], and the other looks for
+//! it. A sample is a new, empty file with a random, reserved name, so no cache of a network file system has an answer
+//! about it. None of these calls counts as traffic of the mount.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -51,7 +51,8 @@ impl Folder {
     /// [`Folder::remove_sample`] afterwards.
     pub async fn take_sample(&self, may_write: bool) -> Result<FolderSample> {
         let take = move |inner: &Arc<Inner>| {
-            let (root, name) = (inner.root(), format!("{STAGING}-{}", random_id()));
+            let root = inner.root();
+            let name = format!("{STAGING}-{}", random_id());
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY;
             let sample = match may_write && root.resolve(&name, flags, Mode::RUSR).is_ok() {
                 true => entry(&root, &name),
@@ -125,7 +126,9 @@ mod tests {
     async fn a_sample_is_found_only_in_its_own_folder_and_leaves_nothing() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let open = |at: usize| LocalStore::new(dirs[at].path().to_owned()).unwrap().folder().unwrap();
-        let (one, same, other) = (open(0), open(0), open(1));
+        let one = open(0);
+        let same = open(0);
+        let other = open(1);
         assert_eq!(one.id().await.unwrap(), same.id().await.unwrap());
         assert_ne!(one.id().await.unwrap(), other.id().await.unwrap());
         assert_eq!(one.take_sample(false).await.unwrap(), FolderSample::Empty);

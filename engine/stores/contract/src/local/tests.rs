@@ -353,8 +353,8 @@ async fn folder_at_the_mounted_path_is_used_after_it_was_replaced() {
     assert!(root.join("new").exists() && !outer.path().join("moved/new").exists());
 }
 
-/// A directory with setgid passes its group on, as to files that a program creates there directly. The file that is replaced
-/// keeps its owner, and loses setuid and setgid. Needs root, as do other tests.
+/// A directory with setgid passes its group on, as to files that a program creates there directly. The file that is
+/// replaced keeps its owner, and loses setuid and setgid. Needs root, as do other tests.
 #[tokio::test]
 async fn written_files_have_the_rights_of_files_written_in_place() {
     let (outer, store) = folder();

@@ -50,8 +50,9 @@ impl Default for TrafficSettings {
 }
 
 impl TrafficSettings {
-    /// How long the kernel tries to deliver data to an object store (`TCP_USER_TIMEOUT`), also for a process that is paused.
-    /// This is half of the [lifetime of a request](crate::UnderStore::request_lifetime); the server has the other half.
+    /// How long the kernel tries to deliver data to an object store (`TCP_USER_TIMEOUT`), also for a process that is
+    /// paused. This is half of the [lifetime of a request](crate::UnderStore::request_lifetime); the server has the
+    /// other half.
     pub fn delivery_timeout(&self) -> Duration {
         self.request_timeout / 2
     }
@@ -97,7 +98,8 @@ impl TrafficSettings {
 
     /// Parses the options in this table and returns the others. `uri` is for errors and must be redacted.
     pub fn split(options: &BTreeMap<String, Secret>, uri: &str) -> Result<(Self, BTreeMap<String, Secret>)> {
-        let (mut settings, mut others) = (Self::default(), BTreeMap::new());
+        let mut settings = Self::default();
+        let mut others = BTreeMap::new();
         for (name, value) in options {
             let Some(setting) = SETTINGS.iter().find(|setting| setting.name.eq_ignore_ascii_case(name)) else {
                 others.insert(name.clone(), value.clone());

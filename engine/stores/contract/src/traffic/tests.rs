@@ -62,7 +62,8 @@ async fn retries_until_answered_or_not_allowed() {
 
     let settings = TrafficSettings { retries_max: 3, ..TrafficSettings::default() };
     let traffic = Traffic::new(settings);
-    let (harmless, harmful) = (Idempotency::Idempotent, Idempotency::NotIdempotent);
+    let harmless = Idempotency::Idempotent;
+    let harmful = Idempotency::NotIdempotent;
     assert_eq!(ask(&traffic, harmless, &[Err(Server), Err(Broken), Err(Throttled), Ok(7)]).await, (Ok(7), 4));
     assert_eq!(
         ask(&traffic, harmless, &[Err(Server); 4]).await,
@@ -111,7 +112,8 @@ async fn limit_adapts_to_a_saturated_server() {
         retry_timeout: Duration::from_secs(600),
         ..TrafficSettings::default()
     });
-    let (busy, served) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let busy = AtomicUsize::new(0);
+    let served = AtomicUsize::new(0);
     let calls = futures::stream::iter(0..20_000).for_each_concurrent(200, |_| async {
         let call = traffic.call(Operation::Read, Idempotency::Idempotent);
         let send = || async {
@@ -185,7 +187,8 @@ async fn waiting_for_a_permit_times_out() {
         TrafficSettings { max_concurrency: 1, retry_timeout: Duration::from_secs(3), ..TrafficSettings::default() };
     let traffic = Traffic::new(settings);
     let call = || traffic.call(Operation::Write, Idempotency::Idempotent);
-    let (slow, other) = (call(), call());
+    let slow = call();
+    let other = call();
     let slow = traffic.run(&slow, || after(Duration::from_secs(10)), judge);
     let other = traffic.run(&other, || async { Ok::<_, TestError>(()) }, judge);
     let (slow, other) = tokio::join!(slow, other);
@@ -198,7 +201,8 @@ async fn slow_reads_are_hedged_within_the_budget() {
     let asked = AtomicU32::new(0);
     let mut slowest = Duration::ZERO;
     for i in 0..4000 {
-        let (call, first) = (traffic.call(Operation::Read, Idempotency::Idempotent), AtomicU32::new(0));
+        let call = traffic.call(Operation::Read, Idempotency::Idempotent);
+        let first = AtomicU32::new(0);
         let send = || {
             asked.fetch_add(1, Relaxed);
             // One first request in fifty hangs.
@@ -216,7 +220,8 @@ async fn slow_reads_are_hedged_within_the_budget() {
     assert_eq!(u64::from(asked.into_inner()), 4000 + totals.hedges);
     assert!((60..=200).contains(&totals.hedges) && totals.in_flight == 0, "{}", totals.hedges);
     // The server rejects all hedged requests. Then the first request's answer counts.
-    let (call, first) = (traffic.call(Operation::Read, Idempotency::Idempotent), AtomicU32::new(0));
+    let call = traffic.call(Operation::Read, Idempotency::Idempotent);
+    let first = AtomicU32::new(0);
     let send = || {
         let first = first.fetch_add(1, Relaxed) == 0;
         async move {
@@ -245,12 +250,14 @@ async fn bandwidth_stays_within_the_limit() {
     assert!((3.5..=4.0).contains(&start.elapsed().as_secs_f64()), "{:?}", start.elapsed());
 }
 
-/// The first attempt may still be in the queue of the server, and would then take effect after the caller's next change.
+/// The first attempt may still be in the queue of the server, and would then take effect after the caller's next
+/// change.
 #[tokio::test(start_paused = true)]
 async fn change_that_succeeds_after_a_timeout_waits_for_its_first_attempt() {
     let traffic = Traffic::default();
     for (operation, waits) in [(Operation::Change, true), (Operation::Stat, false)] {
-        let (start, asked) = (TokioInstant::now(), AtomicU32::new(0));
+        let start = TokioInstant::now();
+        let asked = AtomicU32::new(0);
         let send = || async {
             if asked.fetch_add(1, Relaxed) == 0 { Err(TestError::Failed(Failure::TimedOut)) } else { Ok(()) }
         };

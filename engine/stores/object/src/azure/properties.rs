@@ -1,6 +1,7 @@
 //! Reads the properties of a blob, in the form of the request headers that set them on a copy.
 //!
-//! Copy Blob keeps content type and metadata by itself, but not the tier and the tags, and it takes no encryption scope.
+//! Copy Blob keeps content type and metadata by itself, but not the tier and the tags, and it takes no encryption
+//! scope.
 
 use http::Method;
 

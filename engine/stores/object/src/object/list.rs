@@ -156,8 +156,8 @@ pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
 
 /// The entries of a directory whose keys and common prefixes are all known; `None` if one of them cannot be served.
 pub(super) async fn entries_of(inner: Arc<Inner>, dir: StorePath, mut keys: Vec<Key>) -> Option<Vec<Entry>> {
-    let (mut listing, mut entries) =
-        (Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? }, Vec::new());
+    let mut listing = Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? };
+    let mut entries = Vec::new();
     keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     keys.into_iter().for_each(|key| listing.add(key));
     listing.order.finish();

@@ -1,7 +1,8 @@
 //! Directory markers: objects that stand for a directory.
 //!
-//! A directory stays until it is removed. A prefix would vanish with its last key, so a directory gets a marker before an entry is
-//! removed from it. Afterwards would be too late: a crash, or a rename into the directory, could come in between.
+//! A directory stays until it is removed. A prefix would vanish with its last key, so a directory gets a marker before
+//! an entry is removed from it. Afterwards would be too late: a crash, or a rename into the directory, could come in
+//! between.
 //!
 //! | key | written by | |
 //! |---|---|---|
@@ -40,7 +41,8 @@ pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
 const NEIGHBOURS_MAX: usize = 100;
 /// Directories that can get a marker at the same time.
 const MARKER_LOCKS: usize = 32;
-/// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above its files.
+/// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above
+/// its files.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Remembers directory markers, so that only one of many removals from a directory looks for the marker and creates it.

@@ -9,8 +9,8 @@ use url::form_urlencoded;
 use citius_store_http::STRICT;
 use citius_understore::{CONTENT_TYPE_DEFAULT, FileId};
 
-/// Content type, metadata, tags, encryption, storage class and the like, as headers of a request that creates an object. Only
-/// the [`Protocol`](super::Protocol) that has read them understands them.
+/// Content type, metadata, tags, encryption, storage class and the like, as headers of a request that creates an
+/// object. Only the [`Protocol`](super::Protocol) that has read them understands them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Properties(Vec<(String, String)>);
 

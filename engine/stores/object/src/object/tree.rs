@@ -143,7 +143,8 @@ impl Inner {
     /// The keys and versions of the markers that a directory hides; `None` if it has entries.
     async fn list_empty(&self, dir_key: &str) -> Result<Option<Vec<(String, String)>>> {
         let is_entry = |key: &str| key.strip_prefix(dir_key).is_some_and(|name| !name.contains('/'));
-        let (mut hidden, mut next) = (Vec::new(), Some(ListStart::First));
+        let mut hidden = Vec::new();
+        let mut next = Some(ListStart::First);
         while let Some(from) = next {
             // Only a delimiter shows empty folders. Other stores get none, because SeaweedFS would then list
             // directories that are gone, until it has cleaned up.
@@ -195,7 +196,8 @@ impl Inner {
         to: &StorePath,
         replaced: Option<VersionToken>,
     ) -> Result<Object> {
-        let (from_key, to_key) = (self.object_key(from)?, self.object_key(to)?);
+        let from_key = self.object_key(from)?;
+        let to_key = self.object_key(to)?;
         self.keep_parent(from, Some(to)).await?;
         self.copy(&from_key, source, &to_key, &replaced.map_or(Condition::MustNotExist, Condition::Replaces)).await
     }
@@ -250,8 +252,8 @@ impl Inner {
     /// Copies all objects of a directory, then deletes the copied versions. A failure before the last copy leaves the
     /// source complete.
     ///
-    /// `condition` is that of each copy. With `MustNotExist`, an object that another program puts into the target makes the
-    /// rename fail.
+    /// `condition` is that of each copy. With `MustNotExist`, an object that another program puts into the target makes
+    /// the rename fail.
     pub(super) async fn move_dir(
         &self,
         from: &StorePath,
@@ -259,13 +261,15 @@ impl Inner {
         condition: &Condition,
         begun: &MoveBegun,
     ) -> Result<Vec<MovedFile>> {
-        let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
+        let from_key = self.dir_key(from)?;
+        let to_key = self.dir_key(to)?;
         if to_key.starts_with(&from_key) {
             // The source is a hidden directory, and the target is below the object that hides it.
             return Err(Error::NotADirectory { path: to.to_string() });
         }
         let mut next = ListStart::First;
-        let (mut deletions, mut moved) = (Vec::new(), Vec::new());
+        let mut deletions = Vec::new();
+        let mut moved = Vec::new();
         // Success markers are copied last, because readers take them as the sign that the directory is complete.
         let mut copied_last = Vec::new();
         let mut is_emptied = true;
@@ -408,8 +412,8 @@ impl Inner {
         self.delete_markers(markers).await
     }
 
-    /// Deletes keys that end in a slash, deepest first, because a store with real directories keeps a directory that has
-    /// entries.
+    /// Deletes keys that end in a slash, deepest first, because a store with real directories keeps a directory that
+    /// has entries.
     async fn delete_markers(&self, mut markers: Vec<(String, Option<String>)>) -> Result<()> {
         let depth = |(marker, _): &(String, Option<String>)| marker.matches('/').count();
         markers.sort_by_key(depth);
@@ -422,8 +426,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Deletes the objects that a directory has now. They are listed before the first is deleted, and only once, so objects
-    /// that are written meanwhile stay. A failed call can simply be repeated.
+    /// Deletes the objects that a directory has now. They are listed before the first is deleted, and only once, so
+    /// objects that are written meanwhile stay. A failed call can simply be repeated.
     async fn delete_tree(&self, dir_key: &str) -> Result<()> {
         let mut listed = ListedTree::default();
         listed.add(self.empty_folders(dir_key).await?)?;
@@ -458,10 +462,11 @@ impl Inner {
         self.delete_markers(markers).await
     }
 
-    /// Checks that a directory has no objects left. A store with real directories lists those that have just become empty, and
-    /// they are deleted too.
+    /// Checks that a directory has no objects left. A store with real directories lists those that have just become
+    /// empty, and they are deleted too.
     async fn delete_emptied_tree(&self, dir_key: &str) -> Result<()> {
-        let (mut last_markers, mut idle_rounds) = (Vec::new(), 0);
+        let mut last_markers = Vec::new();
+        let mut idle_rounds = 0;
         loop {
             let (keys, _) = self.keys(dir_key, false, KEYS_MAX, &ListStart::First).await?;
             if keys.is_empty() {
@@ -518,7 +523,8 @@ async fn run_all<T>(
 ) -> Result<Vec<T>> {
     let mut requests = requests.into_iter();
     let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(in_flight_max).collect();
-    let (mut answers, mut result) = (Vec::new(), Ok(()));
+    let mut answers = Vec::new();
+    let mut result = Ok(());
     while let Some(answer) = in_flight.next().await {
         result = result.and(answer.map(|answer| answers.push(answer)));
         if result.is_ok() {

@@ -34,8 +34,8 @@ const PARTS_IN_FLIGHT_MAX: usize = 4;
 const ENCRYPTION: &str = "x-amz-server-side-encryption";
 
 impl S3 {
-    /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its request
-    /// ids, in the answer about any existing key.
+    /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its
+    /// request ids, in the answer about any existing key.
     async fn is_ceph(&self, key: &str) -> Result<bool> {
         if !self.needs_probes() {
             return Ok(false);
@@ -72,7 +72,8 @@ impl S3 {
                 copied => return copied,
             }
         }
-        let (dialect, source) = (self.client.dialect, self.source(from));
+        let dialect = self.client.dialect;
+        let source = self.source(from);
         let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
         let unchecked = if self.checks_copy_target(condition) { &Condition::Any } else { condition };
         let (properties, ()) =
@@ -117,7 +118,8 @@ impl S3 {
     /// Verifies a copy of `source`, and returns the new object. This costs no request if the response has the source's
     /// ETag or comes from Amazon.
     pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
-        let (dialect, whole) = (self.client.dialect, answer.document::<CopyAnswer>(to).ok());
+        let dialect = self.client.dialect;
+        let whole = answer.document::<CopyAnswer>(to).ok();
         let made = match (dialect.version, &whole) {
             (Version::Generation, _) => self.version(&answer.headers),
             (Version::Etag, Some(whole)) => quoted(&whole.etag),
@@ -132,7 +134,9 @@ impl S3 {
         }
         let head = self.send_head(to).await?;
         let copy = self.parse_head(to, &head)?.object;
-        let (old, new, made) = (source.version.as_str(), copy.version.as_str(), made.trim_matches('"'));
+        let old = source.version.as_str();
+        let new = copy.version.as_str();
+        let made = made.trim_matches('"');
         let both_whole = !new.is_empty() && !new.contains('-') && !old.contains('-');
         // Do not compare the ETags of objects that Amazon encrypts with a KMS key, because they are not digests.
         let is_digest = !head.header(ENCRYPTION).is_some_and(|how| how.starts_with("aws:kms"));
@@ -165,7 +169,8 @@ impl S3 {
         to: &str,
         condition: &Condition,
     ) -> Result<BufferedResponse> {
-        let (dialect, (properties, file_id)) = (self.client.dialect, self.all_properties(from, &object.version).await?);
+        let dialect = self.client.dialect;
+        let (properties, file_id) = self.all_properties(from, &object.version).await?;
         let headers: Vec<_> = properties.headers().chain(file_id.as_deref().map(|id| (dialect.file_id, id))).collect();
         let begin = Request {
             query: &[("uploads", "")],
@@ -232,7 +237,8 @@ impl S3 {
         range: std::ops::Range<u64>,
     ) -> Result<Part> {
         let dialect = self.client.dialect;
-        let (source, number_text) = (self.source(from), number.to_string());
+        let source = self.source(from);
+        let number_text = number.to_string();
         let bytes = format!("bytes={}-{}", range.start, range.end - 1);
         let mut headers =
             vec![(dialect.copy_source, source.as_str()), (dialect.copy_condition, object.version.as_str())];

@@ -1,8 +1,8 @@
 //! Reads the properties of an object, in the form of the request headers that set them on a copy.
 //!
-//! A copy with a single request keeps content type, metadata and tags by itself. Storage class, encryption, retention and grants
-//! would become the bucket's defaults. An upload in parts keeps nothing. Sources: the references of CopyObject and
-//! CreateMultipartUpload at Amazon and Alibaba, and of `PUT Object` in Google's XML API.
+//! A copy with a single request keeps content type, metadata and tags by itself. Storage class, encryption, retention
+//! and grants would become the bucket's defaults. An upload in parts keeps nothing. Sources: the references of
+//! CopyObject and CreateMultipartUpload at Amazon and Alibaba, and of `PUT Object` in Google's XML API.
 
 use std::time::Duration;
 

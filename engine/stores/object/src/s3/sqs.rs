@@ -72,7 +72,8 @@ impl Queue {
             return Ok(document);
         }
         // Report only the status and the code, because the error message may quote the session token.
-        let (status, code) = (answer.status.as_u16(), document["__type"].as_str().unwrap_or("and no JSON"));
+        let status = answer.status.as_u16();
+        let code = document["__type"].as_str().unwrap_or("and no JSON");
         let advice = "check the URL, and that the keys may use sqs:ReceiveMessage and sqs:DeleteMessage";
         Err(Error::store(EVENTS_QUEUE, format!("{action} got HTTP {status} {code}: {advice}")))
     }

@@ -10,8 +10,8 @@
 //! A small file stays in the buffer until it is closed, and is then sent to each worker in a single request (see
 //! `put`). Bytes that another file already has need not be sent (see `reuse`).
 //!
-//! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it, the
-//! master discards the file, and no reader ever sees a part of it.
+//! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it,
+//! the master discards the file, and no reader ever sees a part of it.
 
 mod reuse;
 
@@ -74,8 +74,8 @@ pub struct Written {
 
 /// Writes one file, from start to end.
 ///
-/// No reader sees the file before [`AsyncWriter::close`] returns. Dropping the writer without closing it discards the file.
-/// So does cancelling any of its calls. A buffer around it is not needed.
+/// No reader sees the file before [`AsyncWriter::close`] returns. Dropping the writer without closing it discards the
+/// file. So does cancelling any of its calls. A buffer around it is not needed.
 pub struct AsyncWriter {
     client: Arc<ClientInner>,
     path: NamespacePath,
@@ -223,8 +223,8 @@ impl AsyncClient {
         })
     }
 
-    /// Writes a whole file. A small one costs two round trips: the master creates it, and a worker stores and caches it.
-    /// Concurrent calls share log entries and syncs, so many at once are much faster than one after the other.
+    /// Writes a whole file. A small one costs two round trips: the master creates it, and a worker stores and caches
+    /// it. Concurrent calls share log entries and syncs, so many at once are much faster than one after the other.
     ///
     /// # Errors
     /// As [`AsyncClient::create`], [`AsyncWriter::append`] and [`AsyncWriter::close`].
@@ -235,8 +235,8 @@ impl AsyncClient {
         writer.close().await
     }
 
-    /// Copies a file within its under-store. The data does not pass through this program, and the copy is not cached. In an object
-    /// store it has the properties of its source, such as content type, encryption key and storage class.
+    /// Copies a file within its under-store. The data does not pass through this program, and the copy is not cached.
+    /// In an object store it has the properties of its source, such as content type, encryption key and storage class.
     ///
     /// Waits until the copy is complete, without a time limit while the worker is in the ring. Meanwhile
     /// `should_continue` is called a few times per second; returning `false` cancels the copy.
@@ -293,7 +293,9 @@ impl AsyncClient {
         refused: &Mutex<Option<FileKey>>,
         should_continue: &impl Fn() -> bool,
     ) -> Result<Written, Error> {
-        let (info, to, options) = (&source.info, &parse_path(target.path)?, target.options);
+        let info = &source.info;
+        let to = &parse_path(target.path)?;
+        let options = target.options;
         let is_stored = info.persistence == Persistence::Persisted && options.write_type.is_persisted_at_close();
         let unsupported = || Error::new(Status::Unsupported, "the under-store cannot copy the file: read and write it");
         let dir = to.parent().filter(|_| is_stored && *refused.lock() != Some(source.key())).ok_or_else(unsupported)?;
@@ -423,7 +425,8 @@ impl AsyncWriter {
         self.set_terms(WriteTerms { properties, ..WriteTerms::default() }).await
     }
 
-    /// Discards the file, and waits briefly until its path is free. Dropping the writer does the same in the background.
+    /// Discards the file, and waits briefly until its path is free. Dropping the writer does the same in the
+    /// background.
     pub async fn abort(mut self) {
         self.discard().await;
     }
@@ -471,7 +474,8 @@ impl AsyncWriter {
     async fn copy(&mut self, source: &Version, should_continue: &impl Fn() -> bool) {
         debug_assert_eq!(self.length, 0);
         let Self { client, routes, created, lease, publisher, .. } = self;
-        let (target, access) = (Target { client, routes, created }, source.access());
+        let target = Target { client, routes, created };
+        let access = source.access();
         let should_continue = || should_continue() && lease.lost().is_none();
         let mut copied = publisher.copy(target, &access.capability, &should_continue).await;
         if copied.as_ref().is_err_and(|error| error.status() == Status::CapabilityExpired) {
@@ -542,7 +546,8 @@ impl AsyncWriter {
             }
             return Ok(());
         }
-        // A mapped block takes all of its memory at once and cannot be spilled, so the file must have proved to be large.
+        // A mapped block takes all of its memory at once and cannot be spilled, so the file must have proved to be
+        // large.
         let is_large = *index > 0 || *block_filled >= created.block_bytes / 2;
         let use_map = use_map && is_large && client.config.map;
         for holder in replication::holders(routes, created, *index)? {

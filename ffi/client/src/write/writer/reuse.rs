@@ -74,7 +74,8 @@ impl AsyncWriter {
     /// block that contains new bytes too, and if the whole source is cached, so that the new file is cached as well.
     ///
     /// # Errors
-    /// `InvalidArgument` unless [`AsyncWriter::can_copy`]. Otherwise as [`AsyncFile::read_at`] and [`AsyncWriter::append`].
+    /// `InvalidArgument` unless [`AsyncWriter::can_copy`]. Otherwise as [`AsyncFile::read_at`] and
+    /// [`AsyncWriter::append`].
     pub async fn append_copy(&mut self, source: &AsyncFile, range: Range<u64>) -> Result<(), Error> {
         self.check_failure()?;
         self.is_interrupted = true;
@@ -85,7 +86,8 @@ impl AsyncWriter {
     /// Returns the byte range of the next block, if [`AsyncWriter::append_patched`] can build it from `source`. This
     /// write must be `async-through`, and `source` must be the file's previous version, still pending and not small.
     pub fn patchable_block(&self, source: &AsyncFile) -> Option<Range<u64>> {
-        let (info, created) = (source.info(), &self.created);
+        let info = source.info();
+        let created = &self.created;
         let is_patchable = (created.write_type, info.persistence) == (WriteType::AsyncThrough, Persistence::Pending)
             && (source.0.current().place(), info.block_bytes) == (created.place, created.block_bytes)
             && self.length.is_multiple_of(created.block_bytes.into())

@@ -290,7 +290,8 @@ fn serve(state: &State, worker: Option<WorkerId>, mut socket: Socket) {
     let admit = |client: &Authenticated| {
         assert_eq!(client.hello.target == Target::Master, worker.is_none());
         assert!(!client.hello.user.is_empty());
-        let (worker, epoch) = (worker.unwrap_or_default(), state.ring().epoch);
+        let worker = worker.unwrap_or_default();
+        let epoch = state.ring().epoch;
         Ok((Welcome { worker, epoch, shards: SHARDS, release: "test".into() }, Vec::new()))
     };
     let handshake = ServerHandshake::new(&TOKEN, [1; 32]);
@@ -651,7 +652,8 @@ impl Session<'_> {
 
     fn put(&mut self, put: &Put) -> Result<Published, Failure> {
         let Attached { handle } = self.attach(&Attach { capability: put.capability.clone() })?;
-        let (claims, length) = (self.claims(handle), put.content.len() as u32);
+        let claims = self.claims(handle);
+        let length = put.content.len() as u32;
         self.with_writing(handle, 0, |file| {
             if length > 0 {
                 file.blocks.insert(0, put.content.clone());
