@@ -45,7 +45,8 @@ pub(crate) fn check(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {
 fn check_profiles(manifest: &str) -> Vec<Finding> {
     let is_optimised =
         |name| packages_of(manifest, "dist").any(|(other, how)| other == name && how.contains("opt-level = 3"));
-    let unoptimised = packages_of(manifest, "release").filter(|(name, _)| !is_optimised(*name));
+    let unoptimised =
+        packages_of(manifest, "release").filter(|(name, how)| !how.contains("opt-level = 3") && !is_optimised(*name));
     let advice = |(name, _)| {
         format!("`{name}` would be shipped unoptimised: give it `opt-level = 3` in `[profile.dist.package]`")
     };

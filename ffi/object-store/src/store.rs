@@ -85,7 +85,6 @@ impl ObjectStore for CitiusStore {
         let overwrite = match options.mode {
             PutMode::Overwrite => true,
             PutMode::Create => false,
-            // The master takes no version as the condition of a write, and a check before the write would lose updates.
             PutMode::Update(_) => return Err(not_implemented("`put_opts` with `PutMode::Update`")),
         };
         if !options.attributes.is_empty() {

@@ -88,8 +88,8 @@ pub(crate) struct MasterFlags {
     pub(crate) audit_opens: bool,
     /// OpenID Connect provider whose ID tokens sign users in. Can be repeated; give all masters the same.
     ///
-    /// Further settings: claim (names the user; default sub), suffix (is appended to that name), ca-file and token-file
-    /// (for fetching the provider's keys). See docs/security.md.
+    /// Further settings: claim (names the user; default sub), suffix (is appended to that name), create-users,
+    /// groups-claim, ca-file and token-file (for fetching the provider's keys). See docs/reference/security.md.
     #[arg(long, value_name = "issuer=URL,audience=NAME,...")]
     pub(crate) oidc: Vec<citius_control::Provider>,
 }
@@ -116,7 +116,8 @@ pub(crate) struct WorkerFlags {
     /// Let clients run commands of lineage records here: local, spark, spark-yarn, yarn=JAR or kubernetes=FILE. Can be
     /// repeated.
     ///
-    /// With the first three, every holder of a token can run programs as the user of this process. See docs/lineage.md.
+    /// The first three run the programs of clients on this machine. Read in docs/lineage.md who may start them, and
+    /// with which rights.
     #[arg(long = "runner", value_name = "[NAME:]KIND[=WORDS]")]
     pub(crate) runners: Vec<citius_lineage::Runner>,
     /// Unix socket on which each process of this machine signs in as the user with the name of its account. Clients

@@ -87,11 +87,12 @@ impl Calls {
         let ended = Arc::new(AtomicBool::new(false));
         let overdue = Arc::clone(&self.overdue);
         let end = Arc::clone(&ended);
-        let task = tokio::task::spawn_blocking(move || {
+        // Boxed, so that tokio's task is compiled for each type of result and not for each caller.
+        let task = tokio::task::spawn_blocking(Box::new(move || {
             let _guard = FinishGuard { end, overdue };
             let _permit = permit;
             work()
-        });
+        }) as Box<dyn FnOnce() -> T + Send>);
         match timeout_at(deadline, task).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => match error.try_into_panic() {
