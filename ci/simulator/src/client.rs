@@ -99,13 +99,13 @@ impl Client {
         let block_bytes = if is_large { BLOCK_BYTES as u32 } else { 0 };
         let options = CreateOptions { overwrite, write_type, block_bytes, ..CreateOptions::default() };
         let began = next_event();
-        let created = Box::pin(self.0.create(PATHS[name], options)).await;
+        let created = self.0.create(PATHS[name], options).await;
         record(began, Operation::Create { name, file, overwrite }, created.as_ref().map(|_| Outcome::Done));
         let Ok(mut writer) = created else { return };
         // Its failure is final, so `close` reports it.
-        drop(Box::pin(writer.append(&content_of(file))).await);
+        drop(writer.append(&content_of(file)).await);
         let began = next_event();
-        let closed = Box::pin(writer.close()).await;
+        let closed = writer.close().await;
         record(began, Operation::Close { name, file }, closed.as_ref().map(|_| Outcome::Done));
         if closed.is_ok() {
             event(write_type.name(), format_args!("file {file} is acknowledged"));

@@ -212,7 +212,7 @@ impl Cluster {
             process.run(async move { log.shutdown().await }).await;
         } else if let Some(worker) = self.worker(machine) {
             event("worker drained", format_args!("{machine}"));
-            process.run(async move { Box::pin(worker.agent.drain(Box::pin(sleep_ms(500..2000)))).await }).await;
+            process.run(async move { worker.agent.drain(Box::pin(sleep_ms(500..2000))).await }).await;
         }
         if process.is_alive() {
             self.crash(machine);

@@ -57,7 +57,7 @@ pub(crate) async fn run() {
     let programs = (0..PROGRAMS).map(|_| async {
         let mut program = Program { client: &client, last_read: None };
         while has_faults.load(Ordering::Relaxed) {
-            Box::pin(program.step()).await;
+            program.step().await;
             sleep_ms(0..300).await;
         }
     });
@@ -112,7 +112,7 @@ impl Program<'_> {
         let file = cluster().history.lock().add_file(write_type, 0);
         let options = CreateOptions { overwrite: true, write_type, ..CreateOptions::default() };
         let began = next_event();
-        let result = Box::pin(self.client.0.write_file(PATHS[SHARED], &content_of(file), options)).await;
+        let result = self.client.0.write_file(PATHS[SHARED], &content_of(file), options).await;
         let outcome = match &result {
             Ok(_) => Outcome::Done,
             Err(error) if error.status() == Status::FileBusy => return,
@@ -145,8 +145,8 @@ impl Target {
 
 async fn write(target: Target) {
     if chance(60) {
-        Box::pin(put(target)).await
-    } else if let Err(error) = Box::pin(upload(target)).await {
+        put(target).await
+    } else if let Err(error) = upload(target).await {
         event("upload given up", format_args!("{}", describe(&error)));
     }
 }
@@ -189,7 +189,7 @@ async fn upload(target: Target) -> S3Result<()> {
         multipart_upload: Some(CompletedMultipartUpload { parts: Some(parts) }),
         ..Default::default()
     };
-    Box::pin(complete(&target, input)).await;
+    complete(&target, input).await;
     Ok(())
 }
 

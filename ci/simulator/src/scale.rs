@@ -19,7 +19,7 @@ pub(crate) async fn run() {
     let writer = form(Size { masters: 3, workers }).await;
     let write = async |file| {
         let options = CreateOptions { overwrite: true, ..CreateOptions::default() };
-        Box::pin(writer.0.write_file(&path_of(file), b"content", options)).await.expect("there are no faults");
+        writer.0.write_file(&path_of(file), b"content", options).await.expect("there are no faults");
     };
     join_all((0..FILES).map(&write)).await;
     // Let all workers fetch the final ring before the counting starts.

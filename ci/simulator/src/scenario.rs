@@ -30,22 +30,22 @@ pub(crate) async fn run(options: Options, surroundings: Surroundings) {
     Cluster::create(options, surroundings);
     match options.scenario {
         Scenario::Random => run_under_faults().await,
-        Scenario::Mounts | Scenario::WriteBack => Box::pin(mount::run()).await,
-        Scenario::Endpoints => Box::pin(endpoint::run()).await,
-        Scenario::Scratch => Box::pin(scratch::run()).await,
+        Scenario::Mounts | Scenario::WriteBack => mount::run().await,
+        Scenario::Endpoints => endpoint::run().await,
+        Scenario::Scratch => scratch::run().await,
         Scenario::StarvedMasters => starve_masters().await,
         Scenario::Scale => return scale::run().await,
-        Scenario::InterruptedDelete => Box::pin(races::interrupted_delete()).await,
-        Scenario::InterruptedUpload => Box::pin(races::interrupted_upload()).await,
-        Scenario::PausedLeader => Box::pin(races::paused_leader()).await,
-        Scenario::CachedName => Box::pin(races::cached_name()).await,
-        Scenario::ListedRename => Box::pin(races::listed_rename()).await,
-        Scenario::RestlessFile => Box::pin(races::restless_file()).await,
-        Scenario::AbortedCreate => Box::pin(races::aborted_create()).await,
+        Scenario::InterruptedDelete => races::interrupted_delete().await,
+        Scenario::InterruptedUpload => races::interrupted_upload().await,
+        Scenario::PausedLeader => races::paused_leader().await,
+        Scenario::CachedName => races::cached_name().await,
+        Scenario::ListedRename => races::listed_rename().await,
+        Scenario::RestlessFile => races::restless_file().await,
+        Scenario::AbortedCreate => races::aborted_create().await,
         Scenario::LeaderCrash | Scenario::LeaderShutdown | Scenario::SlowDisks => lose_leader(options.scenario).await,
     }
     wait_until_quiet().await;
-    Box::pin(check_files()).await;
+    check_files().await;
     if let Err(violation) = linearizability::check(&cluster().history.lock().calls) {
         fail(violation);
     }
@@ -92,12 +92,12 @@ async fn run_under_faults() {
             let mut name = LOCK;
             while HAS_FAULTS.load(Ordering::Relaxed) {
                 if number != READER && now_us() >= change_us {
-                    Box::pin(client.change_something()).await;
+                    client.change_something().await;
                     change_us = next_change_us();
                 } else if number == READER || chance(10) {
                     // Only a repeated look can come from the cache.
                     name = if chance(40) { random_index(PATHS.len()) } else { name };
-                    Box::pin(client.look_at(name)).await;
+                    client.look_at(name).await;
                 }
                 sleep_ms(0..choose(&[20, 400])).await;
             }
@@ -130,7 +130,7 @@ async fn lose_leader(scenario: Scenario) {
     }
     wait_for(|| cluster.leader()).await;
     measure("failover in ms", (now_us() - lost_us) / 1000);
-    Box::pin(client.change_something()).await;
+    client.change_something().await;
     cluster.start(leader);
 }
 
@@ -153,7 +153,7 @@ async fn starve_masters() {
     measure("seconds until a leader", (now_us() - began_us) / 1_000_000);
     sleep_ms(10_000..15_000).await;
     set_speed(None, SYNC_MS);
-    Box::pin(client.change_something()).await;
+    client.change_something().await;
 }
 
 pub(crate) async fn wait_until_quiet() {

@@ -41,20 +41,14 @@ pub(crate) async fn run() {
     IS_OVER.store(true, Relaxed);
     programs.await;
     wait_until_quiet().await;
-    Box::pin(check_recovery())
-        .await
-        .unwrap_or_else(|error| fail(Violation::DataLost(format!("after the faults: {error}"))));
+    check_recovery().await.unwrap_or_else(|error| fail(Violation::DataLost(format!("after the faults: {error}"))));
 }
 
 async fn use_pages() {
     let Client(client) = Client::connect(LONG_TIMEOUT).await;
     while !IS_OVER.load(Relaxed) {
         let page = random(PAGES);
-        let used = if chance(60) {
-            Box::pin(store(&client, page)).await
-        } else {
-            Box::pin(load(&client, page)).await.map(drop)
-        };
+        let used = if chance(60) { store(&client, page).await } else { load(&client, page).await.map(drop) };
         if let Err(error) = used
             && !HAS_FAULTS.load(Relaxed)
         {

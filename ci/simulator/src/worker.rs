@@ -58,7 +58,7 @@ impl Worker {
             shards: Box::new(memory.clone()),
             journal: Box::new(journal.clone()),
         };
-        Ok(Arc::new(Worker { agent: Box::pin(HostedAgent::start(config)).await?, member, memory, journal }))
+        Ok(Arc::new(Worker { agent: HostedAgent::start(config).await?, member, memory, journal }))
     }
 
     /// Serves a connection until it ends. No simulated fault damages bytes, so an invalid frame is a bug of its sender.
@@ -210,7 +210,7 @@ impl Worker {
     async fn answer_read(self: Arc<Self>, claims: Arc<Claims>, read: Read, reply: Reply) {
         let offset = read.offset - read.offset % SECTOR_BYTES as u64;
         let end = (read.offset + u64::from(read.length)).next_multiple_of(SECTOR_BYTES as u64);
-        match Box::pin(self.read(&claims, offset..end, read.mode)).await {
+        match self.read(&claims, offset..end, read.mode).await {
             Ok(bytes) => reply.send::<Read>(&ReadReply { offset, crcs: sector_crcs(&bytes).into() }, &bytes),
             Err(failure) => reply.fail(&failure),
         }

@@ -38,7 +38,7 @@ impl Claims {
         let result = match random(0..5) {
             0 => any_host().link(SOURCE, &path).await.map(|()| self.win(&path, Some(SOURCE.to_owned()))),
             1 => any_host().mkdir(&path).await.map(|()| self.win(&path, None)),
-            _ => Box::pin(self.create(&path)).await,
+            _ => self.create(&path).await,
         };
         // A failed call may still have taken the name, so a loser sometimes advances to the next name too.
         if result != Err(Errno::EXIST) || chance(10) {

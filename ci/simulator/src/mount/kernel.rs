@@ -198,7 +198,7 @@ pub(crate) async fn serve(host: usize) {
     let vfs = Vfs::new(client, config, saved_nodes).expect("the saved nodes can be read");
     if vfs.is_taken_over() {
         // The error is ignored: if the abort fails, the paths just stay busy until their leases end.
-        drop(Box::pin(vfs.abort_previous_writers()).await);
+        drop(vfs.abort_previous_writers().await);
     }
     kernel.resend();
     let background = vfs.clone();

@@ -194,9 +194,9 @@ impl Kernel {
     async fn open_twice(&'static self, path: &str, flags: OpenFlags, may_create: bool) -> Result<Descriptor> {
         static PROCESSES: AtomicU32 = AtomicU32::new(1);
         let flags = OpenFlags { thread: PROCESSES.fetch_add(1, Ordering::Relaxed), ..flags };
-        match Box::pin(self.open_once(path, flags, may_create)).await {
+        match self.open_once(path, flags, may_create).await {
             Err(Errno::STALE) => {
-                Box::pin(self.open_once(path, OpenFlags { attempt: Attempt::AfterLookup, ..flags }, may_create)).await
+                self.open_once(path, OpenFlags { attempt: Attempt::AfterLookup, ..flags }, may_create).await
             }
             opened => opened,
         }
@@ -379,7 +379,7 @@ impl Descriptor {
 
     pub(super) async fn close(self) -> Result<()> {
         if self.held_back.lock().is_some() {
-            let _ = Box::pin(self.unlock()).await;
+            let _ = self.unlock().await;
         }
         let Inode { kernel, node, .. } = *self.inode;
         let Opened { handle, needs_flush, .. } = self.opened;

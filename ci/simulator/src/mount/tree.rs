@@ -302,7 +302,7 @@ impl Trees {
             None => Tree::create().await?,
         };
         let change = tree.draw_change(self.is_calm);
-        let answer = Box::pin(change.execute(any_host())).await;
+        let answer = change.execute(any_host()).await;
         let expected = tree.apply(&change);
         compare(&change, answer, expected)?;
         let path = tree.likely_file();

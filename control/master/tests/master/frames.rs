@@ -131,7 +131,9 @@ fn requests_of_a_later_release_keep_the_connection_open() {
         #[rkyv(with = Added<60_000>)]
         pattern: String,
     }
-    citius_wire::impl_message!(LaterList);
+    #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
+    struct LaterBatch([u8; size_of::<rkyv::Archived<Operation>>() + 16]);
+    citius_wire::impl_message!(LaterList, LaterBatch);
     let rig = Rig::new();
     let mut client = rig.client();
     let mut encoder = Encoder::default();
@@ -141,7 +143,7 @@ fn requests_of_a_later_release_keep_the_connection_open() {
     let vector_at = batch.len() - 8;
     batch[0] = 0xff;
     batch[vector_at..].copy_from_slice([-(vector_at as i32), 1].map(i32::to_le_bytes).as_flattened());
-    encoder.encode(&mut frames, Kind::Batch, Flags::default(), 1, &batch, 0);
+    encoder.encode(&mut frames, Kind::Batch, Flags::default(), 1, &LaterBatch(batch), 0);
     encoder.encode(&mut frames, Kind::Unknown(200), Flags::default(), 2, &citius_wire::Done {}, 3);
     frames.extend_from_slice(b"abc");
     let list = List { path: "/".into(), after: String::new(), limit: 0, may_be_cached: false };

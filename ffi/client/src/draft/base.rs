@@ -98,12 +98,12 @@ impl Base {
     }
 
     #[boxed]
-    pub(super) async fn file(&self, client: &AsyncClient, path: &str) -> Result<&AsyncFile, Error> {
+    pub(super) async fn file<'a>(&'a self, client: &AsyncClient, path: &str) -> Result<&'a AsyncFile, Error> {
         let open = async || match open_if_there(client, path).await? {
             Some(file) if self.version.is(&file).await => Ok(file),
             _ => Err(Error::new(Status::VersionChanged, "another client has replaced or removed the open file")),
         };
-        self.file.get_or_try_init(|| open()).await
+        self.file.get_or_try_init(open).await
     }
 }
 

@@ -77,7 +77,6 @@ impl TrackedFile {
     }
 
     /// Returns the tracked version open for reading, or `None` if the file has not been published yet.
-    #[boxed]
     pub async fn content(&self) -> Result<Option<&AsyncFile>, Error> {
         let Some(base) = &self.base else { return Ok(None) };
         base.file(&self.client, &self.path).await.map(Some)

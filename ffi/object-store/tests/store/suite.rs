@@ -15,7 +15,7 @@ async fn run_suite(store: CitiusStore) -> usize {
             eprintln!("{}", stringify!($function));
             let store = store.clone().with_root(Path::from_iter(["data", stringify!($function)]));
             count += 1;
-            Box::pin(integration::$function(&store $(, $argument)?)).await
+            integration::$function(&store $(, $argument)?).await
         }};
     }
     let supports_update = false;
