@@ -1,6 +1,6 @@
-//! Prepares the source files under test for `include!`, anew whenever one of them changes.
+//! Prepares the source files under test for `include!`, and reruns whenever one of them changes.
 //!
-//! `#[path]` would not do, because the including module must give other meanings to the names `std` and `core`.
+//! `#[path]` would not work, because the including module must shadow `std` and `core` to substitute loom's types.
 
 use std::path::PathBuf;
 use std::{env, fs, io};

@@ -35,7 +35,8 @@ fn assert_only_short_ttl_ends(master: &Process) {
     assert_eq!(jobs.into_iter().flat_map(|job| job.paths).collect::<Vec<_>>(), ["/brief"]);
 }
 
-/// The new leader once took its own clock for the time of the log, and deleted the file at once.
+/// Regression: a new leader judged TTLs by its own wall clock instead of the cluster's replicated time, and deleted the
+/// file at once.
 #[test]
 fn a_new_leader_with_a_clock_that_is_ahead_ends_no_ttl() {
     let mut leader = Process::start(&MASTER);

@@ -1,5 +1,5 @@
-//! Unpersisted files and other programs that write the same paths in the under-store. `must-cache` files enter the
-//! backlog only with `citius persist`, so the other program always comes first.
+//! Tests conflicts between unpersisted files and other programs that write the same paths in the under-store. The tests
+//! use `must-cache` files, which are uploaded only on `citius persist`, so the other program always writes first.
 
 use crate::bucket::Prefix;
 use crate::support::{Process, noise, poll, put};
@@ -24,7 +24,7 @@ fn folder() -> (TempDir, Process) {
     (folder, local)
 }
 
-/// The name under which a file in conflict is kept in `/data`.
+/// Returns the alternative name in `/data` under which Citius has kept a file that lost a write conflict.
 fn kept_name(client: &Client, name: &str) -> String {
     let mut names = client.list("/data").unwrap().map(|entry| entry.unwrap().path);
     names.find(|kept| kept.starts_with(&format!("_{name}.conflict-"))).unwrap()
@@ -110,7 +110,7 @@ fn bucket_keeps_the_commits_of_others_and_takes_no_own_copy_for_one() {
     assert_eq!(prefix.get(&kept_name(&client, "1.json")).unwrap(), b"ours");
 }
 
-/// A free name whose key is two bytes below the limit of S3, with the prefix of the test.
+/// Returns an unused path whose object key, including the test's prefix, is two bytes below S3's length limit.
 fn long_directory(client: &Client) -> String {
     let parent = vec!["d".repeat(199); 4].join("/");
     client.mkdir(&format!("/data/{parent}"), true).unwrap();

@@ -115,7 +115,8 @@ fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
     assert!(old.fails(1, &["master", "--listen=127.0.0.1:0"]).contains("recovered without this master"));
 }
 
-/// A delete of the former masters could arrive after the new one had acknowledged a file at its path.
+/// A delayed delete from the lost masters could otherwise remove a file that the recovered master has just
+/// acknowledged.
 #[test]
 fn a_recovered_master_changes_no_bucket_while_former_requests_may_arrive() {
     let prefix = Prefix::new("recovered");

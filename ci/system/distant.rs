@@ -1,4 +1,4 @@
-//! The requests that everyday work sends to a bucket that is 20 ms away.
+//! Counts the S3 requests that everyday operations send to a bucket with 20 ms of latency.
 
 use crate::bucket::Prefix;
 use crate::support::{Process, noise, poll};
@@ -42,8 +42,8 @@ impl Distant {
                 let sender = sender.clone();
                 relay(&store, &client, |_| {});
                 relay(&client, &store, move |line| {
-                    // Ignore requests for attribute objects, which are listed once per sync interval and written in the
-                    // background. ffi/mount/tests counts them.
+                    // Ignore requests for the hidden objects that store file attributes. They are listed periodically
+                    // and written in the background; ffi/mount/tests counts them.
                     if line.ends_with(" HTTP/1.1")
                         && !line.contains(ATTRIBUTES_TREE)
                         && sender.send(line.to_owned()).is_ok()
@@ -72,7 +72,7 @@ impl Distant {
         requests
     }
 
-    /// All requests that an action causes.
+    /// Runs `action`, and returns the number of S3 requests that it caused.
     fn count(&self, action: impl FnOnce()) -> usize {
         self.requests();
         action();
@@ -233,7 +233,7 @@ fn a_sequential_reader_on_another_host_is_kept_ahead_of() {
     bucket.wait_for_total("fetched_bytes", |bytes| bytes == 48 << 20);
 }
 
-/// Regression: each such file took a whole page of 2 MiB, because a local reader mapped it.
+/// Regression: each 300 kB file took a whole 2 MiB page of cache memory, because a local reader memory-mapped it.
 #[test]
 fn files_of_300_kb_share_their_pages() {
     let bucket = Distant::new("far-middle", (12, 300_000), &[]);
@@ -257,7 +257,7 @@ fn a_cold_walk_lists_many_directories_with_each_request() {
         }
     };
     let first = bucket.count(|| walk(0..10));
-    // The first page has ended within this directory.
+    // Write into the directory in which the first page of the master's recursive bucket listing ended.
     write(&client, "201/0", WriteType::CacheThrough).unwrap();
     let rest = bucket.count(|| [10..201, 202..250].into_iter().for_each(walk));
     assert!(first + rest <= 30, "{first} and {rest} requests for 750 directories");
@@ -283,8 +283,8 @@ fn renames_and_deletes_keep_their_budgets_and_the_cache() {
         bucket.count(|| (0..10).for_each(|number| read_at(&client, &format!("/data/e/{number:03}"), number))),
         0
     );
-    // List the directory first. A change trusts the cache only for a few seconds, and only a listed directory is
-    // refreshed with one request.
+    // List the directory first, which refreshes the metadata of all its files with one request. A delete trusts cached
+    // metadata only for a few seconds.
     assert_eq!(client.list("/data/e").unwrap().count(), FILES);
     let delete = |number| bucket.count(|| client.delete(&format!("/data/e/{number:03}"), false).unwrap());
     assert_eq!((0..4).map(delete).min(), Some(1));
@@ -363,8 +363,8 @@ fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
         let written = bucket.count(|| create(&format!("{attempt}/part")).unwrap());
         (written, bucket.count(|| client.rename(&attempt, &task, false).unwrap()))
     };
-    // Writing puts the marker and the file. Committing takes a listing, a HEAD, two copies, two deletions and two
-    // checks for other tools' markers.
+    // Writing takes two PUTs: the directory marker and the file. Committing takes a listing, a HEAD, two copies, two
+    // deletions and two checks for other tools' directory markers.
     let (written, committed) = (0..6).map(run_task).min().unwrap();
     assert!(written == 2 && committed <= 8, "{written} and {committed}");
     assert_eq!(
@@ -400,7 +400,8 @@ fn a_cold_walk_in_any_order_lists_many_directories_with_each_request() {
     assert!(requests <= 30, "{requests}");
 }
 
-/// This resembles `rm -r` of a source tree, where no directory has enough siblings for a walk to be detected from them.
+/// This resembles `rm -r` of a source tree. Each directory has few siblings, so the master cannot rely on listings of
+/// siblings to detect the tree walk.
 #[test]
 fn a_cold_walk_of_a_deep_tree_lists_many_directories_with_each_request() {
     let bucket = Distant::new("far-deep-walk", (0, 0), &[HOUR]);
@@ -421,7 +422,8 @@ fn a_cold_walk_of_a_deep_tree_lists_many_directories_with_each_request() {
     assert!(requests <= 30, "{requests} for 341 directories");
 }
 
-/// Regression: the last grain was left out, so that one in eight of pyarrow's column chunks still waited for the store.
+/// Regression: read-ahead omitted the last 32 KiB unit of an unaligned range, so one in eight of pyarrow's column
+/// chunks still waited for the store.
 #[test]
 fn a_range_that_begins_within_a_sector_is_read_ahead_to_its_end() {
     let bucket = Distant::new("far-unaligned", (1, 9 << 20), &[HOUR]);
@@ -431,7 +433,7 @@ fn a_range_that_begins_within_a_sector_is_read_ahead_to_its_end() {
     assert_eq!(bucket.count(|| file.read_exact_at(&mut [0; 100], 1 << 20).unwrap()), 0);
 }
 
-/// A task that is repeated writes the same bytes to the same path, which gives the same version.
+/// A retried task writes the same bytes to the same path, so two different files have the same object version.
 #[test]
 fn a_reader_finds_its_file_after_a_twin_has_left_the_same_path() {
     let bucket = Distant::new("far-twin", (1, 5000), &[HOUR]);

@@ -17,7 +17,7 @@ fn id(worker: &Process) -> String {
     journal_dir(worker).file_name().unwrap().to_str().unwrap().to_owned()
 }
 
-/// Makes every write to the journal fail, or mends it again.
+/// Makes every write to a worker's journal fail, or lets the writes succeed again.
 fn set_journal_broken(dir: &std::path::Path, is_broken: bool) {
     let away = dir.with_extension("away");
     if is_broken { std::fs::rename(dir, away) } else { std::fs::rename(away, dir) }.unwrap();
@@ -40,7 +40,8 @@ fn wait_for_warning(master: &Process, text: &str, is_expected: bool) {
     });
 }
 
-/// Starts a worker that has another host name, so that writers do not wait for journals.
+/// Starts a worker with a different host name. With copies on two hosts, a write is acknowledged without waiting for
+/// the workers' on-disk journals.
 fn worker_on_another_host(master: &Process, dir: &std::path::Path) -> Process {
     let script = dir.join("citius");
     let user = if rustix::process::geteuid().is_root() { "" } else { "--map-root-user" };
@@ -53,7 +54,8 @@ fn worker_on_another_host(master: &Process, dir: &std::path::Path) -> Process {
     worker_with(master, script.to_str(), &["--stop-timeout=1s"])
 }
 
-/// Regression: a block whose append failed after the close was never written again, and a stop dropped it.
+/// Regression: if writing a block to the journal failed after the file's close, it was never retried, and stopping the
+/// worker lost the block.
 #[test]
 fn acknowledged_block_outside_the_journal_is_shown_retried_and_holds_up_the_stop() {
     let store = Store::refusing();
@@ -100,7 +102,7 @@ fn acknowledged_block_outside_the_journal_is_shown_retried_and_holds_up_the_stop
     store.assert_holds(&[("f", &bytes)]);
 }
 
-/// Regression: a file kept its one copy until it was persisted, without a warning.
+/// Regression: after a worker died, an unpersisted file was left with a single copy, without a warning.
 #[test]
 fn dead_copy_is_a_warning_until_it_is_replaced() {
     let store = Store::refusing();

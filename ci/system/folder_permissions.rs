@@ -1,4 +1,5 @@
-//! The permissions of files that have none in the log: those of their mount, or those that they have in a folder.
+//! Tests files for which the master stores no permissions. They get the mount's defaults, or their own permissions in a
+//! local-folder under-store.
 
 use crate::users::{Team, mode, write};
 use citius_client::{Attributes, Client, Config, CreateOptions, Endpoint, FileInfo, Status, WriteType};

@@ -53,7 +53,8 @@ fn full_disk_is_reported_immediately_and_everywhere() {
     let metrics = get(&local, "/metrics");
     assert!(metrics.contains("\ncitius_master_log_stopped 1\n") && metrics.contains("\ncitius_master_up 0\n"));
 
-    // The master goes on by itself only after ENOSPC or EDQUOT. Any other error needs a restart.
+    // The master resumes on its own only after ENOSPC or EDQUOT. The file size limit causes another error, so the
+    // master keeps failing until it is restarted.
     limit_files(&local, "unlimited");
     local.fails(5, &["mkdir", "/after"]);
     assert_eq!(local.terminate(), Some(0));
@@ -93,7 +94,7 @@ fn write(client: &Client, path: &str, bytes: &[u8], write_type: WriteType) -> Re
     client.write_file(path, bytes, CreateOptions { write_type, ..CreateOptions::default() }).map(drop)
 }
 
-/// Repeats a call with new paths until the reserve refuses it.
+/// Repeats a call with new paths until it is refused to protect the disk space reserved for the master's log.
 fn exhaust(prefix: &str, call: impl Fn(&str) -> Result<(), Error>) {
     let error = (0..1000).find_map(|number| call(&format!("{prefix}-{number}")).err()).unwrap();
     assert!(error.status() == Status::NoSpace && error.to_string().contains("reserved for the log"), "{error}");
@@ -106,7 +107,8 @@ fn assert_reserve_is_free(disk: &Path) {
     assert!(free_mib >= 62 && space.f_favail >= 60, "{free_mib} MiB and {} inodes are free", space.f_favail);
 }
 
-/// Regression: `/` is a folder in the home by default, so any user could stop the log with a large file.
+/// Regression: by default, `/` is stored on the same disk as the master's log, so any user could block the log with a
+/// large file.
 #[test]
 fn files_of_users_leave_room_for_the_log() {
     on_small_disk(|disk| {

@@ -1,5 +1,5 @@
-//! Processes in the wrong place: another cluster's master, a copy of a worker, a folder that is not shared, and
-//! strangers at the addresses of the dead.
+//! Tests misplaced processes: a master of another cluster, a cloned worker, a worker that lacks a shared folder, and
+//! unrelated servers that listen at the addresses of dead members.
 
 use crate::cluster::worker;
 use crate::support::{Process, citius, files_below, poll, put};
@@ -73,8 +73,8 @@ fn worker_command(master: &Process, home: &Path) -> Command {
     command
 }
 
-/// Regression: workers joined a master that had started with an empty home, and deleted their unpersisted files on its
-/// word.
+/// Regression: workers joined a master that had started with an empty state directory, and deleted their unpersisted
+/// files because that master did not know them.
 #[test]
 fn worker_and_client_refuse_another_cluster_until_the_worker_is_given_to_it() {
     let ports = Ports::<1>::take().unwrap();
@@ -110,7 +110,7 @@ fn worker_and_client_refuse_another_cluster_until_the_worker_is_given_to_it() {
     assert!(said.as_ref().is_some_and(|said| said.contains(&refusal)), "{said:?}");
     assert_eq!(stranger.client().cluster().unwrap().workers, []);
 
-    // The flag is needed only once.
+    // Pass the flag that the refusal suggests. It is needed only once, because the worker stores the new cluster's id.
     worker.add_flag(&refusal.replace(' ', "="));
     worker.restart();
     write(&client(&stranger), "/new", WriteType::MustCache).unwrap();
@@ -163,8 +163,8 @@ impl Host {
         std::fs::rename(self.0.path().join("next"), self.0.path().join("data")).unwrap();
     }
 
-    /// Starts a process in this directory. If the test runs as root, the process also gets another boot id, so that it
-    /// must prove its folder with a sample file.
+    /// Starts a process in this directory. If the test runs as root, the process also gets a different boot id. It then
+    /// looks like another machine, and must prove with a sample file that it sees the same folder as the master.
     fn start(&self, arguments: &[&str]) -> Process {
         let dir = self.0.path();
         let script = self.0.path().join("run");
@@ -247,7 +247,8 @@ fn start_web_server(address: &str) {
     });
 }
 
-/// Regression: reads failed at once with a wrong token, a forged capability or a broken protocol.
+/// Regression: when an unrelated server took a dead worker's address, reads failed at once with token, capability or
+/// protocol errors.
 #[test]
 fn strangers_at_the_addresses_of_dead_workers_are_unreachable() {
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
@@ -289,8 +290,8 @@ fn stranger_at_the_address_of_a_dead_master_is_unreachable() {
     });
 }
 
-/// Plays a server without a token on one connection, until the peer closes it. Returns the hello, the kinds of all
-/// frames, and their bytes.
+/// Acts as an impostor server that has no token, until the peer closes the connection. Returns the peer's `Hello`, the
+/// kinds of all received frames, and their bytes.
 fn impersonate(mut stream: TcpStream) -> (Option<Hello>, Vec<Kind>, Vec<u8>) {
     stream.set_read_timeout(Some(crate::support::TIMEOUT)).unwrap();
     let mut input = FrameBuffer::new(4096);

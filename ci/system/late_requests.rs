@@ -124,8 +124,8 @@ fn a_deposed_leader_deletes_nothing_that_was_written_after_it() {
     assert_eq!(read(&client, "/data/out/kept-name"), b"new");
 }
 
-/// Regression: the master read the time limit of an upload by its own clock, found it long past, and let the file be
-/// deleted while the upload was still in transit.
+/// Regression: the master judged a worker's upload deadline by its own clock and found it long past. So it let the file
+/// be deleted while the upload was still in transit.
 #[test]
 fn the_upload_of_a_dead_worker_with_a_wrong_clock_brings_no_deleted_file_back() {
     let prefix = Prefix::new("late");

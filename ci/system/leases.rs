@@ -4,8 +4,8 @@ use crate::bucket::Prefix;
 use crate::support::{Process, poll};
 use citius_client::{Attributes, Client, Config, CreateOptions, Error, FileInfo, MountOptions, Status, WriteType};
 
-/// Starts a cluster with a bucket at `/data`. Cached metadata does not expire during the test, so only a recall can
-/// make a change visible.
+/// Starts a cluster with a bucket at `/data`. Cached metadata does not expire during the test, so a client sees a
+/// change only if the master invalidates its cache.
 fn cluster(name: &str) -> (Prefix, Process) {
     let prefix = Prefix::new(name);
     let local = Process::local(&[]);
@@ -20,8 +20,8 @@ fn write(client: &Client, path: &str, write_type: WriteType) -> Result<(), Error
     writer.close().map(drop)
 }
 
-/// A stat of `new`, an open of `old`, and the listing of their directory, without the times, which a store reports in
-/// two ways.
+/// Returns what a client sees: a stat of the file `new`, an open of the file `old`, and a listing of their directory.
+/// Modification times are zeroed, because a store reports them inconsistently.
 fn view(client: &Client, directory: &str) -> [Result<Vec<FileInfo>, Status>; 3] {
     let stat = client.stat(&format!("{directory}/new")).map(|info| vec![info]);
     let open = client.open(&format!("{directory}/old")).map(|file| vec![file.info()]);
@@ -31,7 +31,7 @@ fn view(client: &Client, directory: &str) -> [Result<Vec<FileInfo>, Status>; 3] 
     })
 }
 
-/// Repeats calls until this many of them are answered without the master.
+/// Repeats `calls` until the client's cache answers `hits` of them without the master.
 fn cached<T>(client: &Client, hits: u64, calls: impl Fn() -> T) -> T {
     poll("the answers are cached", || {
         let before = client.stats().metadata_hits;
@@ -92,8 +92,8 @@ fn a_restarted_master_waits_out_the_leases_that_it_has_forgotten() {
     assert_eq!(reader.stat("/data/old").unwrap_err().status(), Status::NotFound);
 }
 
-/// Programs rely on this: after losing a commit to another program they read the winner's file, and a driver hands its
-/// listing to its executors.
+/// Programs rely on this visibility. One that loses a commit race reads the winner's file next, and a job's driver
+/// passes the files that it has listed to its executors.
 #[test]
 fn a_change_by_another_program_is_visible_once_the_master_has_seen_it() {
     let (prefix, local) = cluster("leases-foreign");

@@ -1,4 +1,4 @@
-//! Random calls of several users on a random tree, beside the same calls on tmpfs: Citius must decide as Linux does.
+//! Runs the same random calls by several users on Citius and on tmpfs. Citius must allow and deny them as Linux does.
 
 use crate::support::random;
 use crate::users::Team;

@@ -75,7 +75,8 @@ fn wait_for_readiness(master: &Process, words: &str) {
     });
 }
 
-/// Each master finds the folders through links in its own working directory.
+/// Each master reaches the local-folder under-stores through symlinks in its own working directory, so the test can cut
+/// off one master at a time.
 #[test]
 fn a_leader_hands_over_only_to_a_master_that_reaches_more() {
     let (masters, dirs) = start(3);
@@ -99,7 +100,8 @@ fn a_leader_hands_over_only_to_a_master_that_reaches_more() {
     ["/a/x", "/b/y"].iter().for_each(|path| client.mkdir(path, false).unwrap());
 }
 
-/// Forwards connections. Small messages pass at once, others at the given bytes per second, and not at all with 0.
+/// Starts a throttling proxy, and returns its address. Small messages pass at once. Larger ones pass at `rate` bytes
+/// per second, and are blocked while the rate is 0.
 pub(crate) fn start_link(to: String, rate: &Arc<AtomicU64>) -> String {
     fn forward(mut from: TcpStream, mut to: TcpStream, rate: &AtomicU64) {
         let mut buffer = [0; 8192];

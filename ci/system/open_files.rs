@@ -32,7 +32,8 @@ fn wait_for_no_spilled_blocks(local: &Process) {
     });
 }
 
-/// The hundredth file once stopped all writers for 300 s, and each file took a descriptor of the program.
+/// Regression: opening the hundredth file stalled all writers for 300 s, and each open file used a file descriptor in
+/// the client.
 #[test]
 fn many_open_files_finish_in_256_mib_and_delay_no_other_writer() {
     const FILES: usize = if option_env!("CITIUS_FULL_SIZE").is_some() { 2000 } else { 400 };
@@ -56,7 +57,7 @@ fn many_open_files_finish_in_256_mib_and_delay_no_other_writer() {
     wait_for_no_spilled_blocks(&local);
 }
 
-/// One thread writes to all files in turn, so their blocks keep growing after they were spilled.
+/// One thread writes to all files in turn, so their blocks keep growing after the worker has spilled them to disk.
 #[test]
 fn spilled_blocks_grow_and_finish_with_every_write_type_in_a_bucket() {
     let (local, _data) = start("32MiB");

@@ -71,7 +71,7 @@ fn a_name_with_wildcards_never_reaches_other_files() {
     assert_eq!(names_in(&data), "ab bc dd/f dd/g x1");
 }
 
-/// `cp -r /data/x /tmp/y` once put the files into the home of Citius without a word.
+/// Regression: `cp -r /data/x /tmp/y` silently took `/tmp/y` for a Citius path instead of a local one.
 #[test]
 fn a_path_that_could_be_on_this_machine_is_refused_with_both_spellings() {
     let (data, local) = cluster(&["x/a"]);

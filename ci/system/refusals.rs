@@ -78,7 +78,8 @@ fn nothing_is_copied_or_moved_into_itself_through_two_mounts_of_a_bucket() {
     assert!(bucket.has("d2/f"));
 }
 
-/// `load --ttl` once replaced a TTL that deletes, and `ttl set` without an action did so too.
+/// Regression: `load --ttl`, and `ttl set` without an action, silently replaced a TTL whose action was to delete the
+/// file.
 #[test]
 fn a_ttl_is_not_replaced_by_one_with_the_other_action() {
     let (_data, local) = cluster(&["deleted", "freed", "busy"]);
@@ -134,7 +135,7 @@ fn a_start_with_other_options_names_those_that_it_removes() {
     assert!(local.log().contains("removed the option read_type"));
 }
 
-/// The inner files once replaced the outer ones before these were read.
+/// Regression: merging a tree into its own parent overwrote source files before they were read.
 #[test]
 fn a_tree_is_not_merged_over_itself() {
     let (_data, local) = cluster(&["m/m/z", "m/m/m/z"]);

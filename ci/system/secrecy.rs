@@ -1,4 +1,4 @@
-//! Indirect ways to what a user may not read: copies, warnings, and the files of a worker.
+//! Tests that private data does not leak indirectly, through copies, warnings, or a worker's local files.
 
 use crate::bucket::Prefix;
 use crate::http_api::Api;

@@ -1,7 +1,8 @@
-//! One user exhausts each limit that users share, while another user and an administrator go on.
+//! Tests fair sharing: one user exhausts each shared resource limit, while another user and an administrator must still
+//! be served.
 //!
-//! The match over the limits has no default, so a new one needs a way to exhaust it. `shares.txt` gives every constant
-//! that bounds a server a rule. Where the real size would take too long to fill, both users get the same small limit.
+//! The `match` over the limits is exhaustive, so a new limit needs a test here. `shares.txt` states a sharing rule for
+//! every constant that bounds a server. Where the real limit would take too long to reach, both users get a small one.
 
 use crate::access::interfaces::S3;
 use crate::http_api::Api;
@@ -43,8 +44,8 @@ struct Taker<'a> {
 }
 
 enum Plan {
-    /// Calls fail at the limit. The fields are the limit to set, if any, and a call that takes units, given a new path
-    /// and a sequence number.
+    /// Calls fail at the limit. The first field optionally lowers the limit for the test. The second is a call that
+    /// consumes some of the resource, given a new path and a sequence number.
     Refused(Option<u64>, fn(&Taker<'_>, &str, usize) -> Taken),
     /// Calls wait at the limit instead of failing, so the test checks that at most this many units are held.
     Queued(u64, fn(&Taker<'_>, &str, usize) -> Taken),

@@ -1,4 +1,5 @@
-//! Extra copies on the hosts of readers, and a cache that follows the cluster. Hosts differ by their names only.
+//! Tests that blocks are replicated to their readers' hosts, and that the cache adapts when workers come and go. All
+//! hosts are on one machine, and differ only in name.
 
 use crate::bucket::Prefix;
 use crate::cluster::worker_with;
@@ -23,7 +24,7 @@ struct Hosts {
     workers: Vec<Process>,
     master: Process,
     files: Vec<Vec<u8>>,
-    /// The requests for the content of these files.
+    /// The number of S3 requests that have fetched file content.
     fetches: Arc<AtomicUsize>,
     _prefix: Prefix,
 }
@@ -59,7 +60,7 @@ impl Hosts {
         });
     }
 
-    /// A new client on a host; `None` for one without a worker.
+    /// Connects a new client on the host with this index, or on a host without a worker if `host` is `None`.
     fn client(&self, host: Option<usize>) -> Client {
         let local = if host.is_some() { Local::Auto } else { Local::Never };
         let host_name = host.map(|host| format!("h{host}"));
@@ -99,7 +100,7 @@ impl Hosts {
     }
 }
 
-/// Starts a proxy, and returns its endpoint.
+/// Starts a proxy in front of `store` that counts content fetches. Returns the proxy's endpoint.
 fn count_fetches(store: String, fetches: Arc<AtomicUsize>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -185,7 +186,8 @@ fn a_copier_leaves_a_source_that_is_slow() {
     let (address, rate) = &links[slow];
     rate.store(300_000, Relaxed);
     map(copier);
-    // The source's own client has mapped the file, which counts as one read of it.
+    // The bound allows for one full read on the slow worker: its local client has memory-mapped the file, which counts
+    // as reading it.
     let workers = hosts.master.client().cluster().unwrap().workers;
     let source = workers.iter().find(|worker| worker.data_address == *address).unwrap();
     assert!(source.counters.read_bytes < 75 * MIB as u64 && hosts.fetches() == 0, "{source:?}");

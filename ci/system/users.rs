@@ -89,7 +89,8 @@ fn ended(client: &Client, spec: JobSpec) -> Result<JobState, Error> {
 const CALLERS: [&str; 5] = ["ada", "bo", "ro", "eve", "mon"];
 const DENIED: Option<Status> = Some(Status::PermissionDenied);
 
-/// This tests the messages and the lists. The tests in `access/` cover which rights each operation needs.
+/// Tests the wording of refusals and the filtering of lists. The tests in `access/` cover which rights each operation
+/// needs.
 #[test]
 fn refusals_name_the_missing_right_and_lists_leave_out_what_is_hidden() {
     let team = Team::start(&[]);
@@ -198,8 +199,8 @@ fn files_of_other_programs_have_the_permissions_of_their_directory() {
     assert_eq!(status(write(&ada, "/data/theirs/f")), DENIED);
     team.local.run(&["chmod", "u+x", "/data/theirs/f"]);
     assert_eq!(team.local.json(&["getfacl", "/data/theirs/f"])["mode"], 0o740);
-    // Write enough files for a burst, and also into a job's staging directory. In both cases the master trusts cached
-    // listings.
+    // Cover both cases in which the master relies on cached listings for a create: a burst of new files, and a job's
+    // staging directory.
     for (number, write_type) in (0..12).zip([WriteType::CacheThrough, WriteType::AsyncThrough].into_iter().cycle()) {
         for path in [format!("/data/team/{number}"), format!("/data/team/_temporary/0/{number}/part")] {
             let options = CreateOptions { parents: true, write_type, ..CreateOptions::default() };
@@ -263,7 +264,7 @@ fn only_a_trusted_service_acts_for_others_and_the_client_token_can_be_restricted
     team.audit(|line| line["subject"] == "client" && line["role"] == "writer" && line["interface"] == "cli");
 }
 
-/// A user could learn another client's id from the error that a second writer of a file gets.
+/// Client ids are not secret: the error for a file that is already being written can reveal the writer's id.
 #[test]
 fn a_user_cannot_use_the_client_id_of_another() {
     let team = Team::start(&[]);
@@ -282,8 +283,8 @@ fn a_user_cannot_use_the_client_id_of_another() {
     assert_eq!(ada.permissions("/data/team/f").unwrap().owner.as_deref(), Some("ada"));
 }
 
-/// Sends an invalid operation as eve, with the id and the first serial of another client, whose recorded reply it must
-/// not get.
+/// Sends an invalid operation as the user `eve`, with another client's id and first request number. The master must not
+/// take it for a retry and return that client's cached reply.
 fn replayed_create(team: &Team, client: ClientId) -> Status {
     use citius_client::raw::wire::{ClientHandshake, Encoder, FrameBuffer};
     use std::io::{Read, Write};
@@ -362,7 +363,8 @@ fn a_move_to_another_mount_opens_a_file_to_nobody() {
     assert_eq!(status(bo.read_file("/copy")), DENIED);
 }
 
-/// A mount sends the attributes with the close, which for `cache-through` passes through a worker.
+/// A FUSE mount sends a file's attributes with its close. For `cache-through` they reach the master via a worker, and
+/// must still be checked against the user's rights.
 #[test]
 fn a_write_or_a_mkdir_sets_only_what_its_user_could_set() {
     let team = Team::start(&[]);

@@ -1,4 +1,4 @@
-//! Operations that wait are told why, obey their time limits, and delay no others.
+//! Tests that blocked operations report why they wait, obey their timeouts, and do not delay other operations.
 
 use crate::bucket::Prefix;
 use crate::http_api::Api;
@@ -109,7 +109,7 @@ fn uploads_that_wait_leave_the_api_to_others() {
     }
 }
 
-/// The copies alone take twice the time limit: 192 objects, 8 at a time, with 3 requests after each other.
+/// The rename's copies alone take twice the timeout: 192 objects, 8 at a time, with 3 sequential requests each.
 #[test]
 fn a_rename_outlasts_its_time_limit_while_the_store_makes_progress() {
     let prefix = Prefix::new("long-rename");

@@ -5,9 +5,9 @@
 //!  | bytes | table: CRC32 of each sector, u32 … | footer: "CITIUSJ1", file key [16], index u32, length u32 |
 //! ```
 //!
-//! Little endian. Bytes have the same offsets as in the block, so they go between their pages and the disk by direct
-//! I/O. A disk tier leaves holes for the bytes that it lacks, and pads the file to whole sectors. A file that a crash
-//! has torn needs no recovery: it fails its checks when it is read.
+//! Integers are little endian. The data has the same offsets in the file as in the block, which allows direct I/O. A
+//! disk tier leaves holes for the bytes that it lacks, and pads the file to whole sectors. A file that a crash has torn
+//! needs no recovery: it fails its checks when it is read.
 
 use citius_wire::BlockId;
 use citius_wire::units::SECTOR_BYTES;

@@ -1,4 +1,5 @@
-//! Runs a worker's agent on shards, a journal and sockets that the caller provides. The simulator uses this.
+//! Runs a worker's agent (the part that talks to the master and to under-stores) on shards, a journal and sockets that
+//! the caller provides. The simulator uses this.
 
 use crate::agent::{
     CopySource, SharedWorkerState, Step, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier,
@@ -38,7 +39,8 @@ pub struct AgentConfig {
     pub journal: Box<dyn JournaledBlocks>,
 }
 
-/// A running agent, with the calls that a shard makes to it. Its tasks end with their runtime.
+/// A running worker agent. Its methods are the calls that a shard would make. Its background tasks end when their tokio
+/// runtime shuts down.
 pub struct HostedAgent(Arc<SharedWorkerState>);
 
 impl HostedAgent {
@@ -105,7 +107,8 @@ impl HostedAgent {
         self.step(claims, |done| Step::Copy { source, done }).await
     }
 
-    /// Publishes a file whose blocks are staged, or a small one whose block is sealed. Returns its new key.
+    /// Makes a file visible in the under-store. Its blocks must have been uploaded, except that a small file's only
+    /// block may still be in memory. Returns the cache key of the published version.
     pub async fn publish(&self, claims: &Arc<Claims>, length: u64, closing: Closing) -> Result<FileKey, Failure> {
         self.step(claims, |done| Step::Publish { length, closing: closing.into(), done }).await
     }
@@ -120,7 +123,8 @@ impl HostedAgent {
         answer.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
     }
 
-    /// The new key of a file that was published here recently.
+    /// Maps the key under which a file was written to the key of its published version, if this worker published it
+    /// recently.
     pub fn published_key(&self, file: FileKey) -> Option<FileKey> {
         self.0.publisher.published_key(file)
     }

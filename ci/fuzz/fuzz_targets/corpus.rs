@@ -1,4 +1,4 @@
-//! The inputs from which a run starts.
+//! Writes the seed inputs from which a fuzzing run starts.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Decodes the change events of object stores, which must not panic. Their senders have a webhook's URL or a queue, but
-//! no token.
+//! Fuzzes the decoder of object stores' change notifications, which must not panic. This input is untrusted: a sender
+//! needs only the webhook's URL or access to the queue, not a Citius token.
 #![no_main]
 
 mod corpus;

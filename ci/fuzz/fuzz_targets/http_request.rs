@@ -1,5 +1,5 @@
-//! Sends requests to the master's checks of headers and to the routes of the API: tokens, sessions, tickets, sign-in
-//! codes and the paths of the web UI. No input has a credential, so only public pages may succeed.
+//! Fuzzes the master's HTTP header checks and API routes: tokens, sessions, tickets, sign-in codes and the paths of the
+//! web UI. No input has a valid credential, so only requests for public pages may succeed.
 //!
 //! The lines of an input are the method, the target, `Host`, `Authorization` and the body. `s3_request` covers the
 //! syntax of HTTP.
@@ -61,7 +61,7 @@ fn request(input: &[u8]) -> Option<Request<Body>> {
     request.body(lines.next().unwrap_or_default().to_vec().into()).ok()
 }
 
-/// Well-formed credentials of another cluster, at each place that takes one.
+/// Returns seed requests that carry well-formed credentials of another cluster, wherever the API accepts a credential.
 fn samples() -> [String; 7] {
     let token = Token([2; 32]).for_user(TokenId([3; 8])).to_hex();
     let ticket = "0a".repeat(56);

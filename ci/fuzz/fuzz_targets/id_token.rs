@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde_json::json;
 
-/// Header, claims and signature, with a line for each.
+/// Seed ID tokens. Each has three lines: header, claims and signature.
 const SAMPLES: [&str; 2] = [
     "{\"alg\":\"RS256\",\"kid\":\"1\"}\n{\"iss\":\"i\",\"aud\":[\"a\"],\"sub\":\"system:serviceaccount:n:a\",\"exp\":2000,\"nbf\":1}\nx",
     "{\"alg\":\"ES256\"}\n{\"iss\":\"i\",\"aud\":\"a\",\"email\":\"a@b\",\"email_verified\":true,\"exp\":2e3}\nx",

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 
 const GAP: char = '_';
-/// The request line, further headers, and the body.
+/// Request templates. Each has a request line, extra headers and a body; fuzzed bytes replace the `_`.
 const SAMPLES: [[&str; 3]; 15] = [
     ["GET /_", "", ""],
     ["GET /bucket?list-type=2&_", "", ""],

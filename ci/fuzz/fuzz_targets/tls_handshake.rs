@@ -80,7 +80,7 @@ async fn connection() -> (TcpStream, TcpStream) {
     (peer, own)
 }
 
-/// A real ClientHello and the answer to it, for each receiver.
+/// Returns the seed inputs: a real ClientHello and the server's reply, for each kind of receiver under test.
 async fn samples() -> Vec<Vec<u8>> {
     let mut hello = Vec::with_capacity(INPUT_BYTES_MAX);
     let mut answer = Vec::with_capacity(INPUT_BYTES_MAX);

@@ -1,10 +1,11 @@
-//! The count of blocking calls to a folder that have timed out and not returned.
+//! Loom model of the counter of overdue calls: blocking calls to a local-folder under-store that have timed out but not
+//! yet returned.
 
 use crate::stubs::{core, std, tokio};
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
-/// A wrong count would shorten all later timeouts of the mount.
+/// If a finished call stayed counted as overdue, all later calls to that under-store would get shorter timeouts.
 #[test]
 fn a_call_that_has_returned_is_not_overdue() {
     crate::model(|| {

@@ -1,10 +1,11 @@
-//! The sleep and the wake-up of a client's thread.
+//! Loom model of how a client's thread goes to sleep and is woken by other threads.
 
 use crate::stubs::{core, parking_lot, rustix, std};
 
 include!(concat!(env!("OUT_DIR"), "/driver.rs"));
 
-/// The second waker may find the driver woken already, and then does not signal the eventfd.
+/// Two threads wake the driver at once. The second may find it already woken and skip the eventfd signal, but the
+/// driver must still see the work of both.
 #[test]
 fn no_wake_up_is_lost() {
     crate::model(|| {

@@ -1,4 +1,4 @@
-//! Wake-ups of a shard's tasks from other threads.
+//! Loom model of how other threads wake the tasks of a shard (an event-loop thread of a worker).
 
 use crate::stubs::{core, eventfd::wait_and_clear, pace, rustix, std, task_queues};
 
@@ -6,7 +6,8 @@ include!(concat!(env!("OUT_DIR"), "/executor.rs"));
 
 /// Runs the tasks that `spawn` starts until all have ended, in the way of a shard's event loop.
 fn run_shard(spawn: impl FnOnce(&Executor)) {
-    // All of loom's threads run on one thread of the system. With the id of another, every wake-up counts as remote.
+    // Loom runs all its threads on one OS thread, so every wake-up would look local. Giving the executor the id of a
+    // different OS thread forces the cross-thread path.
     static OTHER_THREAD: ::std::sync::LazyLock<ThreadId> =
         ::std::sync::LazyLock::new(|| std::thread::spawn(|| ()).thread().id());
     let mut executor = Executor::new(new_eventfd().expect("a descriptor is left"));

@@ -1,4 +1,4 @@
-//! Messages from other threads to a shard.
+//! Loom model of the queue through which other threads send messages to a shard (an event-loop thread of a worker).
 
 use crate::stubs::{core, eventfd::wait_and_clear, std};
 

@@ -1,4 +1,4 @@
-//! The engine's spans, and memory for them whose accesses loom checks.
+//! Includes the engine's spans (raw views of I/O buffers), and backs them with fake memory whose accesses loom checks.
 
 use crate::stubs::{core, std};
 

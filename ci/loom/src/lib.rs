@@ -4,14 +4,13 @@
 //! Each module includes a source file of the product (see `build.rs`), and gives it loom's atomics and mutexes in place
 //! of the usual ones. So the product needs no `cfg(loom)` and no second build. A lost wake-up fails as a deadlock.
 //!
-//! | module | what must hold |
-//! |---|---|
-//! | `driver` | a client's thread does not sleep through a wake-up |
-//! | `executor` | a task of a shard runs after another thread has woken it, and sees that thread's work |
-//! | `inbox` | a shard receives every message, although only the first one in the queue signals the eventfd |
-//! | `loan` | a shard uses or frees a lent range only after the other thread has finished writing it |
-//! | `shared_block` | a shard frees a block only after the other thread has finished reading it |
-//! | `calls` | a blocking call that ends just as it times out does not stay counted as overdue |
+//! - `driver` checks that a client's thread does not sleep through a wake-up.
+//! - `executor` checks that a task of a shard (a worker's event-loop thread) runs after another thread has woken it,
+//!   and sees that thread's work.
+//! - `inbox` checks that a shard receives every message, although only the first in the queue signals the eventfd.
+//! - `loan` checks that a shard uses or frees a lent byte range only after the other thread has finished writing it.
+//! - `shared_block` checks that a shard frees a block only after the other thread has finished reading it.
+//! - `calls` checks that a blocking call that ends just as it times out does not stay counted as overdue.
 //!
 //! `stubs` replaces the libraries and the kernel, and `io_queue` has memory whose accesses loom checks.
 //!
@@ -34,7 +33,7 @@ mod stubs;
 // The included files look for these modules at the root of their crate.
 use stubs::{index, io_thread, spin};
 
-/// How often a thread that could go on is interrupted in one run. `LOOM_MAX_PREEMPTIONS` overrides it.
+/// The most times that loom preempts a runnable thread in one execution. `LOOM_MAX_PREEMPTIONS` overrides it.
 const PREEMPTIONS_MAX: usize = 3;
 
 fn model(test: impl Fn() + Send + Sync + 'static) {

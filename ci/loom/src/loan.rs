@@ -1,4 +1,4 @@
-//! A range of a block that another thread writes.
+//! Loom model of lending a byte range of a cache block to another thread, which writes into it.
 
 use crate::stubs::{core, std};
 

@@ -1,4 +1,4 @@
-//! A complete block that another thread reads.
+//! Loom model of sharing a complete cache block with another thread, which reads it.
 
 use crate::stubs::{core, eventfd::wait_and_clear, std};
 

@@ -29,7 +29,7 @@ pub mod eventfd {
     use std::rc::Rc;
 
     thread_local! {
-        /// All threads of a model see this, because loom runs them on one thread of the system.
+        /// This thread-local is shared by all threads of a model, because loom runs them on one OS thread.
         static STATE: RefCell<Rc<(Mutex<bool>, Condvar)>> = RefCell::default();
     }
 
@@ -61,7 +61,7 @@ pub mod eventfd {
     }
 }
 
-/// These system calls take every descriptor for the eventfd.
+/// Fake system calls. They ignore their file descriptor, and always act on the model's single eventfd.
 pub mod rustix {
     pub use ::rustix::thread;
 
@@ -92,7 +92,7 @@ pub mod rustix {
             }
         }
 
-        /// Any timeout ends at once.
+        /// Polls the model's eventfd. A call with a timeout returns immediately; a call without one blocks.
         pub fn poll(polled: &mut [PollFd], timeout: Option<&Timespec>) -> ::rustix::io::Result<usize> {
             let is_signalled = crate::stubs::eventfd::poll(timeout.is_none());
             polled[0].0.set(PollFlags::IN, is_signalled);
@@ -101,7 +101,7 @@ pub mod rustix {
     }
 }
 
-/// Blocking tasks run on loom's threads, and their callers always time out.
+/// A fake tokio, in which blocking tasks run on loom's threads and every timeout expires.
 pub mod tokio {
     pub use ::tokio::sync;
 
@@ -131,7 +131,7 @@ pub mod tokio {
     }
 }
 
-/// Never spins, because a model must not depend on the clock.
+/// Replaces busy-waiting with a stub that never spins, because a model must not depend on the clock.
 pub mod spin {
     #[derive(Default)]
     pub struct Spin;

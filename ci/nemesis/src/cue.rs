@@ -7,9 +7,9 @@ use crate::trap::Traps;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Cue {
-    /// Write pending files into the bucket, and delete or replace them.
+    /// Write files that are uploaded to the bucket in the background, and delete or replace them meanwhile.
     Supersede,
-    /// Write an output and `_SUCCESS` into the bucket.
+    /// Write a job's output files into the bucket, and then its `_SUCCESS` marker.
     Success,
     /// Delete a directory of the bucket, and write it again.
     Rewrite,
@@ -19,12 +19,12 @@ pub(crate) enum Cue {
     LockFile,
 }
 
-/// A point in the work of a program at which a fault of its mount can begin.
+/// A point in a test program's work that can trigger a fault of its FUSE server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
     /// The program has the lock of a file that another host has just changed, and reads the file next.
     LockHandedOver,
-    /// The program has written, and publishes its draft next.
+    /// The program has written data, and is about to make it visible to other hosts.
     Written,
     /// The program keeps a file open that it has created with `O_EXCL`.
     CreatedExclusively,

@@ -1,12 +1,12 @@
-//! The calls that clients made in one directory, and what they were told.
+//! Records the calls that clients made in one directory, with their results.
 
 use std::fmt;
 
 use citius_client::WriteType;
 
-/// The names in a directory. Few names make clients collide, and keep the search of the checker small.
+/// The file names used in each test directory. Few names make clients collide, and keep the checker's search small.
 pub(crate) const NAMES: [&str; 4] = ["a", "b", "c", "_SUCCESS"];
-/// The name that tells other programs that the files before it are complete.
+/// The index of `_SUCCESS`, the marker file that tells other programs that a job's output is complete.
 pub(crate) const SUCCESS: Name = 3;
 
 /// An index into [`NAMES`].
@@ -57,7 +57,8 @@ pub(crate) enum Operation {
         name: Name,
         content: ContentId,
     },
-    /// A final read of the files whose names no client chose: Citius keeps the loser of a conflict under such a name.
+    /// A final read of a file whose name no client chose. Citius generates such names to keep a file that has lost a
+    /// write conflict.
     FinalReadOfOther,
 
     /// A put through an S3 endpoint, or the completion of a multipart upload.
@@ -73,16 +74,18 @@ pub(crate) enum Operation {
     Get(Name),
     Head(Name),
 
-    /// A system call on a mount, or a whole run of a tool there. The text labels its row in the scoreboard.
+    /// A system call on a FUSE mount, or a whole run of a tool such as git. The string labels its row in the results
+    /// table.
     SystemCall(&'static str),
-    /// The system calls with which a program adds an entry to the list in its directory, up to the publication.
+    /// A program appends an entry (a line, row or commit) to its directory's shared list. This spans all system calls
+    /// up to the one that makes the entry visible.
     Add {
         entry: Entry,
         /// The length that the list had under the program's lock, or 0 after its exclusive create.
         position: Option<usize>,
         write_type: WriteType,
     },
-    /// The system calls with which a program reads the list in its directory, starting with the open or the lock.
+    /// A program reads its directory's shared list. This spans all system calls from the open or the lock onwards.
     ReadEntries,
     /// A read of the list through a mount at the end of the run.
     FinalEntries,
@@ -115,8 +118,8 @@ impl Operation {
         )
     }
 
-    /// The row of the scoreboard that counts this operation. It is `None` if the operation is not the work of a client,
-    /// or if its system calls are counted instead.
+    /// The label under which the results table counts this operation. It is `None` for the harness's own operations,
+    /// and for those whose system calls are counted individually.
     pub(crate) fn label(self) -> Option<&'static str> {
         match self {
             Self::Write { write_type: WriteType::CacheThrough, .. } => Some("write, `cache-through`"),
@@ -148,7 +151,7 @@ impl Operation {
 pub(crate) enum Seen {
     Absent,
     File(ContentId),
-    /// A file whose data Citius reports as lost. A failed open does not tell which file it is.
+    /// Citius reports the file's data as lost. The content id is `None` after a failed open, which does not reveal it.
     Lost(Option<ContentId>),
     /// A length or bytes that no write had.
     WrongBytes,
@@ -194,7 +197,8 @@ pub(crate) struct History {
 }
 
 impl Call {
-    /// Whether this call shows that a master, a worker and the under-store work together.
+    /// Whether this call is a successful write that reached the under-store. Such a write proves that a master, a
+    /// worker and the store are all working.
     pub(crate) fn is_persisted_write(&self) -> bool {
         let is_persisted = match self.operation {
             Operation::Write { write_type, .. } | Operation::Add { write_type, .. } => {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Interface {
     /// The Rust client
     Clients,
-    /// Programs on the folders of `citius fuse`
+    /// Programs that use FUSE mounts (`citius fuse`)
     Mounts,
     /// Requests to the S3 endpoints of the workers
     Endpoints,

@@ -9,19 +9,16 @@
 //!    └── times to recover ──▶ record ◀────┘ ──▶ scoreboard
 //! ```
 //!
-//! | module | contents |
-//! |---|---|
-//! | `run` | one run from start to end, and the files that it leaves |
-//! | `cluster` | the processes in their network namespaces, and the means to disturb them |
-//! | `faults` | the kinds of fault, when they are injected, and the wait for recovery |
-//! | `workload` | the clients, the programs on mounts, the S3 clients, and the final comparison with the under-stores |
-//! | `interface` | the ways in which the workload reaches the cluster |
-//! | `process` | a child that makes the system calls of a program |
-//! | `cue`, `trap` | how a fault asks for the work that it endangers, and waits for its moment |
-//! | `history` | the calls of clients with their outcomes |
-//! | `checker` | the model of the guarantees; pure |
-//! | `record`, `scoreboard` | the figures of a run; the tables of docs/faults.md |
-//! | `random` | seeded choices |
+//! - `run` performs one run, and saves its logs and histories if it fails.
+//! - `cluster` runs the processes in network namespaces, and provides the means to disturb them.
+//! - `faults` defines and injects the faults, and waits for recovery.
+//! - `workload` runs the clients, and finally reads all files back from Citius and from the under-stores.
+//! - `interface` lists the ways to reach the cluster: the Rust client, FUSE and S3.
+//! - `process` makes a test program's system calls in a child process.
+//! - `cue` lets a fault request the work that it is likely to break, and `trap` starts it at an exact event.
+//! - `history` records the calls of clients with their outcomes, and `checker` checks them against the guarantees.
+//! - `record` collects the statistics of a run, and `scoreboard` turns them into the tables of docs/faults.md.
+//! - `random` makes seeded random choices.
 
 mod checker;
 mod cluster;

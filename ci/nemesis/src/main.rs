@@ -18,7 +18,7 @@ struct Arguments {
     /// Add the run to ci/record/nemesis.jsonl and generate docs/faults.md, both below the current directory
     #[arg(long)]
     record: bool,
-    /// This process already has namespaces of its own
+    /// This process already runs in its own Linux namespaces
     #[arg(long, hide = true)]
     isolated: bool,
 }
@@ -32,7 +32,7 @@ fn main() -> Result<ExitCode> {
         // Run in new namespaces, so that the kernel removes all processes, mounts and networks however the run ends.
         let error = Command::new("unshare")
             .args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
-            // The first process of a namespace would ignore Ctrl-C, so a shell takes that place.
+            // PID 1 of the new namespace would ignore Ctrl-C, so run a shell as PID 1 and this program as its child.
             .args(["sh", "-c", "\"$@\"; exit $?", "sh"])
             .arg(env::current_exe()?)
             .args(env::args_os().skip(1))

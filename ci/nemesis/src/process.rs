@@ -1,7 +1,7 @@
-//! A process that makes system calls on a mount for the nemesis.
+//! A child process that makes system calls on a FUSE mount on behalf of the test harness.
 //!
-//! Threads of the nemesis could not make these calls. They would share their `fcntl` locks, each child process would
-//! inherit and then close their files, and nothing could end a call that hangs.
+//! Threads of the harness would not work: they would share their `fcntl` locks, each child process would inherit and
+//! then close their files, and a hung call could not be killed.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -67,7 +67,7 @@ pub(crate) enum LockMode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Failure {
     Errno(i32),
-    /// The message of a script, or of an error that has no number.
+    /// The error output of a script, or the message of an error that has no errno.
     Other(String),
     /// The call has not returned in time, and its process was killed.
     Hung,

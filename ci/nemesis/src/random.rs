@@ -1,4 +1,4 @@
-//! Seeded choices.
+//! A seeded random number generator, with helpers for random choices.
 
 use std::ops::Range;
 use std::time::Duration;

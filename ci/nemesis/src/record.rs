@@ -1,4 +1,4 @@
-//! The figures of one run.
+//! Collects the statistics of one fault-injection run.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::faults::{self, Fault};
 use crate::history::{Call, History, Operation, Outcome, Seen};
 use crate::interface::Interface;
 
-/// The figures of one run, as a line of `ci/record/nemesis.jsonl` has them.
+/// The statistics of one run, stored as one line of `ci/record/nemesis.jsonl`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Record {
     pub(crate) date: String,
@@ -21,7 +21,7 @@ pub struct Record {
     pub(crate) cores: usize,
     pub(crate) violations: BTreeMap<checker::Kind, u64>,
     pub(crate) operations: BTreeMap<String, Counts>,
-    /// Names that were read directly from an under-store at the end.
+    /// The number of file names that the final audit read directly from an under-store.
     pub(crate) names_compared: u64,
     /// Files that Citius reported as lost at the end. Each one that is not `must-cache` is also a violation.
     pub(crate) reported_lost: u64,
@@ -35,12 +35,13 @@ pub(crate) struct Counts {
     pub(crate) unknown: u64,
 }
 
-/// One entry for each fault of a kind.
+/// The stall and recovery times for one kind of fault. Each list has one entry per injected fault.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Times {
     /// The longest time without an acknowledged change, from the beginning of the fault until the recovery.
     pub(crate) stall_ms: Vec<u64>,
-    /// The time from the end of the fault until its processes are members, and each mount has persisted a new file.
+    /// The time from the end of the fault until the affected processes have rejoined the cluster, and a new file has
+    /// been persisted to each under-store.
     pub(crate) recovery_ms: Vec<u64>,
 }
 

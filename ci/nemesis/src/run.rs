@@ -1,4 +1,5 @@
-//! One run: start, faults and workload, audit, check.
+//! Performs one run: starts the cluster, runs the workload under faults, reads all files back, and checks the
+//! histories.
 #![allow(clippy::print_stdout)]
 
 use std::fs;
@@ -24,10 +25,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(90);
 /// The maximum number of violations of each kind that are printed. All are saved in the folder of the run.
 const PRINTED_MAX: u64 = 5;
-/// In the first `1 / CALM_DIVISOR` of a run, faults hit only the servers of mounts.
+/// In the first `1 / CALM_DIVISOR` of a run, faults hit only FUSE servers, and not the cluster.
 const CALM_DIVISOR: u32 = 3;
 
-/// The parameters of a run. It lasts until it has reached all three minimums.
+/// The parameters of a run. The run lasts until `seconds`, `faults` and `operations` have all been reached.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// The citius binary to test
@@ -39,7 +40,7 @@ pub struct Options {
     /// The interfaces that the workload uses, with commas between them
     #[arg(long, value_delimiter = ',', default_value = "clients,mounts,endpoints", value_name = "LIST")]
     through: Vec<Interface>,
-    /// Disturb only the servers of mounts, so that every error of a program is a violation
+    /// Inject faults only into FUSE servers, and treat every error that a program sees as a violation
     #[arg(long)]
     calm: bool,
     /// The seed of all choices [default: from the clock]
@@ -54,15 +55,15 @@ pub struct Options {
     /// Go on until at least this many operations are acknowledged
     #[arg(long, default_value_t = 1000)]
     operations: u64,
-    /// The folder in which a failed run leaves its logs and histories, under its seed
+    /// The folder for the logs and histories of a failed run; they go into a subfolder named after the seed
     #[arg(long, default_value = "target/nemesis", value_name = "DIR")]
     out: PathBuf,
 }
 
-/// Makes one run, and prints its progress and its violations. The process must have namespaces of its own.
+/// Performs one run, and prints its progress and violations. The process must be in its own Linux namespaces.
 ///
 /// # Errors
-/// If the run could not be made. Violations are no errors; they are in the record.
+/// If the harness itself fails. Violations are not errors; they are counted in the returned record.
 pub fn run(options: &Options) -> Result<Record> {
     let has_mounts = options.through.contains(&Interface::Mounts);
     ensure!(has_mounts || !options.calm, "--calm needs `mounts` in --through");
@@ -170,7 +171,7 @@ fn disturb(
     })
 }
 
-/// Waits until no request is on its way any more, and the backlog is persisted.
+/// Waits until all delayed requests have arrived, and all background uploads have finished.
 fn settle(cluster: &Cluster, faults: &[Fault]) -> Result<()> {
     println!("{:5} s: all faults have ended; waiting for the backlog", cluster.now().as_secs());
     if let Some(last) = faults.iter().rfind(|fault| fault.kind == faults::Kind::UploadsHeldUp) {
@@ -181,7 +182,7 @@ fn settle(cluster: &Cluster, faults: &[Fault]) -> Result<()> {
     Ok(())
 }
 
-/// The processes that have ended since their last fault, and the panics in all logs.
+/// Returns a violation for each process that has exited on its own, and for panics found in the logs.
 fn crashes(cluster: &Cluster) -> Result<Vec<Violation>> {
     let mut evidence = Vec::new();
     for server in cluster.servers() {

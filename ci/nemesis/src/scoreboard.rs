@@ -1,4 +1,4 @@
-//! The tables of docs/faults.md, which add up the recorded runs.
+//! Generates the result tables of docs/faults.md from the recorded runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,7 +47,7 @@ const VIOLATIONS: [(Kind, &str, &str); 12] = [
     (Kind::Undecided, "undecided", "a history had too many possible orders to check"),
 ];
 
-/// The sum of some runs. It is displayed as Markdown.
+/// The combined statistics of several runs, displayed as Markdown tables.
 pub struct Scoreboard {
     runs: Vec<Record>,
 }
@@ -58,7 +58,7 @@ impl Scoreboard {
         Self { runs }
     }
 
-    /// Adds a run to the record of a repository, and generates its page.
+    /// Appends a run to `ci/record/nemesis.jsonl` in `repository`, and regenerates docs/faults.md.
     ///
     /// # Errors
     /// If either file cannot be read, parsed or written.
@@ -68,7 +68,8 @@ impl Scoreboard {
         Ok(fs::write(repository.join(PAGE), Self::page(repository)?)?)
     }
 
-    /// The text that docs/faults.md of a repository must have: its own prose around the tables of its record.
+    /// Returns the expected text of docs/faults.md: its existing prose, with the tables regenerated from the recorded
+    /// runs.
     ///
     /// # Errors
     /// If either file cannot be read or parsed.

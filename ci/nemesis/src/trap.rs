@@ -1,4 +1,4 @@
-//! Holds a thread at an event that a fault waits for, until the fault has begun.
+//! Times faults precisely. Like a breakpoint, a trap blocks a thread at a chosen event until the fault has begun.
 
 use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::Host;
 
-/// The conditions that faults wait for.
+/// The armed traps. Each has the condition that triggers it, and a channel to the waiting fault injector.
 pub(crate) struct Traps<Condition>(Mutex<Vec<(Condition, Sender<Caught>)>>);
 
 /// A thread that is held at an event. It continues when this is dropped.
@@ -31,12 +31,12 @@ impl<Condition> Traps<Condition> {
         receiver.recv_timeout(timeout).ok()
     }
 
-    /// Announces an event, and returns whether a fault has waited for it.
+    /// Reports an event. If it triggers a trap, blocks until the fault injector releases this thread, and returns true.
     pub(crate) fn pass(&self, host: Host, meets: impl Fn(&Condition) -> bool) -> bool {
         let (release, released) = mpsc::channel();
         let mut is_caught = false;
         for (_, fault) in self.0.lock().extract_if(.., |(condition, _)| meets(condition)) {
-            // The message is dropped if the fault has given up waiting.
+            // If the fault injector has stopped waiting, the send fails and this trap does not block the thread.
             is_caught |= fault.send(Caught { host, _release: release.clone() }).is_ok();
         }
         drop(release);

@@ -1,4 +1,4 @@
-//! docs/faults.md shows the recorded runs, and no other figures.
+//! Checks that the tables in docs/faults.md match the recorded runs.
 
 use std::fs;
 use std::path::Path;

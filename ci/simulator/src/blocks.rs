@@ -1,4 +1,4 @@
-//! The stand-ins for the memory and the journal of a worker. Room is unlimited.
+//! Fakes of a worker's memory cache and on-disk journal, with unlimited capacity.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::executor::{event, sleep_ms};
 use crate::log_disk::SYNC_MS;
 
-/// The sealed blocks of one run of a worker.
+/// The completely written blocks in the memory of one worker process.
 #[derive(Clone, Default)]
 pub(crate) struct Memory(Arc<Mutex<BTreeMap<BlockId, Block>>>);
 

@@ -1,7 +1,7 @@
-//! Programs that use two S3 endpoints. The calls of the endpoints are the real ones, without HTTP around them.
+//! Simulates clients of two S3 endpoints. They call the real request handlers directly, without HTTP.
 //!
-//! Each put, completion, delete and get is one call of the history, so a condition must hold at the moment at which its
-//! object appears. A client of the cluster writes the same key.
+//! Each PUT, multipart completion, DELETE and GET is checked as one atomic call, so a write's precondition must hold at
+//! the instant when its object appears. A native Citius client writes the same object key concurrently.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +30,7 @@ use crate::{Violation, faults};
 pub(crate) const HOSTS: usize = 2;
 const PROGRAMS: usize = 3;
 const BUCKET: &str = "dir";
-/// The key that all kinds of calls write. [`LOCK`] is in the same bucket.
+/// The object key that all kinds of writes compete for. [`LOCK`] is in the same bucket.
 const SHARED: Name = 2;
 /// Attempts to complete a multipart upload. Each may go to a different endpoint.
 const COMPLETIONS_MAX: usize = 3;
@@ -242,7 +242,7 @@ async fn get(name: Name) -> Option<(FileId, ETag)> {
     result.ok()
 }
 
-/// Runs a request in a random endpoint that serves, as a load balancer would.
+/// Runs a request on a randomly chosen live endpoint, as a load balancer would.
 async fn call<T, F>(handler: impl FnOnce(Arc<dyn S3>) -> F) -> S3Result<T>
 where
     T: Send + 'static,

@@ -1,4 +1,4 @@
-//! Gives each history a process of its own.
+//! Runs each simulation in its own forked process.
 #![allow(unsafe_code)]
 
 use std::io::{Read, Write};
@@ -10,8 +10,8 @@ use crate::{Options, Report, Violation, simulate};
 /// # Panics
 /// If this process has several threads, or cannot be copied.
 pub fn simulate_in_fork(seed: u64, options: Options) -> Report {
-    // openraft's first histogram computes 25 MiB of tables, which takes as long as a history. Compute them before the
-    // fork, so that all children share them.
+    // openraft's first histogram computes 25 MiB of tables, which takes as long as a whole simulation. Compute them
+    // before the fork, so that all children share them.
     base2histogram::LogScale::get(base2histogram::LogScale::DEFAULT_WIDTH);
     assert_eq!(std::fs::read_dir("/proc/self/task").expect("/proc is mounted").count(), 1, "only one thread may fork");
     let (mut from_child, mut to_parent) = std::io::pipe().expect("a pipe can be created");

@@ -1,4 +1,4 @@
-//! Histories that aim at one race each, which random faults hit only rarely. The checks are those of every history.
+//! Scripted simulations that each provoke one race that random faults rarely hit. The usual checks apply to them.
 
 use citius_wire::WriteType;
 use futures::future::join;
@@ -40,7 +40,7 @@ pub(crate) async fn interrupted_upload() {
     drop(client.stat(NAME).await);
 }
 
-/// A leader wakes up after its successor has acknowledged a file, and a client still asks it.
+/// A paused leader resumes after its successor has acknowledged a write, and a client still queries the old leader.
 pub(crate) async fn paused_leader() {
     form(Size { masters: 3, workers: 1 }).await;
     // Wait before connecting, because masters close their connections after a membership change.
@@ -53,7 +53,8 @@ pub(crate) async fn paused_leader() {
     heal();
 }
 
-/// A restart of the worker aborts a write, and deletes its ring, while the reply to its create is in transit.
+/// A worker restarts while the master's reply to a create is in transit. That aborts the write, and discards the
+/// version of the hash ring that the write was to use.
 pub(crate) async fn aborted_create() {
     let client = form(Size { masters: 1, workers: 1 }).await;
     cluster().network.lock().cut.insert(Link { from: FOUNDER, to: Machine::Operator });
@@ -66,7 +67,8 @@ pub(crate) async fn aborted_create() {
     join(abort, client.write(NAME, false, WriteType::Through)).await;
 }
 
-/// A file is written while a client keeps finding its name missing in its cache. The recall may not reach that client.
+/// A file is created while another client has cached that it does not exist. The master's cache invalidation may not
+/// reach that client.
 pub(crate) async fn cached_name() {
     let writer = form(Size { masters: 1, workers: 1 }).await;
     let machine = Machine::Client(0);
@@ -86,7 +88,7 @@ pub(crate) async fn cached_name() {
     reads.await;
 }
 
-/// The copy of a rename has landed and its delete is late, while both directories are listed.
+/// Lists both directories of a rename while the object store has made the copy, but not yet deleted the source.
 pub(crate) async fn listed_rename() {
     let client = form(Size { masters: 1, workers: 1 }).await;
     client.write(NAME, false, WriteType::Through).await;

@@ -11,7 +11,7 @@ use crate::scenario::{LONG_TIMEOUT, Size, form};
 
 const CLIENTS_PER_WORKER: usize = 10;
 const FILES: usize = 4;
-/// The length of a phase. Workers report their clocks once in this time.
+/// The length of one measurement phase. Each worker reports its clock once in this time.
 const PHASE_MS: u64 = 5000;
 
 pub(crate) async fn run() {

@@ -1,5 +1,5 @@
-//! Programs share pages in a scratch directory, as the KV caches of language models do, first without faults and then
-//! with them. A page may be missing at any time, but it is never wrong.
+//! Programs share files ("pages") in a scratch directory, which has no under-store, as LLM KV caches do. They run first
+//! without faults and then with them. A page may be missing at any time, but must never be wrong.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

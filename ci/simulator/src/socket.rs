@@ -1,4 +1,5 @@
-//! Connections. Like TCP they keep the order of bytes: a cut link delays them, and a lossy one delays or resets.
+//! Simulated connections. Like TCP they keep bytes in order. A cut link delays the bytes, and a lossy link delays them
+//! or resets the connection.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read};
@@ -19,7 +20,7 @@ use crate::cluster::cluster;
 use crate::executor::{Process, WORLD, chance, event, sleep_ms, sleep_until};
 use crate::network::{Link, Machine};
 
-/// A copy of each connection that the server of a mount has made, until that process ends.
+/// Keeps each connection of a FUSE server open until that server's process ends.
 static OF_MOUNTS: Mutex<Vec<(Process, Connection)>> = Mutex::new(Vec::new());
 
 /// The executor and the network as citius-rpc sees them.
@@ -112,7 +113,7 @@ impl Connection {
         let mut pipe = self.output.lock();
         pipe.in_transit.extend_from_slice(bytes);
         if pipe.end.is_none() && !std::mem::replace(&mut pipe.is_delivering, true) {
-            // A machine without power closes nothing, so its peers may notice the end much later.
+            // Sometimes treat a dead process as a power loss, which sends no FIN, so that peers may notice much later.
             let is_silent = !Process::current().is_alive() && chance(50);
             let output = self.output.clone();
             let link = pipe.link;
@@ -204,7 +205,7 @@ pub(crate) fn close_connections_of(server: Process) {
     OF_MOUNTS.lock().retain(|(owner, _)| *owner != server);
 }
 
-/// Waits until a segment has arrived. It is sent again while its link is cut.
+/// Simulates the transit time of a TCP segment, including retransmissions while the link is cut.
 async fn travel(link: Link) {
     let is_late = chance(cluster().network.lock().fault_percent);
     sleep_ms(if is_late { 10..1000 } else { 0..3 }).await;
@@ -213,7 +214,7 @@ async fn travel(link: Link) {
     }
 }
 
-/// Removes the directories from the recalls in the frames of a master.
+/// Rewrites a master's reply frames so that their lease recalls (cache invalidations) name no directories.
 fn without_recalls(mut frames: &[u8]) -> Vec<u8> {
     let mut input = FrameBuffer::new(frames.len());
     let mut out = Vec::new();

@@ -1,11 +1,11 @@
-//! The clocks and the random numbers of the C library, replaced for the thread of a history.
+//! Overrides the C library's clocks and random numbers on the simulation thread, to make runs deterministic.
 //!
-//! The linker prefers these definitions to those of the C library. So `Instant`, `SystemTime`, tokio's timers, the
-//! branch that `select!` tries first, the order of a standard `HashMap`, nonces and file keys all follow the seed, and
-//! the code under test needs no parameter for them. madsim does the same. Other threads get the answers of the kernel.
+//! The linker prefers these definitions to the C library's. So `Instant`, `SystemTime`, tokio's timers, the branch
+//! order of `select!`, `HashMap` order, nonces and random ids all follow the seed, with no change to the code under
+//! test. The madsim simulator does the same. Other threads get the real values from the kernel.
 //!
-//! rustix bypasses the C library, and calls the kernel's vDSO. So that function is overwritten with a jump, as in
-//! Shadow.
+//! rustix bypasses the C library and reads the clock through the vDSO. So the vDSO's function is patched with a jump to
+//! ours, as in the Shadow simulator.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};
@@ -28,7 +28,7 @@ thread_local! {
     static RANDOM: RefCell<Option<Xoshiro256PlusPlus>> = const { RefCell::new(None) };
 }
 
-/// The clocks of this thread show `time` until the next call.
+/// Freezes this thread's clocks at `time` until the next call.
 pub(crate) fn set_time(time: Time) {
     TIME.set(Some(time));
 }
@@ -62,7 +62,7 @@ pub(crate) fn redirect_vdso() -> bool {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, out: *mut timespec) -> c_int {
     let Some(time) = TIME.get() else {
-        // SAFETY: the system call has the contract of this function.
+        // SAFETY: the system call has the same requirements as this function, which the caller meets.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, out) } as c_int;
     };
     let is_wall = clock == libc::CLOCK_REALTIME || clock == libc::CLOCK_REALTIME_COARSE;
@@ -78,7 +78,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, out: *mut timespec) -> c_in
 unsafe extern "C" fn getrandom(out: *mut c_void, length: usize, flags: c_uint) -> isize {
     RANDOM.with_borrow_mut(|random| {
         let Some(random) = random else {
-            // SAFETY: the system call has the contract of this function.
+            // SAFETY: the system call has the same requirements as this function, which the caller meets.
             return unsafe { libc::syscall(libc::SYS_getrandom, out, length, flags) } as isize;
         };
         for offset in 0..length {

@@ -1,4 +1,4 @@
-//! The tokio runtime of one simulated process. It has no thread: the executor lets it take a turn.
+//! The tokio runtime of one simulated process. It has no thread, and runs only when the simulator's executor drives it.
 
 use std::sync::Arc;
 

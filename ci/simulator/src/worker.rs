@@ -1,4 +1,5 @@
-//! The process of a worker: the real agent, and a stand-in for a shard.
+//! A simulated worker. It runs the real agent (the part that talks to the master and under-stores), with a fake of the
+//! threads that serve blocks.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -26,7 +27,7 @@ use crate::store;
 const READ_BYTES: usize = 4096;
 const MEMORY_PAGES: u64 = 512;
 
-/// One run of a worker.
+/// A simulated worker process, from its start until it ends.
 pub(crate) struct Worker {
     pub(crate) agent: HostedAgent,
     member: Member,
@@ -179,7 +180,7 @@ impl Worker {
         Claims::check(capability, &self.agent.keys(), 0).map(Arc::new)
     }
 
-    /// Takes the steps of `engine/src/shard/put.rs`.
+    /// Handles a `Put` request with the same steps as the real worker in `engine/src/shard/put.rs`.
     async fn put(&self, put: Put) -> Result<Published, Failure> {
         let claims = self.right_of(&put.capability)?;
         let content = Bytes::from(put.content);
@@ -220,7 +221,8 @@ impl Worker {
     async fn read(&self, claims: &Claims, range: Range<u64>, mode: ReadMode) -> Result<Bytes, Failure> {
         let block = block_at(claims, range.start);
         let is_being_written = matches!(claims.origin, Origin::Writer { .. });
-        // Use the cached block only if its length fits: once a file is persisted, it has the default block size.
+        // Use the cached block only if it has the expected length. A file switches to the default block size when it is
+        // persisted, so blocks cached earlier may not match.
         let length = block_length(claims.length, claims.block_bytes, block.index) as usize;
         if let Some(bytes) = self.memory.get(block).filter(|bytes| is_being_written || bytes.len() == length) {
             let start = (range.start % u64::from(claims.block_bytes)) as usize;
@@ -245,10 +247,10 @@ impl Worker {
     }
 }
 
-/// The state of a connection. Its open blocks end with it.
+/// The state of one client connection. Its unfinished blocks are discarded when it closes.
 #[derive(Default)]
 struct Session {
-    /// The attached capabilities, indexed by handle.
+    /// The capabilities (signed permissions for a file) that the client has presented, indexed by handle.
     rights: Vec<Arc<Claims>>,
     open_blocks: BTreeMap<BlockId, Vec<u8>>,
 }

@@ -1,4 +1,4 @@
-//! The interfaces whose requests are text: HTTP, S3 and the command line.
+//! Tests access control on the interfaces with text requests: HTTP, S3 and the command line.
 
 use super::scene::Scene;
 use super::{Answer, Case, Interface, SUCCESS, check, read_source, start};
@@ -108,7 +108,8 @@ impl S3 {
         Self { url: team.local.json(&["s3", "env"])["AWS_ENDPOINT_URL"].as_str().unwrap().to_owned() }
     }
 
-    /// Sends a request. The words of a request are its name, method and target, and then headers or a body.
+    /// Sends a request, given as space-separated words: the operation's name, the method, the target, and then headers
+    /// or a body.
     pub(crate) fn call(&self, token: Option<&Token>, request: &str) -> Answer {
         let [_, method, target, rest @ ..] = &Vec::from_iter(request.split(' '))[..] else { panic!("{request}") };
         let url = format!("{}{target}", self.url);

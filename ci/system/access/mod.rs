@@ -1,14 +1,12 @@
-//! Every operation of every interface, by every kind of caller, against a model. An operation without a case fails its
-//! test.
+//! Tests access control: runs every operation of every interface as every kind of caller, and compares the result with
+//! a model. The test fails if an operation has no test case.
 //!
-//! | file | content |
-//! |---|---|
-//! | `model` | the callers, and who may do what. It does not use the master's table of rules |
-//! | `scene` | the files and other things that a case acts on |
-//! | `wire` | the requests of all client libraries, from their enums |
-//! | `interfaces` | HTTP, S3 and the command line, from the OpenAPI document, the table of calls and the manual |
-//! | `privacy` | the same callers after copies and renames, and rights that end during a call |
-//! | `*.txt` | their cases |
+//! - `model` defines the callers and their expected rights, independently of the master's own rules.
+//! - `scene` creates the fixtures that a case acts on.
+//! - `wire` tests the RPCs of the client libraries, which it enumerates from the request enums.
+//! - `interfaces` tests HTTP, S3 and the command line, with the cases in `*.txt`. It enumerates their operations from
+//!   the OpenAPI document, the table of S3 calls and the manual.
+//! - `privacy` tests access after copies and renames, and rights that are revoked during a call.
 //!
 //! A case is a line `NEEDS | REQUEST | ANSWER | REFUSAL`. `model` defines the words in `NEEDS`, and `scene` the
 //! placeholders in `REQUEST`. `ANSWER` is given only if allowed callers get an error, and `REFUSAL` only if other users
@@ -39,7 +37,7 @@ struct Case<R> {
     refusal: Option<String>,
 }
 
-/// [`SUCCESS`] or the interface's code of an error, and the details.
+/// The result of a request: [`SUCCESS`] or the interface's error code, followed by the details.
 type Answer = (String, String);
 
 trait Interface: Sync {
@@ -63,7 +61,8 @@ fn read_source(path: &str) -> String {
     std::fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-/// Runs all cases. Each operation must have a case whose name begins with it. The first case must change nothing.
+/// Runs all test cases. Each operation must have a case whose name starts with the operation's name. The first case
+/// must be read-only.
 fn check<I: Interface>(team: &Team, interface: &I, operations: &[String], cases: &[Case<I::Request>]) {
     let is_of = |case: &Case<_>, operation: &String| {
         case.name.strip_prefix(operation).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '?', '(', ')']))

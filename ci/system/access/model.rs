@@ -1,14 +1,12 @@
-//! The rights of each caller, as docs/security.md states them.
+//! Models the rights of each caller, as docs/security.md states them.
 //!
-//! The `NEEDS` field of a test case names the weakest role that is allowed, followed by any of these words:
+//! The `NEEDS` field of a test case names the weakest role that is allowed, followed by any of these requirements:
 //!
-//! | word | the caller must |
-//! |---|---|
-//! | `dir:RIGHTS` | have these of `rwx` on `{dir}` |
-//! | `file:RIGHTS` | pass through `{dir}`, and have these on `{file}` |
-//! | `owner` | own the file, job, record or upload, or be a superuser |
-//! | `holder` | own the token, or be an administrator |
-//! | `author` | be the client that has begun the write |
+//! - `dir:RIGHTS`: the caller has these `rwx` permissions on the test directory, `{dir}`.
+//! - `file:RIGHTS`: the caller can traverse `{dir}`, and has these permissions on the test file, `{file}`.
+//! - `owner`: the caller owns the file, job, lineage record or upload, or is a superuser.
+//! - `holder`: the caller owns the token that is acted on, or is an administrator.
+//! - `author`: the caller is the client that began the write.
 
 /// The `NEEDS` field of an operation to which no user's rights apply, such as starting a server.
 pub(super) const NO_RIGHTS: &str = "-";
@@ -28,8 +26,9 @@ pub(super) const CALLERS: [Caller; 7] = [
     Caller { name: "su", role: "superuser", class: OTHERS },
     Caller { name: "chief", role: "administrator", class: OTHERS },
 ];
-/// The modes under which each case runs. In the first two, each right goes to a different set of callers, and only its
-/// role keeps the reader from writing. In the third, a superuser owns the file, which inherits its permissions.
+/// The directory and file modes under which each case runs. The first two give each permission to a different set of
+/// callers, and would let the user with the `reader` role write, so that only the role prevents it. In the third, a
+/// superuser owns the file, which inherits its permissions.
 pub(super) const MODES: [Modes; 3] = [
     Modes { dir: 0o770, file: Some(0o646) },
     Modes { dir: 0o715, file: Some(0o660) },
@@ -81,7 +80,7 @@ pub(super) fn depends_on(modes: Modes, needs: &str) -> bool {
     needs.contains(if modes.file.is_some() { ":" } else { "file:" }) || needs.contains("owner")
 }
 
-/// Whether a case may change its scene, so that the next caller needs a new one.
+/// Whether a test case may modify its fixtures, so that the next caller needs fresh ones.
 pub(super) fn may_change(needs: &str) -> bool {
     !needs.starts_with("reader")
 }

@@ -1,4 +1,4 @@
-//! Private files stay private: through copies and renames, and when a right ends during a call.
+//! Tests that private files stay private after copies and renames, and when a permission is revoked during a call.
 
 use super::interfaces::S3;
 use super::model::CALLERS;

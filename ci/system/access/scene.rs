@@ -1,5 +1,5 @@
-//! The things that a case acts on. Each is made when its placeholder is first used, and belongs to `ada` and the group
-//! `ml`.
+//! The fixtures that a test case acts on. Each is created when its placeholder is first used, and belongs to the user
+//! `ada` and the group `ml`.
 
 use super::model::Modes;
 use crate::support::poll;
@@ -87,7 +87,7 @@ impl<'a> Scene<'a> {
             "master" => admin.masters()?.remove(0).address,
             "worker" => admin.workers()?.remove(0).member.data_address,
             "job" => self.owner().submit_job(JobSpec::new(JobKind::Load, vec![file()]))?.to_string(),
-            // A lineage record whose run has failed.
+            // A lineage record (a registered command with its inputs and outputs) whose command has failed.
             "record" => {
                 let id = self.owner().lineage_submit(&lineage(self.fill("/data/{name}")))?.id;
                 poll("the run ends", || admin.lineage(id).unwrap().failure.ok_or(String::new()));

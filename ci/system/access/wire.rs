@@ -1,4 +1,4 @@
-//! The requests to a master. The clients of all languages and the mount can do only what these allow.
+//! Tests access control on the master's RPCs, on which all client libraries and the FUSE mount are built.
 
 use super::model::{MODES, NO_RIGHTS};
 use super::scene::{Scene, TTL, lineage};
@@ -27,7 +27,7 @@ const LOCK: Lock = Lock { owner: 1, first: 0, last: 0, pid: 1, is_exclusive: fal
 
 type Build = fn(&Scene<'_>) -> Frame;
 
-/// Each case has its needs and expected answers as text, and a function that builds its request.
+/// The test cases. Each has the required rights and expected answers as text, and a function that builds its request.
 #[rustfmt::skip]
 const CASES: &[(&str, Build)] = &[
     ("monitor", |_| access(A::WhoAmI)),
@@ -193,8 +193,8 @@ enum Frame {
 struct Master {
     address: String,
     owner: Token,
-    /// Raw connections by token. They stay open after their token ends, whereas a client would reconnect after a
-    /// refusal.
+    /// One raw connection per token. It stays open after the token expires or is revoked, whereas a real client would
+    /// reconnect after a refusal.
     connections: Mutex<HashMap<[u8; 32], Connection>>,
     serials: Mutex<std::ops::RangeFrom<u64>>,
 }
@@ -238,7 +238,8 @@ fn describe(frame: Frame) -> String {
     }
 }
 
-/// The beginnings of the `Debug` texts of all variants of an enum, and of the enums of operations in them.
+/// Lists the variants of the enum `name` in Rust source code, including those of nested operation enums. Each is
+/// returned as the prefix of its `Debug` output.
 fn variants(source: &str, prefix: &str, name: &str) -> Vec<String> {
     let Some((_, rest)) = source.split_once(&format!("pub enum {name} {{\n")) else { return vec![prefix.to_owned()] };
     let lines = rest.lines().take_while(|line| *line != "}").filter_map(|line| line.strip_prefix("    "));

@@ -1,5 +1,5 @@
-//! The part of the conformance suite for what only object stores have: the metadata of objects in both directions, and
-//! the attribute objects of directories.
+//! Conformance tests for features that only object stores have: reading and writing object metadata, and the hidden
+//! objects in which Citius stores the file attributes of each directory.
 
 #![allow(clippy::unwrap_used)]
 
@@ -29,7 +29,7 @@ const METADATA: [(&str, &str); 7] = [
 const GZIP: [u8; 21] = [31, 139, 8, 0, 0, 0, 0, 0, 0, 3, 171, 0, 0, 131, 22, 220, 140, 1, 0, 0, 0];
 const LARGE_BYTES: usize = 9 << 20;
 
-/// The metadata that a server does not keep: of a small object, and of one that is uploaded in parts.
+/// The metadata names that a server is known to drop: first for a small object, then for a multipart upload.
 type Unkept<'a> = [&'a [&'a str]; 2];
 
 fn path(text: &str) -> StorePath {
@@ -105,8 +105,8 @@ async fn check_metadata(store: &dyn UnderStore, [unkept, unkept_of_large]: Unkep
     assert_eq!(read(store, "copy").await, GZIP);
 }
 
-/// Checks the attribute objects through two mounts: `outer` mounts a prefix, and `inner` mounts `d/e` below that
-/// prefix.
+/// Checks the hidden objects that store file attributes, through two overlapping mounts: `outer` mounts a prefix, and
+/// `inner` mounts `d/e` below that prefix.
 async fn check_attribute_objects(outer: &dyn UnderStore, inner: &dyn UnderStore) {
     let bucket = outer.bucket().unwrap();
     let root = StorePath::root();

@@ -1,5 +1,5 @@
-//! Directories in a bucket that other programs have filled: without markers, with other tools' markers, or with keys
-//! that are not valid paths.
+//! Tests directories in buckets that other programs have written: without directory markers, with other tools' markers,
+//! or with keys that are not valid paths.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,7 +25,8 @@ async fn names(store: &dyn UnderStore, dir: &str) -> Vec<String> {
     entries.map(|entry| if entry.stat.is_file() { entry.name } else { entry.name + "/" }).collect()
 }
 
-/// Each deletion still sees the files of the others, so none can tell that it removes the last file.
+/// Each concurrent deletion still sees the others' files, so none knows that it empties the directory. The directory
+/// must still get a marker object to keep it in existence.
 #[tokio::test]
 async fn concurrent_deletions_keep_their_directory_with_one_marker() {
     let markers = Arc::new(AtomicU64::new(0));
@@ -98,7 +99,8 @@ async fn markers_of_other_tools_are_no_files_and_go_with_their_directories() {
     }
 }
 
-/// The keys make pages of the listing end at many places: within directories, and between a marker, `a-b` and `a/`.
+/// The object keys are chosen so that listing pages end in many different places: inside directories, and between
+/// neighbours such as a directory marker, `a-b` and `a/`.
 #[tokio::test]
 async fn trees_are_listed_like_their_directories() {
     for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
@@ -143,7 +145,8 @@ async fn empty_pages_decide_nothing() {
     }
 }
 
-/// Regression: such objects were not listed, so `cp -r` left them out, and `rm -r` could not remove their directory.
+/// Regression: objects whose keys are not valid paths were not listed, so `cp -r` left them out, and `rm -r` could not
+/// remove their directory.
 #[tokio::test]
 async fn keys_that_are_no_paths_have_escaped_names() {
     for (mounted, prefix) in [("", ""), ("p", "p/")] {
@@ -169,8 +172,8 @@ async fn rmdir_deletes_no_object_with_content() {
     assert_eq!(bucket.all_keys(), [""; 0]);
 }
 
-/// An unlisted escaped name could be a second path to an object, with other permissions. Writing to it could overwrite
-/// another object.
+/// Keys that are not valid paths are listed under escaped names. Any other escaped spelling must be refused: it could
+/// reach an object under different permissions, or overwrite another object.
 #[tokio::test]
 async fn escaped_names_exist_only_where_they_are_listed() {
     let bucket = Bucket::default();

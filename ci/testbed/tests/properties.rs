@@ -1,5 +1,5 @@
-//! Renames and copies keep the properties of an object: on a real S3 server as far as it has them, and otherwise on
-//! scripted servers that follow the documentation of the services.
+//! Tests that renames and copies keep an object's properties, such as metadata and tags. A real S3 server is used for
+//! those that it supports, and mock servers that follow the vendors' documentation for the rest.
 
 #![allow(clippy::unwrap_used)]
 

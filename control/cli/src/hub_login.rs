@@ -1,6 +1,6 @@
 //! Finds the endpoint and the token that huggingface_hub would use, for a new mount of `hf://`.
 //!
-//! The command does this, and not the servers: `hf auth login` has stored the token in the home of the person.
+//! This runs in the CLI and not on the servers, because `hf auth login` stores the token in the user's home directory.
 
 use crate::error::CliError;
 use citius_client::Secret;
@@ -23,8 +23,8 @@ pub(crate) fn with_hub_login(uri: &str, mut options: Vec<(String, Secret)>) -> V
     options
 }
 
-/// Refuses a change of options that would send the token of a mount to another server. The token's owner may not know
-/// that the mount has it.
+/// Refuses a change of mount options that would send the mount's Hugging Face token to a different endpoint. The token
+/// may have been added automatically, without its owner noticing.
 pub(crate) fn check_token_stays(options: &[(String, Secret)], unset: &[String]) -> Result<(), CliError> {
     let is_changed =
         |wanted| options.iter().map(|(name, _)| name).chain(unset).any(|name| name.eq_ignore_ascii_case(wanted));

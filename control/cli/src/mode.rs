@@ -22,13 +22,13 @@ struct Step {
 #[derive(Clone, Debug)]
 enum Permissions {
     Bits(u32),
-    /// `X`: these bits, and the execute bits for a directory or a file that has one.
+    /// A permission list with `X`: these bits, plus execute if the path is a directory or already has an execute bit.
     BitsAndSearch(u32),
     /// `u`, `g` or `o`: copies the bits of the class that is at this shift in the mode.
     OfClass(u32),
 }
 
-/// The mode of a path. One that was never set allows everything, as in Hadoop.
+/// Returns the mode of a path. If no mode was ever set, it allows everything, as in Hadoop.
 pub(crate) fn mode_of(info: &FileInfo) -> u32 {
     let default = if info.kind == EntryKind::Directory { 0o777 } else { 0o666 };
     info.attributes.as_ref().and_then(|attributes| attributes.mode).map_or(default, |mode| mode & 0o7777)

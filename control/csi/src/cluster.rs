@@ -1,4 +1,5 @@
-//! The driver's clients. Their errors become events of pods and claims, so they say what to do.
+//! The CSI driver's clients of the Citius cluster. Their errors appear as Kubernetes events on pods and volume claims,
+//! so the messages say how to fix the problem.
 
 use citius_client::Status::*;
 use citius_client::{AsyncClient, Config, Endpoint, Error, UserRole, WriteType};
@@ -33,7 +34,8 @@ impl Cluster {
         connected.await.map_err(|error| Status::unavailable(format!("the driver cannot connect: {error}")))
     }
 
-    /// A new client with the rights of a user. `PermissionDenied` says that the user is refused, and not the driver.
+    /// Connects a new client that impersonates `user`. `PermissionDenied` means that the cluster refused this user, not
+    /// the driver's own token.
     pub(crate) async fn connect_as(&self, user: &str, write_type: WriteType) -> Result<AsyncClient, Status> {
         let own = self.client().await?;
         let config = Config {
@@ -56,7 +58,8 @@ impl Cluster {
     /// As [`Cluster::connect_as`], but only for a user who may read.
     pub(crate) async fn connect_as_reader(&self, user: &str, write_type: WriteType) -> Result<AsyncClient, Status> {
         let client = self.connect_as(user, write_type).await?;
-        // The master also reports the role monitor when an administrator acts for a user who does not exist.
+        // The `monitor` role may not read files. The master also reports this role when an administrator impersonates a
+        // user who does not exist.
         if client.whoami().await.map_err(to_status)?.role == UserRole::Monitor {
             Err(unknown_user(user))
         } else {

@@ -1,5 +1,5 @@
-//! Dynamic volumes: a directory with a quota for each claim. Every call can be repeated, and the controller has no
-//! state.
+//! The CSI controller service, which provisions a directory with a quota for each PersistentVolumeClaim. It is
+//! stateless, and every call is idempotent.
 //!
 //! `DeleteVolume` gets only the volume's id, so the id encodes the policy of the storage class: `keep:PATH` or
 //! `delete:PATH`. No pod can change it.
@@ -89,7 +89,8 @@ pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Resu
     })
 }
 
-/// Refuses a path whose parents would let any user rename the volume and give its pods another directory instead.
+/// Refuses a volume path whose parent directories would let any user rename the volume and substitute another
+/// directory.
 async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
     for parent in core::iter::successors(parse_path(path)?.parent(), citius_client::NamespacePath::parent) {
         let info = match client.stat(parent.as_str()).await {
@@ -113,7 +114,7 @@ async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Sets or removes a quota. Unlike the client's method, this does not wait for the next heartbeat of each worker.
+/// Sets or removes a quota. Unlike the client library's method, this does not wait until all workers have learnt of it.
 async fn set_quota(client: &AsyncClient, path: &str, quota_bytes: Option<u64>) -> Result<(), Error> {
     client
         .batch(vec![Operation::SetQuota { path: path.to_owned(), quota_bytes }])

@@ -16,7 +16,8 @@ use std::{fs, io};
 use tokio::net::{UnixListener, UnixStream};
 use tonic::Status;
 
-/// `CONTROLLER_SERVICE` of a plugin, and `CREATE_DELETE_VOLUME` of a controller.
+/// The enum value for both the plugin capability `CONTROLLER_SERVICE` and the controller capability
+/// `CREATE_DELETE_VOLUME`.
 const CAN_CREATE_VOLUMES: Choice = Choice { value: 1 };
 /// The pause after an error that only time resolves, such as too many open files.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,8 +35,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Listens, and takes over the mounts of the previous driver. It needs no master for that. Without `node` it only
-    /// creates and deletes volumes.
+    /// Binds the socket, and takes over the previous driver's FUSE mounts, even if no master is reachable. If `node` is
+    /// `None`, the driver only creates and deletes volumes.
     ///
     /// # Errors
     /// If another driver runs, or the socket or the node's state cannot be created.

@@ -6,14 +6,12 @@
 //!                  └─ a keeper in another pod holds the mounts, for the next driver
 //! ```
 //!
-//! | file | contents |
-//! |---|---|
-//! | `grpc`, `messages` | the socket, and the calls of CSI and of the kubelet's plugin registration |
-//! | `volume` | the attributes and options that users write |
-//! | `controller` | creates and deletes volumes |
-//! | `node` | decides whether a pod gets a volume |
-//! | `mounts` | serves the mounts, and takes them over |
-//! | `cluster` | clients, and their errors as those of gRPC |
+//! - `grpc` and `messages` implement the gRPC calls of CSI and of the kubelet's plugin registration.
+//! - `volume` parses the volume attributes and mount options that users write.
+//! - `controller` creates and deletes volumes.
+//! - `node` decides whether a pod may mount a volume.
+//! - `mounts` serves the FUSE mounts. After a restart it takes them back from the keeper, which has held them open.
+//! - `cluster` connects to Citius, and converts its errors to gRPC statuses.
 
 mod cluster;
 mod controller;

@@ -1,5 +1,5 @@
-//! The fields that the driver uses of the messages of CSI 1.12 (`csi.proto`) and of the kubelet's plugin registration.
-//! Generating all of them would need protoc on each machine that builds Citius.
+//! Hand-written protobuf messages of CSI 1.12 (`csi.proto`) and of the kubelet's plugin registration, with only the
+//! fields that the driver uses. Generating them would need protoc on each machine that builds Citius.
 
 use prost::Message;
 

@@ -1,15 +1,15 @@
-//! The FUSE mounts of a node. Each has a number, a record in the file `NUMBER.json`, two descriptors in the keeper, and
-//! a folder for its drafts.
+//! Manages the FUSE mounts of a node, so that they survive a restart of the driver.
 //!
-//! The record is written before the mount, and removed after the unmount. The next driver then finds one of these:
+//! Each mount has a number, a state file `NUMBER.json`, and a folder that buffers writes to its open files. A separate
+//! process, the *keeper*, holds two of the mount's file descriptors while no driver runs.
 //!
-//! | record | mounted | kept | it does |
-//! |---|---|---|---|
-//! | yes | yes | yes | goes on; programs have only waited |
-//! | yes | yes | no | mounts anew, for the containers that start from now on |
-//! | otherwise | | | forgets what is left |
+//! The state file is written before mounting, and removed after unmounting. A new driver handles three cases:
 //!
-//! Budget of a mount: a client with its connections, six descriptors, and a thread while it is in use.
+//! - If the state file, the mount and the descriptors all exist, it resumes serving. Programs notice only a delay.
+//! - If only the descriptors are lost, it mounts again. Only containers that start later see the new mount.
+//! - In any other case, it cleans up the leftovers.
+//!
+//! Each mount costs a client with its connections, six descriptors, and a thread while it is in use.
 
 use crate::cluster::Cluster;
 use crate::volume::{Options, parse_path};
@@ -34,7 +34,8 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 pub(crate) const MOUNTS_MAX: usize = 1024;
-/// The version of the records, and of the numbering of descriptors.
+/// The format version of the mounts' state files, and of the ids under which their descriptors are kept across
+/// restarts.
 const FORMAT: Format = Format(1);
 /// Limit for the mounts that connect at the same time after a restart. Each takes one of the master's slots for
 /// handshakes.
@@ -48,7 +49,8 @@ const RETIRE_TIMEOUT: Duration = Duration::from_secs(2);
 /// still uses the mount.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One volume of one pod. It has no secret.
+/// The saved description of one mounted volume of one pod, from which a restarted driver resumes. It contains no
+/// secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) target: PathBuf,
@@ -125,7 +127,7 @@ impl Mounts {
         Ok(mounts)
     }
 
-    /// Returns the record of the mount at `target`, if it is mounted and its server is running.
+    /// Returns the saved settings of the mount at `target`, if it is mounted and its FUSE server is running.
     pub(crate) fn served_at(&self, target: &Path) -> Option<Record> {
         let record = self.by_target.lock().get(target).filter(|mount| !mount.task.is_finished())?.record.clone();
         is_mounted(target).then_some(record)
@@ -158,9 +160,11 @@ impl Mounts {
         fs::remove_file(self.file(mount.number))
     }
 
-    /// Stops all mounts for the handover to the next driver. A stopped mount blocks its programs, so all keep running
-    /// until none has unpublished changes or `patience` runs out. Waiting is worthwhile because the node may be
-    /// shutting down, and the next driver would have to send those changes again.
+    /// Stops all mounts for the handover to the next driver.
+    ///
+    /// It first waits up to `patience` until no mount has uncommitted writes, because the node may be shutting down,
+    /// and a new driver would have to send those writes again. All mounts keep serving meanwhile, since a stopped mount
+    /// blocks its programs.
     pub(crate) async fn retire(&self, patience: Duration) {
         let has_drafts =
             || self.servers.lock().iter().flatten().filter_map(Weak::upgrade).any(|server| server.has_drafts());
@@ -196,7 +200,8 @@ impl Mounts {
         for (id, descriptor) in
             descriptor_ids(number).into_iter().zip([session.device.try_clone()?, session.nodes.try_clone()?])
         {
-            // A failure is ignored, because a keeper that is down gets the descriptor later.
+            // Give the descriptor to the keeper process, which holds it across driver restarts. A failure is ignored,
+            // because a keeper that is down gets the descriptor later.
             drop(self.keeper.hold(id, descriptor).await);
         }
         Ok(session)
@@ -239,7 +244,7 @@ impl Mounts {
             }
         };
         if !self.enlist(&server) {
-            // The driver is stopping. This task never ends, so that the keeper holds the mount for the next driver.
+            // The driver is stopping. Never finish this task, so that the mount stays in place for the next driver.
             return core::future::pending().await;
         }
         Arc::clone(&server).run().await?;
@@ -333,7 +338,8 @@ fn numbers_in(dir: &Path, suffix: &str) -> io::Result<Vec<u64>> {
         .collect())
 }
 
-/// Returns the ids under which the keeper holds a mount's two descriptors: the FUSE device and the node table.
+/// Returns the ids of a mount's two descriptors (the FUSE device and the inode table) in the keeper, the process that
+/// holds them across driver restarts.
 fn descriptor_ids(number: u64) -> [DescriptorId; 2] {
     [2 * number, 2 * number + 1].map(DescriptorId)
 }

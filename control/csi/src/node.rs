@@ -1,5 +1,5 @@
-//! Gives volumes to the pods of a node. All that can be wrong is checked before the mount, so that the pod gets an
-//! event instead of a folder that fails.
+//! The CSI node service, which mounts volumes for pods. It validates everything before mounting, so that a mistake
+//! shows as a Kubernetes event on the pod, and not as I/O errors later.
 
 use crate::cluster::{CALL_TIMEOUT, Cluster, to_status};
 use crate::messages::{NodeInfo, Pairs, PublishVolume, UnpublishVolume};
@@ -20,15 +20,17 @@ use tonic::Status;
 pub struct NodeConfig {
     /// The name of the node in Kubernetes.
     pub name: String,
-    /// A folder that outlives the driver, with the list of its mounts and the socket of its keeper.
+    /// A folder that outlives the driver. It has the mounts' state files, and the socket of the keeper process, which
+    /// holds the mounts open across driver restarts.
     pub state_dir: PathBuf,
-    /// Room for the open files of all volumes.
+    /// The local disk space in which all volumes buffer writes to open files.
     pub spool: SpoolSpace,
-    /// A folder on the spool's disk for the changes of open files. If it outlives the driver, so do the changes.
+    /// The folder in which buffered writes are saved, on the same disk as `spool`. If the folder survives a restart of
+    /// the driver, so do those writes.
     pub drafts_dir: PathBuf,
-    /// The user name of the workers' service account, and the folder that their pods get as an inline volume. The
-    /// sockets in it connect the worker to its keeper and to the mounts. A `hostPath` would do the same, but the Pod
-    /// Security level `restricted` forbids it.
+    /// The user name of the workers' service account, and the host folder that their pods get as an inline volume. The
+    /// folder has the Unix sockets between the worker and the node's other Citius processes. A `hostPath` volume would
+    /// do the same, but the Pod Security level `restricted` forbids it.
     pub worker: Option<(String, PathBuf)>,
 }
 
@@ -36,11 +38,11 @@ pub(crate) struct Node {
     config: NodeConfig,
     cluster: Arc<Cluster>,
     pub(crate) mounts: Arc<Mounts>,
-    /// The targets of the running calls.
+    /// The target paths (mount points) for which a CSI call is in progress.
     busy: Mutex<HashSet<PathBuf>>,
 }
 
-/// The canonical path of a volume in a pod. No other call uses it while this lives.
+/// A lock guard on the canonical mount point of a pod's volume. No other CSI call uses the path until it is dropped.
 struct Target<'a>(PathBuf, &'a Node);
 
 impl Node {
@@ -94,7 +96,8 @@ impl Node {
         let target = self.lock(&request.target)?;
         self.mounts.remove(&target.0).await?;
         let removed = match rustix::fs::rmdir(&target.0) {
-            // A target that is still busy is the folder that was mounted for a worker's pod.
+            // If the target is still a mount point, it is the socket folder of a worker's pod and must be unmounted
+            // first.
             Err(Errno::BUSY) => citius_mount::unmount(&target.0).and_then(|()| fs::remove_dir(&target.0)),
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(error.into()),
@@ -102,8 +105,8 @@ impl Node {
         Ok(removed?)
     }
 
-    /// Reserves a target path for one call. Only its parent is resolved, because the target may be a mount that is
-    /// waiting for a master.
+    /// Locks a target path for one CSI call. Only its parent is canonicalized, because the target may be a FUSE mount
+    /// that blocks while no master answers.
     fn lock(&self, target: &str) -> Result<Target<'_>, Status> {
         let target = Path::new(target);
         let place = target.parent().zip(target.file_name()).filter(|_| target.is_absolute());
@@ -132,7 +135,8 @@ impl Node {
         Ok(())
     }
 
-    /// Adds a bucket to the namespace, unless it is there. It stays when its volume is deleted.
+    /// Mounts the bucket `uri` at the Citius path `path`, unless it is mounted already. Deleting the volume does not
+    /// unmount it.
     async fn mount_under_store(&self, path: &str, uri: &str, volume: &Settings, secrets: Pairs) -> Result<(), Status> {
         let client = self.cluster.client().await?;
         let permissions = volume.permissions()?;

@@ -9,7 +9,7 @@ use tonic::Status;
 /// `SINGLE_NODE_READER_ONLY` and `MULTI_NODE_READER_ONLY`.
 const READ_ONLY_MODES: [i64; 2] = [2, 3];
 const MODE_DEFAULT: u32 = 0o770;
-/// Marks the attributes that are options of an under-store.
+/// The prefix of the volume attributes that are passed on as under-store options.
 pub(crate) const OPTION_PREFIX: &str = "option.";
 
 /// The attributes of a volume, or the parameters of a storage class.
@@ -41,7 +41,8 @@ impl Settings {
         self.get(&format!("csi.storage.k8s.io/{key}"))
     }
 
-    /// The user of the pod's service account, with the name that it also signs in with.
+    /// Returns the Citius user name of the pod's service account, `NAME@NAMESPACE.svc`. Signing in with the account's
+    /// ID token gives the same name.
     pub(crate) fn service_account(&self) -> Option<String> {
         Some(format!("{}@{}.svc", self.of_kubernetes("serviceAccount.name")?, self.of_kubernetes("pod.namespace")?))
     }
@@ -75,7 +76,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Checks a capability, and returns it as the words that [`Options::parse`] takes.
+    /// Validates a CSI `VolumeCapability`, and converts it to the mount options that [`Options::parse`] takes.
     pub(crate) fn words(capability: &VolumeCapability) -> Result<Vec<String>, Status> {
         let mount = capability
             .mount

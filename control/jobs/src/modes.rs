@@ -24,8 +24,8 @@ pub fn mode_of_copy(client: &Client, source: Option<u32>, to: &str) -> Result<Op
         Err(error) if error.status() == Status::NotFound => {}
         found => return found.map(|_| None),
     }
-    // A superuser's copy gets no mode if its directory already keeps the same users out, so it takes no room in the
-    // log.
+    // For a superuser, skip the explicit mode if the parent directory already keeps the same users out. That saves
+    // space in the master's replicated state.
     let must_not_pass = (!mode & READ_BY_ALL) >> 2;
     let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
     let user = client.whoami()?;

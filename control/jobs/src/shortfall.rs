@@ -1,7 +1,7 @@
-//! Puts a warning into the record of a load if only a part of its files has stayed in the cache.
+//! Adds a warning to a cache load job if only some of its files are still cached when it ends.
 //!
-//! Later blocks displace earlier ones, so only the last task can measure how much is cached. Asking about a file takes
-//! as long as loading a small one, so that task measures only if some task has reported evictions in the job's log.
+//! Blocks that are loaded later can evict earlier ones, so only the job's last task can measure this. Checking a file
+//! takes as long as loading a small one, so the check runs only if some task has reported evictions in the job's log.
 
 use crate::attempt::Attempt;
 use citius_client::{Cached, Error, EvictionMark, Walk};
@@ -11,13 +11,13 @@ use std::time::Duration;
 const EVICTION_LINE: &str = "blocks have left the cache during this load\n";
 const WARNING_START: &str = "not all files stayed in the cache";
 
-/// Whether a warning of a job says how much of a load had stayed in the cache at its end.
+/// Whether this is the warning that a load job's files did not all stay in the cache.
 pub fn is_shortfall(warning: &str) -> bool {
     warning.starts_with(WARNING_START)
 }
 
-/// Notes evictions at the end of a load task, and adds the warning if this task is the last. `before` is the eviction
-/// mark from the task's start.
+/// Runs at the end of a load task. Logs whether the cache has evicted blocks since `before`, a snapshot from the task's
+/// start. If this is the job's last task, also warns if some files did not stay cached.
 pub(crate) fn record(attempt: &Attempt, before: Option<EvictionMark>) {
     // A retry counts as an eviction, because the earlier attempt may have been lost together with its worker's blocks.
     if attempt.task.retries > 0 || attempt.client.has_evicted_since(before) {

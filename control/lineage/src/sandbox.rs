@@ -1,6 +1,7 @@
-//! The sandbox for commands that do not come from an administrator. A command runs as the worker's system user, who can
-//! read the cluster's token and every mounted folder. So the sandbox shows only the system's programs and the working
-//! directory, and no other process. If the worker runs as root, the command runs as `nobody`.
+//! Sandboxes the commands that non-administrators submit to run on workers. Without it, a command could read the
+//! cluster's token and every local-folder under-store, as the worker's system user can. The sandbox exposes only the
+//! system's programs and the working directory, and hides other processes. If the worker runs as root, the command runs
+//! as `nobody`.
 
 use crate::launch::words;
 use std::collections::BTreeSet;
@@ -35,7 +36,7 @@ const ISOLATION: [&str; 21] = [
 /// The id of the user `nobody`, and of its group.
 const NOBODY: u32 = 65534;
 const SYSTEM: [&str; 6] = ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/opt"];
-/// The beginnings of the names in `/etc` that programs need.
+/// The name prefixes of the entries in `/etc` that are visible in the sandbox, because programs need them.
 const SETTINGS: [&str; 12] = [
     "alternatives",
     "fonts",
@@ -125,7 +126,7 @@ impl Options {
     /// file itself would vanish when the file is rotated or replaced.
     fn show_without(&mut self, files: &[PathBuf], real: &Path, shown: &Path) {
         self.add("--tmpfs", &[shown]);
-        // The tmpfs is open to all, so it stays empty if `nobody` could not enter the real directory.
+        // The tmpfs is world-readable. Leave it empty if the sandbox user `nobody` could not enter the real directory.
         if is_root() && !real.metadata().is_ok_and(|metadata| metadata.permissions().mode() & 0o001 != 0) {
             return;
         }

@@ -1,7 +1,7 @@
-//! Disaster recovery: makes a home from which one master continues the cluster, out of a backup or out of its own log.
+//! Disaster recovery: builds a home (state) directory from which a single master can continue the cluster, using either
+//! a backup or that master's own Raft log.
 //!
-//! The caller locks the home. The new log is complete before it takes the place of the old one, so a crash changes
-//! nothing.
+//! The caller locks the directory. The new log is complete before it replaces the old one, so a crash changes nothing.
 
 use std::fs::File;
 use std::io::Read;
@@ -23,7 +23,7 @@ use crate::state_machine::StateMachine;
 use crate::stores::table::{HOME_ROOT, open_checked, store_spec};
 use crate::{failure, home};
 
-/// How long a former master has to show that it runs.
+/// How long to wait for an answer from a former master before assuming that it is down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many bytes of a backup are read or written in one call to an under-store.
 const PIECE_BYTES: u64 = 8 << 20;
@@ -82,15 +82,17 @@ impl RecoveredState {
         self.machine.state.backlog().files()
     }
 
-    /// Whether `/` is a folder in the home of the first master, which is no part of the state.
+    /// Whether the under-store of `/` is a folder in the first master's home directory. The files in that folder are
+    /// not part of the recovered state.
     pub fn has_root_in_home(&self) -> bool {
         self.machine.state.mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT)
     }
 
-    /// Refuses while one of the old masters runs: the new one would retire it.
+    /// Checks that none of the old masters is running, because the recovered master would permanently stop it from
+    /// serving.
     ///
     /// # Errors
-    /// `FileBusy`.
+    /// `FileBusy` if one is running.
     pub async fn check_old_masters_are_down(&self) -> Result<(), Failure> {
         let running = self.coverage.members.iter().map(|(_, address)| async move {
             // A master is recognized by how it refuses an invalid token: no other server answers with
@@ -113,18 +115,18 @@ impl RecoveredState {
         Err(Failure::new(Status::FileBusy, message))
     }
 
-    /// Makes this the state of `home`. Returns the folder in which the old log of the home is kept, if it had one.
-    /// Blocks.
+    /// Writes this state as the new Raft log in the directory `home`. Returns where the previous log was moved, if
+    /// there was one. Blocks.
     ///
     /// # Errors
-    /// `Aborted` if the home cannot be written.
+    /// `Aborted` if the directory cannot be written.
     pub fn install(&mut self, home: &Path) -> Result<Option<PathBuf>, Failure> {
         let current = home.join("raft");
         let next = home.join(format!("raft-until-{}", now_ms()));
         home::check_format(&next).map_err(failed)?;
         offline::bootstrap(&next, &mut self.machine, &self.coverage).map_err(failed)?;
-        // The listen file is carried over. Without it, the new master would take a call from an old master as a sign
-        // that its home was lost.
+        // Carry over the file with the listen address. Without that file, the new master would take a call from an old
+        // master as a sign that its own home directory had been lost.
         let listen = home::read(&current.join(home::LISTEN_FILE)).map_err(failed)?;
         home::write(&next.join(home::LISTEN_FILE), &listen.unwrap_or_default()).map_err(failed)?;
         if let Some(uri) = home::read(&current.join(home::HOME_ROOT_FILE)).map_err(failed)? {

@@ -12,7 +12,7 @@ use citius_understore::{FOLDERS, Registry, UnderStore};
 
 use crate::stores::table::store_spec;
 
-/// How long a source is searched for symbolic links. The copy of a larger tree is not held up for longer.
+/// Time limit for searching a copy's source tree for symbolic links. When it runs out, the copy goes ahead.
 pub(crate) const LINK_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Device and inode.
@@ -27,11 +27,12 @@ pub(crate) fn folder_of_store(store: &dyn UnderStore) -> Option<PathBuf> {
     store.uri().strip_prefix("file://").map(PathBuf::from)
 }
 
-/// Whether `to`, which need not exist, is `from` or lies inside it, also by a symbolic link below either. If the source
-/// is read through a mount, `mount` is its folder: a mount follows no link that leaves it or leads back to a parent.
+/// Whether `to`, which need not exist, is `from` or lies inside it, directly or through a symbolic link below either
+/// path. If the source is read through a local-folder mount, `mount` is that mount's root: links that leave the root or
+/// lead to an ancestor are then not followed.
 pub fn is_copy_into_source(from: &Path, to: &Path, mount: Option<&Path>) -> bool {
     let around_target = ids_around(to);
-    // The source may be unpersisted and so missing from its folder. Then only the paths can be compared.
+    // The source may not be persisted yet, and so have no inode on disk. Then only the paths can be compared.
     let Some(source) = id_of(from) else { return real_path(to).starts_with(real_path(from)) };
     if around_target.contains(&source) {
         return true;

@@ -4,10 +4,10 @@
 //! |---|---|
 //! | `master` | the master process: configuration, start, shutdown |
 //! | `host` | a master without threads, sockets and files, for the simulator |
-//! | `member` | follows the log, creates a service for each term that it leads, connects masters, and hands over when it is cut off |
-//! | `disaster` | makes a home from a backup, or from the log of one surviving master |
+//! | `member` | takes part in the Raft group, starts a service when elected, and hands over leadership if cut off |
+//! | `disaster` | rebuilds a master's state directory from a backup, or from the log of one surviving master |
 //! | `folders` | whether a copy between two paths of this machine would write into its source |
-//! | `home` | small files beside the log |
+//! | `home` | reads and writes the small files in the master's state directory |
 //! | [`state`] | the replicated state: everything that cannot be fetched from an under-store again |
 //! | [`raft`] | the durable, replicated log of commands that change the state |
 //! | `metadata_cache` | the bounded cache of under-store metadata |
@@ -21,7 +21,7 @@
 //! | `access` | the rights that operations need; users and tokens |
 //! | `namespace` | resolves paths, and answers stats, opens and listings |
 //! | `stored_attributes` | loads and stores the attributes that buckets keep |
-//! | `leader` | the log of one term, and the tables that follow its effects |
+//! | `leader` | proposes log entries during one term, and updates in-memory tables as they are applied |
 //! | `stores`, `callers`, `path_locks` | the open under-stores; the senders of requests; locks on paths |
 //! | `state_machine` | decodes commands and applies them to the state |
 //! | `failure`, `fault`, `join` | errors as wire types; crash points for tests; a bounded join of futures |

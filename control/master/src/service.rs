@@ -1,6 +1,8 @@
-//! The metadata service of one term: answers requests from the replicated state and the under-stores.
+//! The metadata service for one Raft term of the leader. It answers requests from the replicated state and the
+//! under-stores.
 //!
-//! It only holds its parts. Each part uses only those that are declared before it, and `operations` uses them all.
+//! The service is only a container for its components. Each component depends only on those declared before it, and
+//! `operations` uses them all.
 
 use std::sync::Arc;
 
@@ -34,8 +36,8 @@ pub(crate) struct Service {
 
 impl Service {
     pub(crate) fn new(leader: Leader, addresses: Addresses) -> Arc<Self> {
-        // Both services share the directory times, because the root of a scratch directory belongs to one and its
-        // entries to the other.
+        // The main service and the scratch service share one table of directory modification times, because the main
+        // service serves the root of a scratch directory and the scratch service its children.
         let times = Arc::default();
         let scratch = Self::assemble(leader.for_scratch(), addresses.clone(), &times, None);
         Self::assemble(leader, addresses, &times, Some(scratch))

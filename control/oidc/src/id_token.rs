@@ -1,8 +1,8 @@
 //! A signed JSON Web Token (RFC 7515 and 7519), checked as OpenID Connect Core 3.1.3.7 asks.
 //!
-//! Invariant: only a public key that the provider has published can sign. A token cannot supply its own key, nor choose
-//! the algorithm `none` or a symmetric one. The cryptography is ring's, as everywhere in Citius; the crate jsonwebtoken
-//! would bring a second such library.
+//! Invariant: signatures are verified only with public keys that the provider has published. A token cannot supply its
+//! own key, nor choose the algorithm `none` or a symmetric one. Verification uses the `ring` crate, like the rest of
+//! Citius; the `jsonwebtoken` crate would add a second cryptography library.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -25,7 +25,8 @@ pub(crate) struct IdToken<'a> {
 /// The holder of a valid token.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Subject {
-    /// The name of its user. A service account of Kubernetes is `NAME@NAMESPACE.svc`, because names have no colons.
+    /// The Citius user name. A Kubernetes service account becomes `NAME@NAMESPACE.svc`, because user names cannot
+    /// contain colons.
     pub user: String,
     /// The time that the token has left.
     pub lifetime: Duration,
@@ -87,7 +88,7 @@ impl<'a> IdToken<'a> {
         }
     }
 
-    /// Checks the times against `now`, which counts from 1970, and takes the user from `claim`.
+    /// Checks that the token is valid at the Unix time `now`, and reads the user name from the claim named `claim`.
     pub(crate) fn subject(&self, claim: &str, now: Duration) -> Result<Subject, &'static str> {
         let from_now = |name: &str| self.claims[name].as_f64().map(|seconds| seconds - now.as_secs_f64());
         let lifetime = from_now("exp").and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());

@@ -25,7 +25,8 @@ const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 type Fetched<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// A provider. As text it is `issuer=URL,audience=NAME`, and further settings that docs/security.md lists.
+/// The configuration of an OpenID Connect provider. Its text form is `issuer=URL,audience=NAME`, followed by optional
+/// settings that docs/security.md lists.
 #[derive(Clone, Debug)]
 pub struct Provider {
     issuer: String,
@@ -59,7 +60,7 @@ pub enum Refusal {
     NoKeys,
 }
 
-/// Finds the holder of an ID token of one of these providers.
+/// Verifies an ID token against the trusted providers, and returns the identity that it proves.
 ///
 /// # Errors
 /// Any [`Refusal`].
@@ -106,7 +107,7 @@ impl Provider {
     }
 
     async fn fetch_keys(&self) -> Fetched<Vec<Value>> {
-        // The provider of cryptography is already installed if this fails.
+        // An error only means that rustls already has a default cryptography backend.
         drop(rustls::crypto::ring::default_provider().install_default());
         let mut builder = Client::builder().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
         if let Some(file) = &self.ca_file {

@@ -18,7 +18,7 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 pub(crate) struct Lag {
     /// On the leader, the length of its log at each of the latest ticks.
     lengths: VecDeque<u64>,
-    /// On the leader, the members whose logs have stopped, with the reason and the time of the report.
+    /// On the leader, the members that can no longer write their logs, each with its error and the time of its report.
     stopped: BTreeMap<u64, (String, Instant)>,
     /// On a follower, the index up to which it must apply the log, and when the leader said so.
     notice: Option<(u64, Instant)>,
@@ -58,8 +58,8 @@ impl Lag {
         self.notice = Some((due_next_index, now));
     }
 
-    /// Whether this member lags. A notice survives a change of leader, because the new leader needs some time to detect
-    /// the lag.
+    /// Whether this member lags, according to the last notice from a leader. The notice stays valid across a change of
+    /// leader, because the new leader needs some time to detect the lag.
     pub(crate) fn is_lagging(&self, applied_next_index: u64, now: Instant) -> bool {
         self.notice.is_some_and(|(due, at)| applied_next_index < due || now < at + REPORT_LIFETIME)
     }

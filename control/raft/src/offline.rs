@@ -1,5 +1,5 @@
-//! Reads the state of a log that does not run, and starts a new log from a state: the two halves of a disaster
-//! recovery.
+//! Offline tools for disaster recovery: they rebuild the state machine from a stopped member's Raft log, and start a
+//! new log from such a state.
 //!
 //! The new log shares nothing with the old one. Its only member has a new id, so it refuses the messages of old
 //! members. Its term and index lie far ahead, so an old member that joins it gets a snapshot, and none of its entries
@@ -28,12 +28,12 @@ use super::{Result, runtime};
 /// How far the new log's index jumps ahead. It is more than the old log can have grown since the state was saved.
 const INDEX_GAP: u64 = 1_000_000_000_000;
 
-/// The part of a log that a state covers.
+/// The position in the Raft log, and the membership, at which a recovered state machine stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
-    /// The last entry. Of two members, the one with the greater entry has missed less.
+    /// The id of the last applied entry. Of two members, the one with the greater id has the newer state.
     pub last: EntryId,
-    /// The time of the log at the last command.
+    /// The timestamp of the last applied command, by the log's clock.
     pub time_ms: u64,
     /// The ids and addresses of the members.
     pub members: Vec<(u64, String)>,

@@ -9,24 +9,24 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
-/// The [format](crate::LOG_FORMAT) of the log that has catalogs.
+/// The first log [format](crate::LOG_FORMAT) that supports catalogs.
 pub const CATALOG_FORMAT: u32 = 5;
 /// Limit for the total size of the keys and values in one mount's catalog. That is enough for about 150,000 files of
 /// the Hugging Face Hub.
 const CATALOG_BYTES_MAX: usize = if cfg!(test) { 1016 } else { 64 << 20 };
 
-/// A change of the catalog of a mount.
+/// A change of the key-value records (the catalog) that a mount's under-store keeps in the Raft log.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CatalogChange {
     /// The mount.
     pub mount: MountId,
     /// Key prefixes. The records that match are removed before `added` is applied.
     pub removed: Vec<String>,
-    /// New records. A key that is taken keeps its value.
+    /// The records to add. A key that already exists keeps its old value.
     pub added: Vec<(String, Vec<u8>)>,
 }
 
-/// The catalog of a mount.
+/// The key-value records that one mount's under-store keeps in the Raft log, such as the commit of a branch.
 #[derive(Clone, Default)]
 pub struct Catalog {
     records: BTreeMap<String, Arc<[u8]>>,

@@ -16,7 +16,8 @@ use super::write::{check_token, claimed_failure, exists_failure};
 use citius_wire::{Failure, FileKey, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Limit for recorded conflicts. Further files in conflict stay in the backlog, which reports them too.
+/// Limit for recorded write conflicts with other programs. Beyond it, a conflicting file is not renamed: it stays
+/// unpersisted, and the backlog status reports it.
 const CONFLICTS_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
 
 /// The version that the under-store must have at the path of an unpersisted file when it is persisted.
@@ -26,7 +27,8 @@ pub enum PersistCondition {
     Absent,
     /// The version with this token.
     Version(Vec<u8>),
-    /// Anything: the file is from a snapshot of a release that recorded no conditions.
+    /// Any version may be overwritten. This is for files restored from a snapshot of an older release, which recorded
+    /// no preconditions.
     Any,
 }
 
@@ -46,10 +48,12 @@ impl PersistCondition {
     }
 }
 
-/// A change of conditions or conflicts. The proposer holds the lock on the path. All return [`Reply::Done`].
+/// A command that changes the precondition for persisting a file, or the record of a conflict with another program. The
+/// proposer holds the lock on the path. All variants return [`Reply::Done`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ConditionChange {
-    /// Replaces the condition of a file, because the version that it hides is gone or has a new token.
+    /// Replaces the precondition for persisting a file, because the stored version that it was to overwrite is gone or
+    /// has a new version token.
     Set {
         /// The file.
         file: FileKey,
@@ -63,7 +67,7 @@ pub enum ConditionChange {
         /// Its new name, in the same directory.
         name: String,
     },
-    /// Forgets the conflict of the file with this path, which another program has removed.
+    /// Drops the conflict record of the renamed file at this path, because another program has deleted that file.
     ForgetConflict(String),
 }
 
@@ -85,12 +89,13 @@ impl State {
         };
     }
 
-    /// The condition of a complete file.
+    /// Returns the version that the under-store must have at a closed file's path for the file to be persisted.
     pub fn persist_condition(&self, file: FileKey) -> &PersistCondition {
         self.conditions.get(&file).unwrap_or(&PersistCondition::Absent)
     }
 
-    /// The condition of the complete file at a path; `None` if the state has no such file.
+    /// Returns the precondition for persisting the closed, unpersisted file at `path`, or `None` if there is no such
+    /// file.
     pub fn condition_at(&self, path: &NamespacePath) -> Option<&PersistCondition> {
         Some(self.persist_condition(self.file_at(path)?.key))
     }
@@ -130,7 +135,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Finds a complete file. Fails while it is being persisted, because the under-store may already have it then.
+    /// Looks up a closed, unpersisted file. Fails while the file is being published, because the under-store may
+    /// already have it then.
     fn find_unpublished(&self, key: FileKey) -> Result<WrittenFile, Failure> {
         let replaced = || Failure::new(Status::Unavailable, format!("file {key} has just been replaced: try again"));
         let file = self.file(key).filter(WrittenFile::is_complete).ok_or_else(replaced)?;
@@ -189,7 +195,8 @@ impl State {
         Ok(())
     }
 
-    /// Gives a renamed file the condition of its target path. Call this before the file is moved in the namespace.
+    /// Updates the persist precondition of a renamed file, so that it expects the version stored at its new path. Call
+    /// this before the file is moved in the namespace.
     pub(super) fn rename_conditions(&mut self, intent: &Intent, from: &NamespacePath, to: &NamespacePath) {
         if let Some(file) = self.file_at(from) {
             let stored = || PersistCondition::replacing(intent.versions.target.as_deref());

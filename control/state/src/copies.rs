@@ -1,6 +1,7 @@
 //! The copies of unpersisted files: which workers hold them, and how they are replaced when a worker dies or drains.
 //!
-//! The ring of a file's epoch names the holders of each block. A file gets other holders by getting another epoch:
+//! Each file records an *epoch*: the version of the worker ring that determines which workers (*holders*) have its
+//! blocks. A file moves to other holders by getting a newer epoch:
 //!
 //! ```text
 //!  a holder dies, restarts or drains --> the holders by the current ring copy their blocks --> Copied: the file has the
@@ -26,7 +27,8 @@ use std::sync::Arc;
 /// A change of workers, or of the files that they hold. Each returns [`Reply::Done`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum WorkerChange {
-    /// Takes a live worker out of the ring until its next incarnation, and adds its `must-cache` files to the backlog.
+    /// Takes a live worker out of the placement ring until it restarts, and queues its `must-cache` files to be
+    /// persisted.
     Drain(WorkerIncarnation),
     /// Forgets a worker that does not run.
     Remove(WorkerId),
@@ -34,7 +36,7 @@ pub enum WorkerChange {
     Copied {
         /// The file.
         file: FileKey,
-        /// The epoch of the target.
+        /// The version of the worker ring by which the copies were placed.
         epoch: Epoch,
     },
 }
@@ -44,7 +46,7 @@ pub enum WorkerChange {
 pub struct CopyTarget {
     /// The epoch of the ring that places the copies.
     pub epoch: Epoch,
-    /// The workers that get blocks by that ring.
+    /// The workers to which the ring of `epoch` assigns blocks of the file.
     pub workers: Vec<WorkerIncarnation>,
 }
 
@@ -80,7 +82,7 @@ impl Spread {
     }
 }
 
-/// A member of a file's ring, and its present state.
+/// A worker on which a file's blocks were placed, with the worker's current status.
 #[derive(Clone, Copy)]
 struct Holder<'a> {
     member: &'a Member,
@@ -98,8 +100,8 @@ impl Holder<'_> {
         self.now.is_some_and(|now| now.member.incarnation == self.member.incarnation)
     }
 
-    /// Whether this holder's copy is usable whenever the worker is running. A worker that was taken for dead may return
-    /// as the same incarnation.
+    /// Whether this worker's copy is usable whenever the worker is running. A worker that was declared dead may come
+    /// back without having restarted, and then still has its blocks.
     fn can_serve(self) -> bool {
         self.is_same_incarnation() && !self.is_draining
     }
@@ -129,7 +131,8 @@ impl State {
         Arc::new(Ring { epoch: self.ring().epoch, members })
     }
 
-    /// The workers that have a block of a complete file, or may return with it.
+    /// Returns the workers that have block `index` of a closed file, including stopped workers that may come back with
+    /// it.
     pub fn holders_of(&self, file: WrittenFile, index: u32) -> impl Iterator<Item = &Worker> {
         let survives =
             move |holder: &Holder<'_>| is_pending(file) || holder.is_running() && holder.is_same_incarnation();
@@ -267,8 +270,8 @@ impl State {
         }
     }
 
-    /// Adds a file to the backlog. For a `must-cache` success marker, this also adds all files below its directory,
-    /// because the marker must not reach the under-store without them.
+    /// Queues a file to be persisted in the background. For a `must-cache` `_SUCCESS` file, this also queues all files
+    /// below its directory, because it must not reach the under-store without them.
     pub(super) fn add_to_backlog(&mut self, file: WrittenFile, since_ms: u64) {
         let directory = (!is_pending(file) && self.is_marker(file)).then(|| self.path_of(file).parent()).flatten();
         let marked = directory.iter().flat_map(|directory| self.files_below(directory));

@@ -7,9 +7,10 @@
 //!             └──▶ undone by a later change, or forgotten: the bucket never hears of it
 //! ```
 //!
-//! For the rest of the state, a deferred change is an intent that has succeeded at once. The bucket catches up by an
-//! ordinary intent, so a request that arrives late does no more harm than any other. A change that needs the bucket
-//! itself is refused until the deferred changes around its paths have reached the bucket, and its client retries.
+//! The rest of the state treats a deferred change as if the bucket had already applied it. The bucket *catches up*
+//! later through an ordinary intent (a logged under-store change), with the usual protection against delayed requests.
+//! A change that cannot be deferred is refused until the deferred changes above, at and below its paths have reached
+//! the bucket, and its client retries.
 //!
 //! Invariants:
 //! - Nothing below a deferred directory is sent to the bucket. So the log knows all of its entries, and can rename it.
@@ -31,7 +32,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::iter::successors;
 
-/// The [format](crate::LOG_FORMAT) of the log that has these commands.
+/// The first log [format](crate::LOG_FORMAT) that supports deferred changes.
 const DEFERRED_FORMAT: u32 = 3;
 /// Limit for deferred changes. Beyond it, a change is acknowledged only after the bucket has applied it.
 const DEFERRED_MAX: usize = if cfg!(test) { 8 } else { 1 << 14 };
@@ -49,7 +50,7 @@ pub enum Lack {
     RemovalOfDirectory,
 }
 
-/// A deferred change.
+/// A mkdir or delete that was acknowledged to the client, but not yet applied to the bucket.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Deferred {
     /// The mount of its path.
@@ -66,18 +67,19 @@ pub enum DeferredChange {
     /// Makes a change in the log without waiting for the bucket. The fields are those of
     /// [`Change::IntentBegin`](crate::Change::IntentBegin).
     Begin(MountId, Action, PriorVersions),
-    /// Begins the intent that applies the deferred change at this path to the bucket, and returns [`Reply::Intent`]. It
-    /// is refused if a new file has just superseded the change, which can happen because a close takes no lock.
+    /// Begins to apply the deferred change at this path to the bucket, and returns [`Reply::Intent`]. The command is
+    /// refused if a new file has just superseded the change, which can happen because closing a file takes no path
+    /// lock.
     CatchUp(String),
     /// Drops the deferred removal at this path, because its object is gone or it would delete another program's data.
     Forget(String),
     /// Defers the rename of a file or directory that is already in the bucket.
     Move(Move),
-    /// Undoes the rename of a moved file whose source is gone, or cannot be copied.
+    /// Undoes the deferred rename of a file, because the object at its old path is gone or cannot be copied.
     ForgetMoved(FileKey),
 }
 
-/// The effect of a change on the table.
+/// How a namespace operation affects the table of deferred changes.
 enum Plan {
     /// The table stays as it is, because the change concerns only unpersisted files.
     Keep,
@@ -86,7 +88,8 @@ enum Plan {
     Undo,
 }
 
-/// The deferred changes, by directory and name. The root is the empty directory.
+/// The changes that buckets have yet to apply, by parent directory and name. The root directory's key is the empty
+/// string.
 #[derive(Clone, Default)]
 pub(crate) struct DeferredTable {
     by_directory: BTreeMap<String, BTreeMap<String, Deferred>>,
@@ -200,8 +203,8 @@ impl DeferredTable {
         }
     }
 
-    /// Drops all deferred removals and returns their paths. A recovered state may be outdated, so it must not carry
-    /// them out.
+    /// Drops all deletes that have not reached their buckets yet, and returns their paths. This is for a state restored
+    /// from a backup, whose deletes may be outdated.
     pub(crate) fn forget_removals(&mut self) -> impl Iterator<Item = String> {
         self.take_removals_below("/").into_iter().map(|(path, _)| path)
     }
@@ -251,7 +254,7 @@ impl State {
         self.deferred.below(top.as_str()).map(|(path, _)| path.len() - top.as_str().len()).max().unwrap_or(0)
     }
 
-    /// Whether a mount takes deferred changes.
+    /// Whether namespace changes in this mount may be acknowledged before its bucket has applied them.
     pub fn takes_deferred(&self, mount: MountId) -> bool {
         self.log_format >= DEFERRED_FORMAT && self.is_bucket(mount)
     }
@@ -270,15 +273,16 @@ impl State {
         if self.deferred.is_at_or_above(path.as_str()) { Err(lagging_failure(path)) } else { Ok(()) }
     }
 
-    /// Like `check_caught_up`, but also refuses deferred removals and sources of moved files below `top`. Deferred
-    /// directories there are allowed, because they are moved or deleted with the tree.
+    /// Like `check_caught_up`, but also fails if the bucket has yet to delete or rename an object below `top`.
+    /// Directories that it has yet to create there are allowed, because they are moved or deleted with the tree.
     pub(crate) fn check_tree_caught_up(&self, top: &NamespacePath) -> Result<(), Failure> {
         self.check_caught_up(top)?;
         let has_removal = self.deferred.below(top.as_str()).any(|(_, deferred)| deferred.is_removal());
         if has_removal || self.sources.is_at_or_below(top.as_str()) { Err(lagging_failure(top)) } else { Ok(()) }
     }
 
-    /// Refuses an intent that must wait for deferred changes.
+    /// Refuses an under-store operation while earlier, deferred changes that affect its paths have not reached the
+    /// bucket.
     pub(crate) fn check_intent_caught_up(&self, action: &Action) -> Result<(), Failure> {
         if let Some(path) = action.paths().find(|path| self.sources.is_at_or_below(path)) {
             return Err(lagging_failure(&NamespacePath::parse(path)?));
@@ -315,7 +319,8 @@ impl State {
             || path.name() == Some(SUCCESS_MARKER) && self.removal_before(path, named_ms).is_some()
     }
 
-    /// Finds a deferred removal that must reach the bucket before the success marker, which got its path at `named_ms`.
+    /// Finds a deferred delete that must reach the bucket before the `_SUCCESS` file at `marker` does. `named_ms` is
+    /// when that file got its path.
     pub fn removal_before(&self, marker: &NamespacePath, named_ms: u64) -> Option<String> {
         let mut below = self.deferred.below(marker.parent_str()?);
         below.find(|(_, deferred)| deferred.is_removal() && deferred.since_ms <= named_ms).map(|(path, _)| path)
@@ -437,8 +442,8 @@ impl State {
         is_allowed.then_some(plan)
     }
 
-    /// Whether a delete of this path must reach the bucket before it is acknowledged. Otherwise a private path could
-    /// come back without its permissions, or an old success marker could sit beside the files of the next job.
+    /// Whether a delete of this path must reach the bucket before it is acknowledged. Otherwise a private file could
+    /// reappear without its permissions, or an old `_SUCCESS` file could sit beside the files of the next job.
     pub fn must_see_removal(&self, path: &NamespacePath) -> bool {
         path.name() == Some(SUCCESS_MARKER) || self.has_private_at_or_below(path)
     }
@@ -477,7 +482,8 @@ impl State {
         (self.is_deferred_directory(from) && self.is_free_for_directory(to)).then_some(Plan::Keep)
     }
 
-    /// Whether the log alone can give an unpersisted file a new path.
+    /// Whether an unpersisted file can be renamed to `to` in the replicated state alone, without waiting for the
+    /// bucket.
     pub(crate) fn can_arrive(&self, to: &NamespacePath, write_type: WriteType, versions: &PriorVersions) -> bool {
         let is_only_in_log = versions.target.is_none() || !self.deferred.is_at_or_above(to.as_str());
         is_only_in_log && self.fits_unpersisted_file(to.as_str(), write_type)

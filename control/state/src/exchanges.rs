@@ -18,7 +18,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The prefix of the temporary name that the first file has during an exchange.
 const ASIDE_PREFIX: &str = ".citius-exchange-";
 
-/// An exchange in progress.
+/// A swap of two paths that is in progress. It consists of three renames through a temporary name.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Exchange {
     /// The id of the exchange, drawn from the same sequence as the ids of intents.
@@ -38,7 +38,8 @@ enum Step {
     SetAside,
     MoveSecond,
     MoveAside,
-    /// The second path could not move, for this reason.
+    /// Rolls back by renaming the first file to its original path, because renaming the second file failed with this
+    /// error.
     PutBack(Failure),
 }
 
@@ -85,7 +86,7 @@ impl State {
         self.intents.exchanges.values()
     }
 
-    /// An exchange in progress.
+    /// Looks up a swap of two paths that is in progress.
     pub fn exchange(&self, id: IntentId) -> Option<&Exchange> {
         self.intents.exchanges.get(&id)
     }
@@ -134,7 +135,8 @@ impl State {
         if self.resolve(&second)?.mount.id != mount {
             return Err(Failure::new(Status::CrossMount, format!("{first} and {second} are in different mounts")));
         }
-        // Deferred changes must reach the bucket first, because they cannot while the exchange holds its locks.
+        // Earlier changes that the bucket has yet to apply must finish first, because they need the path locks that the
+        // exchange holds.
         self.check_tree_caught_up(&first)?;
         self.check_tree_caught_up(&second)?;
         let directory = first.parent().unwrap_or_else(NamespacePath::root);

@@ -13,7 +13,8 @@ use citius_wire::{
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Limit for pairs of a holder and a file. Each change of locks or names visits all of them.
+/// Limit for locked files, counting a file once for each client that locks it. Every lock change, rename and delete
+/// scans all of them.
 pub(super) const LOCKED_FILES_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
 
 /// The client that holds the locks, and the number by which that client identifies the file.
@@ -111,7 +112,7 @@ impl State {
         let Err(refusal) = self.check_share(SharedLimit::Locks, is_new.into()) else {
             return self.locks.change(change, now_ms);
         };
-        // Expired locks stay until their room is needed.
+        // Expired locks are removed lazily, only when a new lock needs their space in the table.
         let expired = Vec::from_iter(self.locks.0.extract_if(.., |_, held| held.until_ms <= now_ms));
         let changed =
             self.check_share(SharedLimit::Locks, 1).or(Err(refusal)).and_then(|()| self.locks.change(change, now_ms));

@@ -1,9 +1,9 @@
 //! Success markers: files named `_SUCCESS`, by which a job tells readers of the under-store that its output is
 //! complete.
 //!
-//! A marker waits for the files of the backlog in and below its directory that were closed before it got its name. It
-//! never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve it. Nor
-//! does it wait for the uncommitted output of other jobs.
+//! A marker is persisted only after the queued files in and below its directory that were closed before it got its
+//! name. It never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve
+//! it. Nor does it wait for the uncommitted output of other jobs.
 //!
 //! This module has only queries. The master runs them before it proposes the command that lets a marker reach the
 //! under-store.
@@ -18,25 +18,27 @@ impl State {
         is_in_staging_directory(self.path_of(file).as_str())
     }
 
-    /// Whether a file has the name of a success marker.
+    /// Whether a file is named `_SUCCESS`, the marker for a job's complete output.
     pub fn is_marker(&self, file: WrittenFile) -> bool {
         self.namespace.name(file.inode) == SUCCESS_MARKER
     }
 
-    /// Whether a file belongs to an unfinished upload, and so to no job's output.
+    /// Whether a file holds data of an unfinished S3 multipart upload. Such a file does not count as a job's output.
     pub fn is_upload_file(&self, file: WrittenFile) -> bool {
         self.namespace.name(file.inode).starts_with(UPLOAD_FILE_PREFIX)
     }
 
-    /// The files that must be persisted before a marker that got its path at `named_ms`. Allocates.
+    /// Returns the files that must be persisted before the `_SUCCESS` file at `marker`, which got that path at
+    /// `named_ms`. Allocates.
     pub fn files_before(&self, marker: &NamespacePath, named_ms: u64) -> impl Iterator<Item = WrittenFile> + use<'_> {
         let own = self.namespace.find(marker);
         let mount = self.mount_of(marker).map(|mount| mount.id);
         let directory_bytes = marker.parent_str().map_or(0, str::len);
         let directory = marker.parent().filter(|_| self.backlog.files() > 0);
         directory.into_iter().flat_map(|directory| self.files_below(&directory)).filter(move |file| {
-            // The earlier of two times counts as the close. A backlog entry is older than its file if the file replaced
-            // another one, and younger if the file is `must-cache`.
+            // The close time is estimated as the earlier of the modification time and the time at which the file was
+            // queued for persisting. The queue time is earlier if the file replaced another queued file, and later for
+            // a `must-cache` file.
             let written_ms = if self.source_of(file.key).is_some() { u64::MAX } else { file.modified_ms };
             let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(written_ms));
             Some(file.inode) != own
@@ -47,14 +49,14 @@ impl State {
         })
     }
 
-    /// The files that a file of the backlog waits for; none unless it is a marker.
+    /// Returns the files that must be persisted before `file`. There are none unless it is a queued `_SUCCESS` file.
     pub fn files_awaited_by(&self, file: WrittenFile) -> impl Iterator<Item = WrittenFile> + use<'_> {
         let entry = self.is_marker(file).then(|| self.backlog.get(file.key)).flatten();
         let named_ms = entry.map(|_| self.named_ms(file));
         named_ms.into_iter().flat_map(move |named_ms| self.files_before(&self.path_of(file), named_ms))
     }
 
-    /// Returns an upper bound for the time at which a success marker in the backlog got its path.
+    /// Returns an upper bound for the time at which a `_SUCCESS` file that waits to be persisted got its path.
     pub(super) fn named_ms(&self, file: WrittenFile) -> u64 {
         self.backlog.get(file.key).map_or(0, |entry| entry.since_ms).max(file.modified_ms)
     }

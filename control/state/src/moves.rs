@@ -22,26 +22,26 @@ use citius_wire::{Failure, FileKey, MountId, NamespacePath, Place, SUCCESS_MARKE
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A deferred rename. It lists the objects and directories that the bucket has at and below the old path, except those
-/// that the log hides.
+/// A rename that is acknowledged now and carried out in the bucket later. It lists the bucket's objects and directories
+/// at and below the old path, except those that Citius already shows as deleted or replaced.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The mount of both paths.
     pub mount: MountId,
     /// An [`Action::Rename`].
     pub action: Action,
-    /// The versions at the source and the target before the rename, as an intent records them.
+    /// The under-store versions at the source and target paths before the rename.
     pub versions: PriorVersions,
     /// The objects that the rename moves.
     pub files: Vec<MovedObject>,
-    /// The paths of the directories that are not deferred.
+    /// The paths of the renamed directories that already exist in the bucket.
     pub directories: Vec<String>,
 }
 
-/// An object that becomes a moved file.
+/// An object that a deferred rename will copy to its new path later.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MovedObject {
-    /// A newly allocated key for the moved file.
+    /// A newly allocated id for the file at the new path.
     pub key: FileKey,
     /// The object's old path and version.
     pub source: Source,
@@ -51,7 +51,7 @@ pub struct MovedObject {
     pub stored_ms: u64,
 }
 
-/// The object that has the content of a moved file.
+/// The object at a renamed file's old path. It serves reads until the bucket has copied it to the new path.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Source {
     /// The object's path in the namespace.
@@ -89,23 +89,24 @@ impl Sources {
 }
 
 impl State {
-    /// The source of a file, if it is a moved one.
+    /// If the bucket has yet to carry out a file's rename, returns the object at the old path.
     pub fn source_of(&self, file: FileKey) -> Option<&Source> {
         self.sources.by_file.get(&file)
     }
 
-    /// The moved file whose source is at a path.
+    /// Returns the renamed file whose content is still in the object at its old path, `path`.
     pub fn moved_from(&self, path: &str) -> Option<WrittenFile> {
         self.file(*self.sources.by_path.get(path)?)
     }
 
-    /// Whether a complete file would replace the source of another one.
+    /// Whether persisting `file` would overwrite an object that the deferred rename of another file has yet to copy.
     pub(crate) fn hides_source(&self, file: WrittenFile) -> bool {
         let other = || self.moved_from(self.path_of(file).as_str());
         !self.sources.by_file.is_empty() && other().is_some_and(|other| other.key != file.key)
     }
 
-    /// Refuses a rename after which moved files could wait for each other, or a private version could reappear.
+    /// Checks a further rename of a file whose earlier rename has not reached the bucket. It is refused if the
+    /// outstanding copies could then wait for each other, or if an overwritten private file could reappear.
     pub(crate) fn check_rename_of_moved(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         let Some(file) = self.file_at(from).filter(|file| self.source_of(file.key).is_some()) else { return Ok(()) };
         let hides_source = self.moved_from(to.as_str()).is_some_and(|other| other.key != file.key);
@@ -168,7 +169,8 @@ impl State {
         Ok(())
     }
 
-    /// Turns an object into a moved file in the backlog. The file hides the object at the same path.
+    /// Begins the deferred rename of an object, by creating an unpersisted file that takes its content from the object.
+    /// The file starts out at the object's own path.
     fn adopt(&mut self, mount: MountId, object: &MovedObject, now_ms: u64) {
         let MovedObject { key, ref source, length, .. } = *object;
         let path = NamespacePath::parse(&source.path).expect("the move was checked");
@@ -193,8 +195,8 @@ impl State {
         self.backlog.add(file, now_ms);
     }
 
-    /// Undoes the rename of a moved file that cannot be copied. The version that it hides comes back, and so does its
-    /// source if that is still there.
+    /// Undoes a deferred rename whose object cannot be copied. The overwritten version reappears at the new path, and
+    /// the object at the old path if it still exists.
     pub(crate) fn forget_moved(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<(), Failure> {
         let Some((slot, source)) = self.files.find(key).zip(self.source_of(key).cloned()) else { return Ok(()) };
         let file = self.files.get(slot);
@@ -212,8 +214,8 @@ impl State {
         Ok(())
     }
 
-    /// Drops a moved file that has been renamed back to the path of its source, because nothing needs to be copied
-    /// then.
+    /// Cancels the deferred rename of a file that has been renamed back to its original path, because nothing needs to
+    /// be copied then.
     pub(crate) fn end_if_moved_back(&mut self, path: &NamespacePath, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(file) = self.moved_from(path.as_str()).filter(|file| self.file_at(path) == Some(*file)) else {
             return;

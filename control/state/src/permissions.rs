@@ -9,12 +9,13 @@
 //! - A path with a mode but without an owner or a group was made by a superuser. It takes the owner and group of its
 //!   mount's root.
 //!
-//! Until a cluster has users, only the root of a mount passes its permissions on. The POSIX mounts of such a cluster do
-//! not store default modes, and a chmod of a directory must not change its files there.
+//! Until users are added to a cluster, permissions are inherited only from the root of a mount. In such a cluster,
+//! POSIX mounts do not record the mode of a file that has the default one, so a chmod of a directory would otherwise
+//! change the files in it.
 //!
-//! In a folder that is mounted with `permissions=folder`, nothing is inherited: the caller reads each file's
-//! permissions from the folder. The log holds the permissions of new files until they exist, and may override those of
-//! the root.
+//! In a local-folder under-store that is mounted with `permissions=folder`, nothing is inherited: the caller reads each
+//! file's permissions from the file system. The replicated state holds the permissions of new files until they exist
+//! there, and may override those of the mount's root.
 //!
 //! ACLs are extended attributes with reserved names, and so follow renames and deletions. The mode overrides the three
 //! ACL entries that correspond to it, so a chmod need not rewrite the ACL.
@@ -28,7 +29,7 @@ use citius_wire::{
 };
 use std::sync::Arc;
 
-/// The beginning of the names of extended attributes that only the master sets.
+/// The name prefix of extended attributes that only the master may set.
 pub const RESERVED_ATTRIBUTE_PREFIX: &str = "system.citius.";
 const ACCESS_ACL: &str = "system.citius.acl.access";
 const DEFAULT_ACL: &str = "system.citius.acl.default";
@@ -39,15 +40,17 @@ const OPEN_MODE: u32 = 0o777;
 /// anybody with write access could replace it.
 const LINK_RIGHTS: u32 = 0o755;
 
-/// Finds the permissions that a file has in its folder, by mount and path; `None` if they have not been read.
+/// Looks up a file's permissions in a local-folder under-store, by mount and path. Returns `None` if they have not been
+/// read from the file system.
 pub type FolderLookup<'a> = &'a dyn Fn(MountId, &str) -> Option<Arc<Permissions>>;
 
 /// The sources of permissions that access checks consult.
 #[derive(Clone, Copy)]
 pub struct Rights<'a> {
-    /// The permissions in the log.
+    /// The replicated state, which has the permissions that were set through Citius.
     pub state: &'a State,
-    /// The permissions that were read from mounted folders. Access is denied to a path that this lookup does not know.
+    /// The permissions that were read from local-folder under-stores with `permissions=folder`. In such a mount, access
+    /// is denied to a path that this lookup does not know.
     pub folders: FolderLookup<'a>,
 }
 
@@ -60,7 +63,7 @@ pub(super) struct InForce<'a> {
     source: Option<&'a AttributeEntry>,
     /// Whether `source` belongs to a directory above the path.
     is_inherited: bool,
-    /// The file's permissions in its folder, which apply wherever the log has none.
+    /// The file's permissions in a local-folder under-store. They apply wherever the replicated state has none.
     folder: Option<Arc<Permissions>>,
 }
 
@@ -179,7 +182,7 @@ pub(super) fn acl_in(entry: &AttributeEntry, name: &str) -> Option<Acl> {
     entry.text(name)?.parse().ok()
 }
 
-/// Refuses the path of a part of a multipart upload.
+/// Refuses a path whose name is reserved for the parts of S3 multipart uploads.
 ///
 /// # Errors
 /// `PermissionDenied`, whether or not the part exists.
@@ -207,8 +210,9 @@ impl Rights<'_> {
         }
         match (self.folders)(mount.id, store_path) {
             Some(found) => {
-                // The log's entry counts only for the root and for a missing file, because users can put any file at a
-                // path that they own.
+                // Permissions in the replicated state apply only to the mount's root and to files that do not exist
+                // yet. For an existing file they could be stale, because users can replace it directly in the mounted
+                // folder.
                 let own =
                     entry(store_path).filter(|_| store_path.is_empty() || *found == Permissions::of_missing_path());
                 InForce { folder: Some(found), ..InForce::of(own) }
@@ -334,8 +338,8 @@ impl Rights<'_> {
         })
     }
 
-    /// Whether a path may be shown to a user who has not named it. The user must be able to reach it, and must own it
-    /// or be able to list all its ancestors.
+    /// Whether a path may be revealed to a user who did not ask for it by name, as in a status report. The user needs
+    /// search permission on its ancestors, and must either own the path or be able to list all those ancestors.
     pub fn is_visible_to(&self, user: &User, path: &str) -> bool {
         NamespacePath::parse(path).is_ok_and(|path| {
             let mut above = core::iter::successors(path.parent(), NamespacePath::parent);
@@ -359,7 +363,7 @@ impl Rights<'_> {
         )))
     }
 
-    /// Checks that a user may take a name out of its directory.
+    /// Checks that a user may remove a path from its parent directory, by a delete or a rename.
     ///
     /// # Errors
     /// `PermissionDenied`.
@@ -374,7 +378,8 @@ impl Rights<'_> {
         Err(denied(format!("{directory} has the sticky bit, and {} owns neither it nor {path}", user.name)))
     }
 
-    /// Whether a user may delete all that can be below a path, because nothing there has permissions of its own.
+    /// Whether a user may delete the whole tree below a path without a check of each file. This requires that nothing
+    /// in the tree has permissions of its own.
     pub fn is_tree_open_to(&self, user: &User, path: &NamespacePath) -> bool {
         self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let found = self.in_force(mount, store_path);
@@ -391,12 +396,14 @@ impl Rights<'_> {
 }
 
 impl State {
-    /// Whether directories pass their permissions on, and not only the roots of mounts.
+    /// Whether paths inherit permissions from any ancestor directory. If false, they inherit only from the root of
+    /// their mount.
     pub fn inherits_permissions(&self) -> bool {
         self.log_format >= super::SHARES_FORMAT && self.has_added_users()
     }
 
-    /// Whether a mount has no permissions at all: its root has no mode, and it does not use those of its folder.
+    /// Whether a mount has no permissions at all: its root has no mode, and it is not mounted with
+    /// `permissions=folder`.
     pub fn is_without_mode(&self, mount: &Mount) -> bool {
         !mount.has_folder_permissions() && self.in_force(mount.id, "").source.is_none()
     }
@@ -461,7 +468,8 @@ impl State {
         let (&Mount { id: mount, .. }, store_path) = self.locate_in_mount(&parsed)?;
         let permissions = self.in_force(mount, store_path).to_permissions(kind == EntryKind::Directory);
         self.set_permissions(path, mount, &permissions, true)?;
-        // No user asked for this mode. It is marked as already set, so that it is never written to a file in a folder.
+        // This mode was only inherited, and no user asked for it. Marking it as already set keeps it from being written
+        // to the file in a file-system under-store.
         let is_mode_on_file = !self.is_bucket(mount);
         self.entries.change_attributes(mount, store_path, |entry| entry.is_mode_on_file = is_mode_on_file);
         Ok(())
@@ -486,7 +494,8 @@ impl State {
         })
     }
 
-    /// Whether a directory has no attributes beyond the permissions that a new directory gets at its place.
+    /// Whether a directory has no attributes beyond the permissions that a newly created directory would get at the
+    /// same path.
     pub(super) fn has_only_initial_permissions(&self, path: &NamespacePath) -> bool {
         let Ok((mount, store_path)) = self.locate_in_mount(path) else { return false };
         let Some(own) = self.entries.attributes(mount.id, store_path) else { return true };
@@ -507,7 +516,8 @@ impl State {
         Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
     }
 
-    /// Whether the log has permissions of a path, attributes below it, or a file or a mount at or below it.
+    /// Whether the replicated state has any trace of a directory: its permissions, attributes of a descendant, or an
+    /// unpersisted file or a mount at or below it.
     pub fn has_records_of_directory(&self, path: &NamespacePath) -> bool {
         let Ok(found) = self.resolve(path) else { return false };
         !matches!(found.overlay, super::Overlay::None)
@@ -538,7 +548,7 @@ impl State {
         })
     }
 
-    /// The user with whose rights the TTL of a path deletes it; `None` for all rights.
+    /// Returns the user whose permissions apply when the path's TTL deletes it. `None` means a superuser's rights.
     pub fn ttl_owner(&self, path: &NamespacePath) -> Option<&str> {
         let (mount, store_path) = self.locate_in_mount(path).ok()?;
         self.entries.attributes(mount.id, store_path)?.text(TTL_OWNER)

@@ -1,4 +1,5 @@
-//! Continuing from a state that may be older than the cluster was: a backup, or the log of one surviving master.
+//! Disaster recovery: restarts a cluster from a state that may be outdated, such as a backup or the log of one
+//! surviving master.
 //!
 //! Workers, under-stores and users may have moved on since. So the recovered state must not resume its old operations,
 //! must not delete a file just because it does not know it, and must not hand out an id that may have been used
@@ -12,21 +13,22 @@ use citius_wire::{
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Limit for the former masters that are remembered across all recoveries, and also for the key prefixes.
+/// Limit for the replaced masters that are remembered across all disaster recoveries. It also limits the remembered
+/// file id prefixes.
 const FORMER_MASTERS_MAX: usize = 32;
-/// The start of 2026, from which the seconds in new ids are counted.
+/// The start of 2026. After a disaster recovery, id counters restart at values derived from the seconds since then.
 const ID_ORIGIN_MS: u64 = 1_767_225_600_000;
 /// A recovery skips at least this many ids of each kind.
 const ID_GAP: u64 = 1_000_000;
 
-/// The last recovery of the cluster.
+/// Describes the cluster's last disaster recovery from a backup or a surviving master.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     /// The ids and addresses of the masters from before the recovery, which must never serve again.
     pub former_masters: Vec<(u64, String)>,
     /// Whether an administrator has finished the recovery. Until then, data that the state does not know is kept.
     pub is_finished: bool,
-    /// The key prefixes that recoveries have chosen, newest first.
+    /// The prefixes for file ids, newest first. Each disaster recovery chooses a new one.
     key_prefixes: Vec<[u8; 4]>,
 }
 
@@ -39,7 +41,7 @@ pub struct Abandoned {
     pub changes: Vec<String>,
     /// The jobs that were cancelled.
     pub jobs: Vec<JobId>,
-    /// The TTLs that would have deleted their paths.
+    /// The TTLs that the recovery has removed, because they would have deleted their paths.
     pub ttls: Vec<TtlInfo>,
 }
 
@@ -54,14 +56,14 @@ impl State {
         self.recovery.as_ref().is_some_and(|recovery| !recovery.is_finished)
     }
 
-    /// Returns the prefix of new file keys, which comes from the cluster's id until a recovery chooses another. Masters
-    /// delete unknown data only if it has one of their own prefixes, so former masters leave the files of the recovered
-    /// cluster alone.
+    /// Returns the prefix of new file ids, which comes from the cluster's id until a disaster recovery chooses another.
+    /// A master deletes orphaned data only if its id has a prefix that the master knows, so masters from before the
+    /// recovery leave newer files alone.
     pub fn key_prefix(&self) -> [u8; 4] {
         self.key_prefixes().next().unwrap_or_default()
     }
 
-    /// Whether a key was made by this cluster, before or after a recovery.
+    /// Whether a file id was issued by this cluster, before or after a disaster recovery.
     pub fn is_own_key(&self, key: FileKey) -> bool {
         self.key_prefixes().any(|prefix| key.0.starts_with(&prefix))
     }
@@ -77,8 +79,8 @@ impl State {
         view_version.saturating_sub(self.view_version) >= ID_GAP
     }
 
-    /// Prepares a state to be the start of a new log. This is not a logged command, because no other master has the
-    /// state. `state_ms` is the time of its log, and `now_ms` that of the wall clock.
+    /// Prepares a restored state to be the start of a new Raft log. This is not a logged command, because no other
+    /// master has the state. `state_ms` is the old log's last timestamp, and `now_ms` is the wall-clock time.
     pub fn recover(&mut self, masters: Vec<(u64, String)>, state_ms: u64, now_ms: u64) -> Abandoned {
         let prefix = u32::from_le_bytes(self.key_prefix()).wrapping_add(now_ms as u32 | 1);
         let mut former_masters = masters;
@@ -116,7 +118,8 @@ impl State {
         Abandoned { writes, changes, jobs, ttls }
     }
 
-    /// Ends all writes and attempts to persist. Their publishers have finished long ago, and will not report again.
+    /// Aborts all writes and persist attempts that the restored state shows as running. The workers that ran them
+    /// finished long ago, and will not report again.
     fn abandon_writes(&mut self, effects: &mut Vec<Effect>) -> Vec<NamespacePath> {
         let writes: Vec<_> = self.being_written().map(|file| (file, self.path_of(file))).collect();
         for (file, _) in &writes {
@@ -155,9 +158,9 @@ impl State {
         Reply::Done
     }
 
-    /// Whether a file comes from the recovered state, and workers have searched for it in vain. They remove their
-    /// copies when a file is persisted, replaced or deleted, so that has probably happened in the time that the state
-    /// lacks.
+    /// Whether an unpersisted file from a restored backup is probably obsolete, because workers have searched for its
+    /// blocks in vain. Workers drop the blocks when a file is persisted, replaced or deleted, so that probably happened
+    /// after the backup.
     pub fn is_outdated(&self, file: WrittenFile) -> bool {
         self.is_recovering()
             && !file.key.0.starts_with(&self.key_prefix())

@@ -1,7 +1,8 @@
 //! The names that exclusive creates have reserved. [`citius_wire::ReservedCreate`] describes the protocol.
 //!
-//! While its write lasts, a name needs no more protection than any other. If a fault ends the write, the name is
-//! *kept*: it counts as being written until its holder creates the file again, gives the name up, or falls silent.
+//! While a file is being written, the write itself keeps other clients from its path. If a failure aborts the write,
+//! the path is *kept*: it stays taken until the reserving client creates the file again, releases the path, or stops
+//! renewing its lease.
 //!
 //! Invariants:
 //! - Each reserving write is in the table of files, and is not complete.
@@ -17,13 +18,13 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct Reservations {
-    /// The holders of the writes that reserve their names.
+    /// For each write that began with an `O_EXCL` create, the client for which its path is reserved.
     pub(super) writes: BTreeMap<FileKey, ClientId>,
-    /// The names that stay reserved after a fault ended their writes, by path.
+    /// The paths of `O_EXCL` creates that stay reserved after a failure aborted their writes.
     pub(super) kept: BTreeMap<String, KeptName>,
 }
 
-/// A reserved name whose write has ended by a fault.
+/// The reservation of a path that was created with `O_EXCL`, after a failure aborted the write.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 pub(super) struct KeptName {
     write: FileKey,
@@ -40,7 +41,8 @@ impl KeptName {
 }
 
 impl Reservations {
-    /// Refuses a path that is reserved, unless the reservation's client or holder is among `claimants`.
+    /// Refuses a path that an aborted `O_EXCL` write has left reserved, unless `claimants` includes the writing client
+    /// or the reservation's holder.
     pub(super) fn check_not_kept(&self, path: &str, claimants: &[ClientId], now_ms: u64) -> Result<(), Failure> {
         let is_foreign = |name: &KeptName| !claimants.contains(&name.client) && !claimants.contains(&name.holder);
         match self.kept.get(path) {
@@ -52,8 +54,8 @@ impl Reservations {
         }
     }
 
-    /// Extends the lease of the name that an aborted write has left reserved. Returns false if the caller has no such
-    /// name.
+    /// Extends the path reservation that an aborted `O_EXCL` write has left. Returns false if the caller has no such
+    /// reservation.
     pub(super) fn renew(&mut self, write: FileKey, caller: Option<Caller>, until_ms: u64) -> bool {
         let name = self.kept.values_mut().find(|name| name.is_of(write, caller));
         name.map(|name| name.until_ms = name.until_ms.max(until_ms)).is_some()
@@ -65,7 +67,7 @@ impl Reservations {
 }
 
 impl State {
-    /// Whether a write has reserved its name.
+    /// Whether a write began with an `O_EXCL` create whose path stays reserved if a failure aborts the write.
     pub fn has_reserved_name(&self, write: FileKey) -> bool {
         self.reservations.writes.contains_key(&write)
     }
@@ -84,7 +86,8 @@ impl State {
         Ok(reply)
     }
 
-    /// Keeps the name of a write that is about to be aborted, if it is reserved and the reason is a fault.
+    /// Keeps the path of an `O_EXCL` write reserved for its client, if the write is about to be aborted because of a
+    /// failure.
     pub(super) fn keep_reserved_name(&mut self, slot: FileSlot, reason: AbortReason) {
         let file = self.files.get(slot);
         let Some(holder) = self.reservations.writes.remove(&file.key) else { return };
@@ -96,7 +99,7 @@ impl State {
         }
     }
 
-    /// Refuses a rename without overwrite if its target is a reserved name.
+    /// Refuses a non-overwriting rename whose target path is reserved by an `O_EXCL` create.
     pub(super) fn check_not_reserved(&self, path: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
         let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
         let is_written = writer.is_some_and(|slot| {

@@ -1,7 +1,9 @@
-//! The share that each user has of the tables of the state. [`citius_wire::FairShare`] has the rule.
+//! Limits how much of each table in the replicated state one user may fill. [`citius_wire::FairShare`] computes this
+//! fair share.
 //!
-//! Each command has a payer, whose share is checked wherever the size of a table is, and who is charged for the things
-//! that the command adds. Large tables keep their sums by account. The others are counted when they are checked.
+//! Each command has a *payer*: the user whose share is charged for whatever the command adds. That share is checked
+//! together with the table's overall limit. Large tables keep running totals per user, and small ones are counted at
+//! each check.
 
 use super::command::{Change, Command};
 use super::entries::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX};
@@ -20,7 +22,8 @@ const WRITES_PER_WORKER_MAX: usize = 16 << 10;
 const UPLOADS_MAX: usize = 16 << 10;
 
 impl State {
-    /// Returns the size and the usage of a limit, or `None` if the limit does not correspond to one table of the state.
+    /// Returns the capacity and the per-user usage of a limited resource, or `None` if it does not correspond to one
+    /// table of the state.
     pub fn usage(&self, limit: SharedLimit) -> Option<(u64, Cow<'_, Usage>)> {
         fn count<'a>(accounts: impl Iterator<Item = Account>) -> Cow<'a, Usage> {
             Cow::Owned(accounts.map(|account| (account, 1)).collect())
@@ -75,12 +78,13 @@ impl State {
         Some((size as u64, usage))
     }
 
-    /// The size and the usage of [`SharedLimit::Tokens`].
+    /// Returns the maximum number of tokens ([`SharedLimit::Tokens`]), and how many each user has.
     pub fn token_usage(&self, now_ms: u64) -> (u64, Usage) {
         (TOKENS_MAX as u64, self.tokens_after(None, now_ms).map(|token| (Account::of(&token.user), 1)).collect())
     }
 
-    /// The account that pays for a new file. An endpoint writes the parts of an upload, but its owner pays for them.
+    /// Returns the user against whose fair-share limits a new file counts. A part of a multipart upload counts against
+    /// the upload's owner, although the S3 endpoint writes it.
     pub fn payer_of_file(&self, path: &str, client: ClientId) -> Account {
         let of_upload = || {
             let (id, _) = path.rsplit_once('/')?.1.strip_prefix(UPLOAD_FILE_PREFIX)?.split_once('-')?;
@@ -92,7 +96,8 @@ impl State {
         }
     }
 
-    /// Checks that an account may hold `more` of a limit that [`State::usage`] knows.
+    /// Checks that a user stays within their fair share after taking `more` additional units of a resource. `limit`
+    /// must be one that [`State::usage`] counts.
     ///
     /// # Errors
     /// As [`citius_wire::FairShare::check`].
@@ -102,15 +107,15 @@ impl State {
         usage.share(limit, size, account).check(user, more as u64)
     }
 
-    /// Calls `check_share_of` for the payer of the command that is being applied.
+    /// Checks the fair share of the user who is charged for the current command; see `check_share_of`.
     pub(super) fn check_share(&self, limit: SharedLimit, more: usize) -> Result<(), Failure> {
         self.check_share_of(self.entries.payer, limit, more)
     }
 
-    /// Makes changes at the expense of an account.
+    /// Runs `change`, and counts whatever it adds against the fair-share limits of `account`.
     pub(super) fn paid_by<T>(&mut self, account: Account, change: impl FnOnce(&mut Self) -> T) -> T {
-        // With an older log format the cluster pays, because masters of an earlier release do not enforce shares and
-        // must reach the same state.
+        // With an older log format no user is charged, because masters of an earlier release do not enforce per-user
+        // limits, and all masters must reach the same state.
         let payer = if self.log_format >= SHARES_FORMAT { account } else { Account::CLUSTER };
         let outer = core::mem::replace(&mut self.entries.payer, payer);
         let result = change(self);
@@ -118,7 +123,8 @@ impl State {
         result
     }
 
-    /// Returns the account that pays for a command: the caller's, or that of the user on whose behalf a server sent it.
+    /// Returns the user against whose fair-share limits a command counts: the caller, or the user on whose behalf a
+    /// server sent it.
     pub(super) fn payer_of(&self, Command { caller, change }: &Command) -> Account {
         let client = caller.map_or(ClientId([0; 16]), |caller| caller.client);
         match change {
@@ -140,7 +146,8 @@ impl State {
     }
 }
 
-/// The account of an owner; `None` stands for a superuser.
+/// Returns the account under which a user's resource usage is counted. `None` stands for a superuser, who uses the
+/// cluster's account.
 pub fn account_of(owner: Option<&str>) -> Account {
     owner.map_or(Account::CLUSTER, Account::of)
 }

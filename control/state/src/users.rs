@@ -40,7 +40,7 @@ pub enum AccessChange {
     /// Sets the permissions of a parent directory that is about to be created, unless it has an owner. Other clients
     /// may be creating it at the same time.
     ClaimParent(String, MountId, Permissions),
-    /// Names the user with whose rights the TTL of a path deletes it; `None` for all rights.
+    /// Sets the user whose permissions apply when the path's TTL deletes it. `None` means a superuser's rights.
     SetTtlOwner(String, MountId, Option<String>),
     /// Submits a job that runs with the rights of this user.
     SubmitJob(String, JobSpec),
@@ -48,15 +48,15 @@ pub enum AccessChange {
     CreateLineage(String, Box<LineageSpec>),
     /// Begins a multipart upload that belongs to this user.
     BeginUpload(String, UploadName, Properties),
-    /// Removes the permissions that a file has left behind, before a superuser takes its name.
+    /// Removes the stale permissions of a deleted file, before a superuser creates a new one at its path.
     ClearPermissions(String, MountId),
-    /// Makes the permissions that a path inherits its own, before it is renamed.
+    /// Copies a path's inherited permissions onto the path itself, so that a following rename does not change them.
     KeepPermissions {
         /// The old path.
         path: String,
         /// Whether the path is a file or a directory. A file does not inherit execute bits.
         kind: EntryKind,
-        /// The account of the user who renames it.
+        /// The user who renames the path. The copied permissions count against this user's fair share of attributes.
         payer: Account,
     },
 }
@@ -148,7 +148,8 @@ impl State {
         })
     }
 
-    /// The user of an account; `None` for that of the cluster, and for a removed user.
+    /// Looks up a user by account, which is a hash of the name. Returns `None` for the cluster's own account and for a
+    /// removed user.
     pub fn user_of(&self, account: Account) -> Option<&Arc<User>> {
         self.users.by_account.get(&account)
     }
@@ -188,7 +189,7 @@ impl State {
         tokens.map(|(_, token)| token).filter(move |token| is_live(token, now_ms))
     }
 
-    /// The user with whose rights a job runs; `None` for all rights.
+    /// Returns the user with whose permissions a job runs. `None` means a superuser's rights.
     pub fn job_owner(&self, id: JobId) -> Option<&str> {
         match self.job(id)?.spec.kind {
             JobKind::Recompute(record) => self.lineage_owner(LineageId(record)),

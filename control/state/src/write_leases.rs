@@ -16,12 +16,12 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::iter::successors;
 
-/// The [format](crate::LOG_FORMAT) of the log that has write leases.
+/// The first log [format](crate::LOG_FORMAT) that supports write leases.
 const WRITE_LEASES_FORMAT: u32 = 3;
 /// Limit for the trees of all leases together.
 const TREES_MAX: usize = 1 << 16;
 
-/// A write lease.
+/// A lease that lets a POSIX mount change directory trees without asking the master first.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteLease {
     /// The client that holds the lease. All other clients wait for the lease to be recalled.
@@ -30,7 +30,8 @@ pub struct WriteLease {
     pub id: WriteLeaseId,
 }
 
-/// The leases, by holder and by the tops of their trees. The root is the empty path.
+/// The write leases, indexed by holder and by the top directory of each leased tree. The key for `/` is the empty
+/// string.
 #[derive(Clone, Default)]
 pub(crate) struct WriteLeases {
     by_holder: BTreeMap<ClientId, (WriteLease, Vec<String>)>,

@@ -1,4 +1,5 @@
-//! The hashes of files: SHA-256 for those in Git LFS or Xet, and the id of the git blob for all others.
+//! Verifies the hashes that the Hugging Face Hub lists for files: SHA-256 for those in Git LFS or Xet, and the git blob
+//! id for all others.
 
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 

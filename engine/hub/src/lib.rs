@@ -1,5 +1,5 @@
-//! The paths, listings and hashes of the Hugging Face Hub, without I/O. The under-store `hf://` uses this crate as a
-//! client of the Hub, and the endpoint of a worker as a server.
+//! The paths, listings and hashes of the Hugging Face Hub, without I/O. This crate is shared by the `hf://`
+//! under-store, which is a client of the Hub, and by the workers' Hub-compatible HTTP endpoint.
 //!
 //! | file | contents |
 //! |---|---|

@@ -6,7 +6,7 @@ use std::fmt;
 pub const URI_PREFIX: &str = "hf://";
 /// The revision that is used when a path has no `@REVISION`.
 pub const BRANCH_DEFAULT: &str = "main";
-/// The directory of the old names that have no owner, such as `gpt2`.
+/// The placeholder owner in the paths of legacy repositories that have none, such as `gpt2`.
 pub const NO_OWNER: &str = "_";
 const NAME_BYTES_MAX: usize = 96;
 
@@ -19,7 +19,7 @@ pub enum Kind {
     Dataset,
 }
 
-/// A repository at a revision. It is displayed as its directory.
+/// A Hub repository at one revision. `Display` prints the path of its directory below `hf://`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repository {
     /// Whether the repository holds a model or a data set.
@@ -99,7 +99,7 @@ impl Place {
         Some(Self::Within(Repository::new(kind, owner, name, revision)?, Vec::from_iter(names).join("/")))
     }
 
-    /// The path of a repository's directory relative to this place, or `None` if this place does not contain the whole
+    /// Returns the path of a repository's directory relative to `self`, or `None` if `self` does not contain the whole
     /// repository.
     pub fn path_of(&self, repository: &Repository) -> Option<String> {
         let directory = repository.to_string();

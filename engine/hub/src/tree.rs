@@ -1,5 +1,5 @@
-//! The entries of the Hub's listings. The under-store shows their hashes as extended attributes, from which an endpoint
-//! makes the same entries again.
+//! The entries of the Hugging Face Hub's directory listings. The `hf://` under-store exposes their hashes as extended
+//! attributes, from which a worker's Hub-compatible endpoint rebuilds the entries.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! The *keeper*: a process that holds duplicates of the descriptors of its *owner*, and gives them to the owner's
-//! successor. A worker keeps its memory this way, and the CSI driver its mounts.
+//! The *keeper* is a helper process that keeps file descriptors open while another process, its *owner*, restarts. A
+//! worker preserves its cache memory this way, and the CSI driver its FUSE mounts.
 //!
 //! ```text
 //!  owner --Hold, Release--> keeper --<home>/keeper.sock--> next owner
@@ -9,11 +9,9 @@
 //! parent, so there the keeper is *standalone*: it has a container of its own, and serves one owner after the other. If
 //! it is restarted, its owner gives it everything again. Nothing is lost unless both end at once.
 //!
-//! | file | purpose |
-//! |---|---|
-//! | `process` | the keeper |
-//! | `protocol` | its messages |
-//! | `link` | the owner's side |
+//! - `process` implements the keeper process.
+//! - `protocol` defines the messages between owner and keeper.
+//! - `link` implements the owner's side.
 
 mod link;
 mod process;

@@ -1,4 +1,5 @@
-//! An owner's side of the protocol: takes the descriptors of its predecessor, and sends requests to its own keeper.
+//! The client of a keeper, the helper process that keeps file descriptors open across a restart. It retrieves the
+//! previous process's descriptors, and deposits those of this process.
 
 use crate::protocol::{Channel, DescriptorId, Format, Message, SOCKET_NAME};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -14,15 +15,15 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How often an owner looks whether a standalone keeper has ended or come back.
+/// How often to check whether a keeper process that runs in its own container has exited or come back.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The descriptors that a keeper has held.
+/// The file descriptors that a keeper process has kept open across a restart, by id.
 pub type Descriptors = BTreeMap<DescriptorId, OwnedFd>;
 type Request = (Message, oneshot::Sender<u64>);
 
-/// Takes all descriptors from the keeper that the previous owner started, which then exits. The result is empty if
-/// there is no such keeper. This call blocks.
+/// Retrieves all file descriptors from the keeper process that this process's predecessor started. The keeper then
+/// exits. The result is empty if there is no such keeper. This call blocks.
 ///
 /// # Errors
 /// If that keeper does not answer. It is killed then.
@@ -51,9 +52,9 @@ pub struct Link {
 }
 
 impl Link {
-    /// Starts a program that calls [`run_child`](crate::run_child). It gets no credentials from the environment, no
-    /// signals from the terminal, and none of this process's other descriptors, whose readers would otherwise wait for
-    /// it to exit.
+    /// Starts a keeper as a child process. `command` must run a program that calls [`run_child`](crate::run_child). The
+    /// child gets no credentials from the environment and no signals from the terminal. It inherits no unrelated
+    /// descriptors either, because the reader of an inherited pipe would wait for it to exit.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -80,8 +81,8 @@ impl Link {
         Self::new(format, Some(child.id()), move |queue| forward_to_child(queue, &channel, child))
     }
 
-    /// Becomes the owner of a home's standalone keeper, even if that keeper starts only later. Returns duplicates of
-    /// the descriptors that the keeper holds. This call blocks.
+    /// Attaches to the separately started keeper process whose socket is in `home`, even if that keeper starts only
+    /// later. Returns duplicates of the descriptors that the keeper holds. This call blocks.
     ///
     /// # Errors
     /// If a keeper is there but does not answer, as when it has another owner.
@@ -107,7 +108,7 @@ impl Link {
         Ok(Self { requests, format, child_id })
     }
 
-    /// The process id of a keeper that is a child.
+    /// Returns the keeper's process id, if it is a child of this process.
     pub fn child_id(&self) -> Option<u32> {
         self.child_id
     }
@@ -122,7 +123,8 @@ impl Link {
         self.request(Message::Release(id))
     }
 
-    /// Asks for the allocated bytes of all files but the catalog.
+    /// Asks the keeper how many bytes are allocated to the files that it holds, excluding the file that lists the
+    /// cached blocks (the catalog).
     pub fn measure(&self) -> oneshot::Receiver<u64> {
         self.request(Message::Measure)
     }
@@ -151,7 +153,7 @@ fn forward_to_child(queue: mpsc::Receiver<Request>, channel: &Channel, mut child
 struct Standalone {
     home: PathBuf,
     channel: Option<Channel>,
-    /// The requests that bring a new keeper up to date.
+    /// The `Hold` requests for all current descriptors, which are sent again if the keeper restarts.
     holds: BTreeMap<DescriptorId, Message>,
 }
 

@@ -1,4 +1,5 @@
-//! The keeper process. It holds descriptors, and never looks at their content.
+//! The keeper process, which keeps the file descriptors of another process (its *owner*) open while the owner restarts.
+//! The keeper never reads or writes these files.
 
 use crate::protocol::{self, Channel, DescriptorId, Format, Message, SOCKET_NAME};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -11,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often the keeper looks at the clock, and checks that its socket is still in the home.
+/// How often the keeper checks its timeout, and that its socket file still exists in the state directory.
 const CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 /// Unit of `st_blocks`.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Runs a keeper for the owner at the other end of standard input. Returns when the next owner has taken over, when no
-/// new owner has connected within `timeout` after the first one exited, or when the keeper's socket is removed from
-/// `home`.
+/// Runs a keeper as a child of its *owner*, the process whose file descriptors it keeps open across a restart. Standard
+/// input is a socket to the owner. Returns when a new owner has taken the descriptors over, when none has connected
+/// within `timeout` after the first owner exited, or when the keeper's socket is removed from `home`.
 ///
 /// # Errors
 /// If standard input is not an owner, or the socket cannot be created.
@@ -35,8 +36,9 @@ pub fn run_child(home: &Path, timeout: Duration) -> io::Result<()> {
     held.send_to(&next)
 }
 
-/// Runs a keeper for one owner after the other. It closes all descriptors when it has had no owner for `timeout`, and
-/// returns when its socket is removed from `home`, which a new keeper does when it starts.
+/// Runs a keeper that serves a succession of *owners*: processes whose file descriptors it keeps open across their
+/// restarts. It closes all descriptors after `timeout` without an owner. It returns when its socket is removed from
+/// `home`, as happens when a new keeper starts.
 ///
 /// # Errors
 /// If the socket cannot be created.
@@ -66,7 +68,7 @@ pub fn run_standalone(home: &Path, timeout: Duration) -> io::Result<()> {
 struct Held(BTreeMap<DescriptorId, (Format, Arc<OwnedFd>)>);
 
 impl Held {
-    /// Answers an owner's requests until the owner disconnects.
+    /// Answers the requests of the owner (the process whose descriptors are kept here) until it disconnects.
     fn serve(&mut self, owner: &Channel, listener: &Listener) -> io::Result<()> {
         while listener.wait_for(&owner.0, None)? {
             let mut result = 0;
@@ -98,7 +100,7 @@ impl Held {
     }
 }
 
-/// The socket at which the next owner finds the keeper.
+/// The listening socket to which a restarted process connects to get its file descriptors back.
 struct Listener {
     socket: OwnedFd,
     path: PathBuf,
@@ -120,7 +122,8 @@ impl Listener {
         fs::metadata(&self.path).is_ok_and(|metadata| metadata.ino() == self.inode)
     }
 
-    /// Waits until `socket` is readable. Returns false at the deadline, or when no owner can find this keeper any more.
+    /// Waits until `socket` is readable. Returns false at the deadline, or when the keeper's socket file is gone, so
+    /// that nobody can connect any more.
     fn wait_for(&self, socket: &OwnedFd, deadline: Option<Instant>) -> io::Result<bool> {
         let wait = || poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&CHECK_INTERVAL));
         while rustix::io::retry_on_intr(wait)? == 0 {
@@ -135,7 +138,7 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         if self.is_in_home() {
-            // If the removal fails, the next owner removes the socket.
+            // If the removal fails, the next process that looks for a keeper removes the stale socket file.
             let _ = fs::remove_file(&self.path);
         }
     }

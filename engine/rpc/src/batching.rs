@@ -1,4 +1,4 @@
-//! Lets changes that are asked for at the same moment share one request to the master.
+//! Batches concurrent metadata changes into one request to the master.
 //!
 //! The first call opens a batch and yields once. Calls that are polled meanwhile join the batch, and the first call
 //! then sends it. So no timer delays a batch, and a lone call only pays for one yield. The master locks, resolves and
@@ -25,7 +25,8 @@ const CALLS_MAX: usize = 256;
 /// How long calls wait for their batch before they retry alone. The master answers a batch only when its slowest
 /// operation has ended.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// An operation with a longer staged-write record is not batched, so that every batch fits into a frame header.
+/// The largest encoded description of a staged (not yet visible) write that a batched operation may carry. Operations
+/// with a larger one are sent alone, so that every batch fits into a frame header.
 const RECORD_BYTES_MAX: usize = 8 << 10;
 
 /// The outcome of an attempt to send an operation in a shared batch.
@@ -35,7 +36,8 @@ pub enum SharedCall {
     Alone,
     /// The result of the operation.
     Answered(Result<Outcome, Failure>),
-    /// The operation may have been sent, and must be repeated with the same serial.
+    /// No result arrived, but the master may have received the operation. The retry must use the same serial number, so
+    /// that the master can detect a duplicate.
     Unanswered,
 }
 
@@ -46,7 +48,7 @@ pub(crate) struct OpenBatch(Mutex<Weak<Mutex<Gathered>>>);
 struct Gathered {
     /// The operations collected so far. Sending the batch takes them out.
     batch: Batch,
-    /// The result channels of the calls that have joined, which are all but the first.
+    /// The channels that deliver results to the calls in the batch. The first call needs none: it sends the batch.
     joined: Vec<oneshot::Sender<Result<Outcome, Failure>>>,
 }
 
@@ -98,7 +100,7 @@ fn scope(operation: &Operation) -> Option<&str> {
 }
 
 impl Masters {
-    /// Makes the first attempt at an operation, if other calls are there to share it.
+    /// Tries to send an operation in one batch with concurrent calls. Sends nothing if there are no such calls.
     pub async fn share_batch(&self, serial: Serial, operation: &Operation, deadline: Deadline) -> SharedCall {
         if scope(operation).is_none() {
             return SharedCall::Alone;

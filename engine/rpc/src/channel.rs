@@ -32,8 +32,9 @@ const DIRECT_BYTES_MIN: usize = 16 << 10;
 /// Payload bytes received between checksum computations, few enough to be in the CPU cache still.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// One caller's share of an authenticated connection to a shard or a master. It gets the replies to its own requests,
-/// in any order. No method has a time limit: see [`Deadline::limit`](crate::Deadline::limit).
+/// One caller's request stream, multiplexed with others on an authenticated connection to a shard or a master. It gets
+/// the replies to its own requests, in any order. No method has a time limit: see
+/// [`Deadline::limit`](crate::Deadline::limit).
 ///
 /// Dropping a channel cancels its requests: their replies are discarded. The peer may still execute them, or may hang,
 /// so the connection then takes no new channels, and is closed with its last channel.
@@ -45,7 +46,8 @@ pub struct Channel {
     /// The last reply that was received.
     reply: Option<Reply>,
     payload_left: usize,
-    /// Keeps the last attached handle from being detached.
+    /// The handle of the file that this channel attached (opened on the worker) last. This reference keeps other
+    /// channels from detaching it.
     attached: Option<Arc<Handle>>,
 }
 
@@ -64,12 +66,12 @@ impl Channel {
         &self.connection.welcome.0
     }
 
-    /// The [`LeaderHint`](citius_wire::LeaderHint) of a master, encoded.
+    /// The payload of the server's handshake reply. A master sends an encoded [`LeaderHint`](citius_wire::LeaderHint).
     pub fn welcome_payload(&self) -> &[u8] {
         &self.connection.welcome.1
     }
 
-    /// Whether this is a Unix socket, over which blocks can be mapped.
+    /// Whether this is a Unix socket, over which a worker can pass descriptors of cached blocks for `mmap`.
     pub fn is_unix(&self) -> bool {
         self.connection.is_unix
     }
@@ -273,8 +275,9 @@ impl Channel {
         descriptor.ok_or_else(|| self.close(Fault::Unexpected("its reply lacks the file descriptor")))
     }
 
-    /// The handle of a capability on this connection, valid until this channel attaches another file. Attaches the
-    /// capability first if needed. No request of this channel may be in flight.
+    /// Returns the handle by which requests on this connection refer to a file. If there is none yet, gets one by
+    /// sending the file's capability (signed permission) to the worker. The handle is valid until this channel attaches
+    /// another file. No request of this channel may be in flight.
     ///
     /// # Errors
     /// Any [`Fault`].

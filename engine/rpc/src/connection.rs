@@ -12,10 +12,11 @@
 //! the channels that got a reply.
 //!
 //! Invariants:
-//! - No channel depends on another being polled, except while that sends a payload. Anybody can move a payload that its
-//!   channel has not read yet into that channel's inbox.
-//! - While a channel waits, the socket has [`Connection::on_readable`] or [`Connection::on_writable`] to wake.
-//! - The first fault closes the socket, and every channel gets it after the replies that had arrived.
+//! - A channel that is not being polled blocks no other channel, unless it is in the middle of sending a payload. Any
+//!   channel can move another's unread payload from the socket into that channel's inbox.
+//! - While a channel waits, [`Connection::on_readable`] or [`Connection::on_writable`] is registered as a waker with
+//!   the socket.
+//! - The first error closes the socket. Each channel gets the replies that had already arrived, and then the error.
 
 use crate::fault::Fault;
 use crate::handles::Handles;
@@ -139,7 +140,7 @@ impl Connection {
         self.is_retired.load(Ordering::Relaxed)
     }
 
-    /// Closes the socket. All channels fail with `fault`, unless an earlier one has closed it.
+    /// Closes the socket, and makes all channels fail with `fault`. If it is closed already, the earlier error stays.
     pub(crate) fn close(&self, state: &mut State, fault: &Fault) {
         if state.socket.is_ok() {
             state.socket = Err(fault.clone());
@@ -148,7 +149,7 @@ impl Connection {
         self.wake_all();
     }
 
-    /// Runs a step of a channel. If it has to wait, the channel is woken when it can go on.
+    /// Polls one send or receive operation of a channel. If the operation is pending, registers the channel's waker.
     pub(crate) fn poll<T>(
         &self,
         channel: ChannelNumber,
@@ -200,8 +201,8 @@ impl Connection {
         }
     }
 
-    /// Takes the next reply of a channel, which has read all of the previous payload. A head of up to `head_bytes` is
-    /// received without its payload.
+    /// Takes the head of a channel's next reply. The channel must have read all of the previous payload. `head_bytes`
+    /// is the expected length of the head: reading no more than that leaves the payload in the socket.
     pub(crate) fn poll_reply(
         &self,
         state: &mut State,
@@ -220,7 +221,7 @@ impl Connection {
         }
     }
 
-    /// Reads some bytes of the payload of a channel's last reply. At least as many as `buffer` holds must be left.
+    /// Reads part of the payload of a channel's last reply. `buffer` must not be longer than the unread payload.
     pub(crate) fn poll_payload(
         &self,
         state: &mut State,
@@ -273,7 +274,8 @@ impl State {
         self.inboxes.get_mut(&channel).expect("a channel has an inbox until it is dropped")
     }
 
-    /// Moves a part of a frame into its inbox. Returns its channel if the frame is complete now.
+    /// Moves the next part of an arriving reply into its channel's inbox. Returns that channel if the reply is
+    /// complete.
     fn poll_frame(&mut self, waker: &Waker, head_bytes: usize) -> Poll<Result<Option<ChannelNumber>, Fault>> {
         match self.arriving {
             (_, 0) => ready!(self.poll_head(waker, head_bytes))?,
@@ -340,7 +342,7 @@ impl Inbox {
     }
 }
 
-/// Takes bytes of a payload: those that came with its head, or else from the socket.
+/// Reads payload bytes: first those that are already buffered in `frames`, otherwise from the socket.
 fn poll_bytes(
     socket: &mut Result<Box<dyn Socket>, Fault>,
     frames: &mut FrameBuffer,

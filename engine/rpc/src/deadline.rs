@@ -35,13 +35,13 @@ impl Deadline {
         Self { runtime, at: runtime.now() + allowed.min(CENTURY), allowed }
     }
 
-    /// A new deadline that allows as much time again, from now.
+    /// Returns a new deadline with the same timeout, counted from now.
     #[must_use]
     pub fn renewed(&self) -> Self {
         Self::on(self.runtime, self.allowed)
     }
 
-    /// This deadline, or an earlier one that allows `time` from now.
+    /// Returns this deadline or the moment `time` from now, whichever is earlier.
     #[must_use]
     pub fn at_most(&self, time: Duration) -> Self {
         let earlier = Self::on(self.runtime, time);
@@ -99,7 +99,7 @@ impl Backoff {
         Self { next: first, max }
     }
 
-    /// The length of the next pause: at least half of its limit.
+    /// Returns a random pause between half and all of the current limit, and doubles the limit up to the maximum.
     pub fn next_pause(&mut self, runtime: &dyn Runtime) -> Duration {
         let limit = self.next;
         self.next = (limit * 2).min(self.max);

@@ -33,14 +33,14 @@ pub struct Dialer {
     pub interface: &'static str,
     /// The address of the client on whose behalf a server makes its calls, for the audit log.
     pub forwarded_for: Option<IpAddr>,
-    /// See [`citius_wire::Login::key_name`].
+    /// The name of the S3 key whose requests are forwarded, for the audit log. See [`citius_wire::Login::key_name`].
     pub key_name: Option<String>,
-    /// See [`Login::is_async_through`].
+    /// Whether all of the client's changes are persisted in the background. See [`Login::is_async_through`].
     pub is_async_through: bool,
-    /// See [`Login::follows_redirections`].
+    /// Whether a worker may redirect the client's reads to another worker. See [`Login::follows_redirections`].
     pub follows_redirections: bool,
-    /// Certificates in PEM, one of which must have signed the server's. Only a caller without a secret token needs
-    /// them.
+    /// The trusted CA certificates in PEM, for verifying the server. A caller with a secret token needs none, because
+    /// the token authenticates the server.
     pub authorities: Option<Vec<u8>>,
     /// Time limit of one attempt to connect, including authentication.
     pub connect_timeout: Duration,
@@ -84,7 +84,7 @@ impl Dialer {
         self.token.lock().clone()
     }
 
-    /// The number of connections that pools have made.
+    /// The number of pooled connections that this dialer has opened so far.
     pub fn connects(&self) -> u64 {
         self.connects.load(Ordering::Relaxed)
     }
@@ -101,8 +101,8 @@ impl Dialer {
         Ok(Channel::new(Connection::new(socket, matches!(address, Address::Unix(_)), welcome)))
     }
 
-    /// Runs the handshakes of TLS and of the token on a socket from `connect`. Also returns the welcome with its
-    /// payload. A server sends nothing more by itself.
+    /// Opens a socket with `connect`, starts TLS if required, and authenticates with the token. Returns the stream, and
+    /// the server's last handshake message with its payload. After that message the server sends only replies.
     ///
     /// # Errors
     /// `Refused`, `TimedOut` or `Broken`; `Failed` as [`ClientHandshake::advance`].

@@ -1,7 +1,8 @@
-//! The capabilities that are attached to one connection.
+//! Tracks the files that are *attached* to one connection: the worker has checked the permission to access them, and
+//! has returned a numeric handle for each.
 //!
-//! A worker gives the number of a detached handle to the next file. So a handle is never detached while a channel holds
-//! it: that channel would read another file, with valid checksums.
+//! A worker reuses the number of a detached handle for the next file. So a handle is never detached while a channel
+//! still uses it: that channel would read the wrong file, and the checksums would not reveal the mistake.
 
 use citius_wire::{FileKey, Handle};
 use std::collections::{HashMap, VecDeque};
@@ -46,7 +47,7 @@ impl Handles {
         handle
     }
 
-    /// Makes the next user of a file attach it again.
+    /// Forgets the cached handles of a file, so that the next request for it gets a new handle from the worker.
     pub(crate) fn forget(&mut self, file: FileKey) {
         self.by_file.remove(&(file, false));
         self.by_file.remove(&(file, true));

@@ -9,20 +9,18 @@
 //! A call is a future, and dropping it cancels the call. A connection has no background task: a caller that waits for a
 //! reply reads the socket. Clock, sockets and randomness come from a [`Runtime`], so nothing else here does I/O.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `runtime` | the clock, sockets and tasks that everything else is given |
-//! | `system`, `tokio` | the runtime of programs, with [`block_on`]; that of servers |
-//! | `spin` | polls for a moment before a thread sleeps |
-//! | `deadline` | time limits, and the backoff between attempts |
-//! | `connection` | one socket: sends queued frames, and sorts replies by channel |
-//! | `channel` | the requests and replies of one caller |
-//! | `handles`, `checksum` | the capabilities that are attached to a connection; verification of received sectors |
-//! | `dialer`, `peer` | connects; decides which calls share a connection |
-//! | `tls` | encrypts the connections that leave the machine |
-//! | `masters` | finds and follows the leader |
-//! | `batching` | lets concurrent changes share a request to the master |
-//! | `fault` | why a request has failed |
+//! - `runtime` defines the interface to the clock, sockets and background tasks.
+//! - `system` implements that interface for client programs, and has [`block_on`]. `tokio` implements it for servers.
+//! - `spin` busy-polls for a moment before a thread sleeps.
+//! - `deadline` has time limits, and the backoff between attempts.
+//! - `connection` sends queued frames on one socket, and dispatches the replies to their channels.
+//! - `channel` sends the requests of one caller, and receives their replies.
+//! - `handles` tracks the file handles of a connection, and `checksum` verifies received sectors.
+//! - `dialer` opens connections, and `peer` pools them.
+//! - `tls` encrypts the connections that leave the machine.
+//! - `masters` finds and follows the leader.
+//! - `batching` combines concurrent changes into one request to the master.
+//! - `fault` defines the errors of requests.
 
 mod batching;
 mod channel;

@@ -27,7 +27,7 @@ pub struct Masters {
     fallback: OnceLock<Arc<Mutex<KnownMasters>>>,
     /// The most recently known leader.
     leader: Mutex<Arc<Peer>>,
-    /// Held while the masters are asked who leads, so that thousands of calls do not all ask them.
+    /// Locked during a search for the leader, so that concurrent calls do not each query all masters.
     search: AsyncMutex<Option<Probe>>,
     pub(crate) open_batch: OpenBatch,
 }
@@ -36,7 +36,7 @@ pub struct Masters {
 struct Probe {
     silent: Arc<Peer>,
     ended: Instant,
-    /// The welcome payload of the new leader, if one was found.
+    /// The payload of the new leader's handshake reply, which identifies that leader. `None` if none was found.
     found: Option<Vec<u8>>,
 }
 
@@ -56,7 +56,7 @@ impl Masters {
         }
     }
 
-    /// The master that led at the last call.
+    /// The master that was the leader at the time of the last call.
     pub fn leader(&self) -> Arc<Peer> {
         Arc::clone(&self.leader.lock())
     }
@@ -109,7 +109,7 @@ impl Masters {
     /// A channel to the leader. If the leader has changed, each master is asked once.
     ///
     /// # Errors
-    /// The most telling fault of all masters; `NotLeader` if only followers answer.
+    /// The most informative of the errors from all masters; `NotLeader` if only followers answer.
     pub async fn checkout(&self, usage: Usage, deadline: Deadline) -> Result<Checkout, Fault> {
         let last = self.leader();
         match last.checkout(usage, self.attempt(deadline)).await {
@@ -135,7 +135,7 @@ impl Masters {
         leader.checkout(usage, self.attempt(deadline)).await
     }
 
-    /// Sends a request to the leader, and waits as [`Masters::receive`].
+    /// Sends a request to the leader and waits for the reply, watching for a failover as [`Masters::receive`] does.
     ///
     /// # Errors
     /// Any [`Fault`].
@@ -145,11 +145,11 @@ impl Masters {
         leader.reply::<R>()
     }
 
-    /// Sends the queued requests, and waits for the next reply of the leader. A leader that has lost its power or its
-    /// network closes no connection, so while it is silent the others are asked whether they have replaced it.
+    /// Sends the queued requests, and waits for the leader's next reply. While no reply comes, asks the other masters
+    /// whether there is a new leader: one that has lost power or its network does not close its connections.
     ///
     /// # Errors
-    /// `Broken` if they have; as [`Channel::receive`](crate::Channel::receive).
+    /// `Broken` if there is a new leader; otherwise as [`Channel::receive`](crate::Channel::receive).
     pub async fn receive(&self, leader: &mut Checkout) -> Result<Prelude, Fault> {
         let peer = Arc::clone(leader.peer());
         let connection = Arc::clone(leader.connection());
@@ -157,7 +157,7 @@ impl Masters {
             loop {
                 self.dialer.runtime.sleep(LEADER_PROBE_INTERVAL).await;
                 let found = self.probe(&peer).await;
-                // Compare the welcome payloads instead of the addresses, because one master may be known by two names.
+                // Tell the leaders apart by their handshake replies, because one master may have two addresses.
                 if found.is_some_and(|found| found != connection.welcome.1) {
                     return Err(Fault::Broken(io::Error::other("another master has become the leader")));
                 }
@@ -170,7 +170,7 @@ impl Masters {
         race(reply, replaced).await
     }
 
-    /// Looks for a leader other than `silent`, and returns its welcome payload.
+    /// Checks whether the unresponsive leader `silent` was replaced. Returns the new leader's handshake payload.
     #[boxed]
     async fn probe(&self, silent: &Arc<Peer>) -> Option<Vec<u8>> {
         let runtime = self.dialer.runtime;
@@ -185,7 +185,8 @@ impl Masters {
         last.insert(Probe { silent: Arc::clone(silent), ended: runtime.now(), found }).found.clone()
     }
 
-    /// Asks all masters but `last`, which has failed with `fault`. The caller holds `search`.
+    /// Looks for the leader among all masters except `last`, which has failed with `fault`. The caller must hold the
+    /// `search` lock.
     #[boxed]
     async fn search_others(
         &self,

@@ -27,15 +27,15 @@ const SHARERS_MAX: usize = 32;
 /// The kind of traffic on a channel, which decides whether it shares a connection with other channels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// A short request with a short reply. It joins the other small calls of its thread, and shares their system calls.
+    /// A short request with a short reply. Such calls from one thread share a connection, which saves system calls.
     Small,
-    /// Many requests, or long payloads. It shares a connection only at [`Dialer::connections_max`].
+    /// Many requests, or long payloads. Shares a connection only once [`Dialer::connections_max`] are open.
     Bulk,
-    /// Small files, and writes of one of many open files. They share connections only with each other, because a worker
-    /// reads no further request while a write waits for memory.
+    /// Writes of small files, or by a client that has many files open. They share connections only with each other,
+    /// because a worker stops reading from a connection while a write on it waits for memory.
     SharedWrites,
-    /// A connection of its own, which does not count towards the limit. It is for writes, and for listings, which the
-    /// master sends no faster than they are read.
+    /// Gets a dedicated connection, which does not count towards the connection limit. Used for traffic that can stall
+    /// a connection: writes, and listings, which the master sends only as fast as the client reads them.
     Exclusive,
 }
 
@@ -43,7 +43,7 @@ pub enum Usage {
 #[derive(Clone)]
 enum Identity {
     Shard(WorkerId, u16),
-    /// The server must be the leader, so a pool holds only connections that were made while their master led.
+    /// The server must be the leading master at the time when the connection is made.
     Leader(Arc<Mutex<KnownMasters>>),
 }
 
@@ -69,7 +69,8 @@ struct Entry {
     id: u64,
     connection: Connecting,
     users: usize,
-    /// The usage of the first of the channels that now use the connection. `thread` is that channel's thread.
+    /// The kind of traffic on the connection, set by the first of its current channels. `thread` is that channel's
+    /// thread.
     usage: Usage,
     thread: usize,
 }
@@ -84,7 +85,7 @@ impl Entry {
 }
 
 impl Pool {
-    /// The position of the connection for a new channel, or `None` for a new connection.
+    /// Chooses the pooled connection for a new channel. Returns its index, or `None` if a new one should be opened.
     fn choose(&self, usage: Usage, thread: usize, connections_max: usize) -> Option<usize> {
         let usable = || self.entries.iter().enumerate().filter(|(_, entry)| entry.is_usable());
         let can_join = |entry: &Entry| match usage {
@@ -111,7 +112,8 @@ impl Peer {
         Arc::new(Self { dialer, address, identity, name, pool: Mutex::default() })
     }
 
-    /// The master at an address, as long as it leads. Its answers are recorded in `known`.
+    /// Creates the pool for the master at `address`. Connecting succeeds only while that master is the leader. The
+    /// master addresses that it reports are recorded in `known`.
     pub(crate) fn leader(dialer: &Arc<Dialer>, address: String, known: &Arc<Mutex<KnownMasters>>) -> Arc<Self> {
         Self::new(dialer, Address::Tcp(address), Identity::Leader(Arc::clone(known)))
     }
@@ -181,7 +183,7 @@ impl Peer {
     }
 }
 
-/// Connects, and checks who has answered.
+/// Connects, and checks that the server is the expected worker or the leader.
 async fn connect(
     dialer: Arc<Dialer>,
     address: Address,
@@ -190,8 +192,8 @@ async fn connect(
 ) -> Result<Arc<Connection>, Fault> {
     let channel = match identity {
         Identity::Shard(worker, shard) => {
-            // The master has accepted the token and named this address. So if the handshake fails, another server has
-            // taken the address since.
+            // This worker address came from a master that accepts our token. So a failed handshake means that an
+            // unrelated server has taken over the address.
             let channel = dialer
                 .connect(&address, Target::Shard(shard), deadline)
                 .await
@@ -229,7 +231,7 @@ impl fmt::Debug for Peer {
     }
 }
 
-/// Counts as a user of a connection of a pool, until it is dropped.
+/// A guard that counts one user of a pooled connection until it is dropped.
 struct Seat {
     peer: Arc<Peer>,
     entry: u64,
@@ -251,7 +253,7 @@ impl Drop for Seat {
     }
 }
 
-/// Closes the idle connections if another one has plenty of room for further calls.
+/// Closes surplus idle connections. Keeps one only if no busy connection has plenty of room for further calls.
 fn close_spare(entries: &mut Vec<Entry>) {
     let has_room = |entry: &&Entry| entry.users == 0 || entry.usage == Usage::Small && entry.users < SHARERS_MAX / 2;
     let busiest = entries.iter().filter(|entry| entry.is_usable()).filter(has_room).max_by_key(|entry| entry.users);
@@ -269,7 +271,8 @@ pub struct Checkout {
 }
 
 impl Checkout {
-    /// Whether the connection is older than this channel. If it is broken, the peer may have restarted and be up again.
+    /// Whether the connection was reused from the pool. If such a connection is broken, the peer may merely have
+    /// restarted, so a retry on a new connection is worthwhile.
     pub fn was_idle(&self) -> bool {
         self.was_idle
     }
@@ -300,7 +303,7 @@ impl DerefMut for Checkout {
     }
 }
 
-/// The shards that a client or worker has called.
+/// The connection pools for all worker shards that this client or worker has called.
 pub struct Peers {
     dialer: Arc<Dialer>,
     by_address: Mutex<HashMap<(Address, WorkerId, u16), Arc<Peer>>>,
@@ -312,7 +315,7 @@ impl Peers {
         Self { dialer, by_address: Mutex::default() }
     }
 
-    /// A shard of the worker at an address.
+    /// Returns the connection pool for one shard of a worker, and creates it if needed.
     pub fn shard(&self, address: Address, worker: WorkerId, shard: u16) -> Arc<Peer> {
         let mut peers = self.by_address.lock();
         let new =

@@ -29,12 +29,13 @@ impl fmt::Display for Address {
     }
 }
 
-/// Everything that calls need from the world outside.
+/// The clock, sockets, background tasks and randomness that calls use. A simulator can replace them.
 pub trait Runtime: fmt::Debug + Sync {
     /// The time on a monotonic clock.
     fn now(&self) -> Instant;
 
-    /// The time on a clock that also runs while the machine is suspended, for leases. Compare it only with itself.
+    /// The time on a clock that keeps running while the machine is suspended, for the expiry of leases. Compare the
+    /// result only with other results of this method.
     fn lease_time(&self) -> Instant {
         self.now()
     }
@@ -110,7 +111,7 @@ impl Socket for Box<dyn Socket> {
     }
 }
 
-/// Lets other futures run, and a blocking caller notice that it is interrupted.
+/// Yields once, so that other futures can run, and a caller that blocks on this future can check for interruption.
 pub async fn yield_now() {
     let mut has_yielded = false;
     let yield_once = |context: &mut Context<'_>| {

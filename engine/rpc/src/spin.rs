@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a thread spins. A local worker or a program takes about this long for a small file.
+/// How long a thread busy-polls before it sleeps. A worker or an application on the same machine takes about this long
+/// to handle a small file.
 const SPIN_TIMEOUT: Duration = Duration::from_micros(80);
 /// The cap on the credit for spinning. A successful spin earns one credit, and a failed spin costs two. So spinning
 /// stops if waits are long, or if the other side needs this core.

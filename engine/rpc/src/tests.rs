@@ -33,7 +33,7 @@ struct WireState {
     incoming: VecDeque<u8>,
     sent: Vec<u8>,
     sends: usize,
-    /// Bytes that the socket still takes.
+    /// The number of bytes that can still be sent before the fake socket blocks.
     room: usize,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -113,7 +113,7 @@ async fn read(mut channel: Channel, length: usize) -> Result<Vec<u8>, Fault> {
     channel.read_sectors(0..length as u64, 0, &mut bytes).await.map(|()| bytes)
 }
 
-/// The way in which a caller stops taking part, after some pieces of the replies have arrived.
+/// Whether a simulated caller reads its whole reply, or stops after a given number of pieces have arrived.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Completes,

@@ -1,9 +1,7 @@
-//! Divides a running server among its users. The rule is that of [`citius_wire::FairShare`].
+//! Shares a server's resources fairly among its users, by the rule of [`citius_wire::FairShare`].
 //!
-//! | file | content |
-//! |---|---|
-//! | `pool` | things that a request or a connection holds for a while: slots, turns, bytes |
-//! | `pacer` | the time of the server's threads |
+//! - `pool` limits the resources that requests and connections occupy for a while, such as slots and bytes.
+//! - `pacer` limits the CPU time that one user's requests take.
 
 mod pacer;
 mod pool;

@@ -1,11 +1,11 @@
-//! Keeps a user who floods a server from taking the time of the others.
+//! Throttles a user who floods a server with requests, so that other users still get CPU time.
 //!
 //! A queue serves each user in proportion to the requests in flight, so a program that sends one at a time gets almost
 //! nothing beside one that sends hundreds. Therefore the server measures the time that its threads spend on each user.
 //! While another user is active who has far fewer requests in flight, the requests of the heavy user are spaced out so
 //! that they take only a part of the threads. Time in which a request waits, as for an under-store, costs nothing.
 //!
-//! Budget: nothing for superusers. Other requests take a lock twice, and read the clock twice for each poll.
+//! Budget: requests of superusers have no overhead. Others take a lock twice, and read the clock twice for each poll.
 
 use citius_wire::Account;
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The cost of a request is a moving average over about this many requests.
 const AVERAGED_REQUESTS: u32 = 8;
 
-/// The pacer of one server.
+/// Delays the requests of users who flood a server, so that other users still get CPU time.
 pub struct Pacer(Mutex<Schedule>);
 
 /// The pacing logic. It takes the time as an argument and reads no clock.
@@ -45,7 +45,7 @@ struct Load {
     /// The user's peak number of requests in flight in this interval; 0 if no request began or ended.
     depth: u32,
     cost: Duration,
-    /// The earliest start of the next request, while the user is heavy.
+    /// The earliest time at which the user's next request may start, while the user is throttled.
     next: Instant,
 }
 
@@ -64,7 +64,7 @@ impl Pacer {
         Self(Mutex::new(Schedule { threads, users: BTreeMap::new(), lightest: u32::MAX, compared: Instant::now() }))
     }
 
-    /// Runs `count` requests of an account when it is their turn.
+    /// Runs a future that handles `count` requests of one user. Delays it first if that user is being throttled.
     pub async fn run<T>(&self, account: Account, count: u32, requests: impl Future<Output = T>) -> T {
         let mut requests = pin!(requests);
         if account == Account::CLUSTER || count == 0 {
@@ -125,7 +125,8 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    /// The time that 100 rounds take, in which ada sends 64 requests that cost 1 ms together, and bo sends `others`.
+    /// Simulates 100 rounds, and returns their duration. In each round, the user ada sends 64 requests that cost 1 ms
+    /// together, and the user bo sends `others` requests.
     fn time_beside(others: u32) -> Duration {
         let mut schedule = Pacer::new(1).0.into_inner();
         let [ada, bo] = ["ada", "bo"].map(Account::of);

@@ -14,7 +14,7 @@ struct Pool {
     limit: SharedLimit,
     size: u64,
     usage: Mutex<Usage>,
-    /// One queue of waiters for each account, so that a release wakes only the first waiter of each account.
+    /// One queue of waiters for each user, so that releasing units wakes only the first waiter of each user.
     lines: Mutex<BTreeMap<Account, Arc<tokio::sync::Mutex<()>>>>,
     released: Notify,
 }
@@ -33,7 +33,7 @@ impl SharedPool {
         Self(Arc::new(Pool { limit, size, usage: Mutex::default(), lines: Mutex::default(), released: Notify::new() }))
     }
 
-    /// The number of all units.
+    /// The capacity of the pool, in units.
     pub fn size(&self) -> u64 {
         self.0.size
     }
@@ -56,7 +56,8 @@ impl SharedPool {
         self.try_take_beside(0, user, amount)
     }
 
-    /// Takes units for a user, and counts `outside` further units as being in use without a permit.
+    /// Takes `amount` units for a user. `outside` is the number of units that are in use but not tracked by this pool;
+    /// they count against its capacity too.
     ///
     /// # Errors
     /// As [`citius_wire::FairShare::check`].
@@ -70,8 +71,8 @@ impl SharedPool {
         Ok(Permit { pool: Arc::clone(&self.0), account, amount })
     }
 
-    /// Takes a connection slot, on a server that knows the id of a token but not its user. Each user's token has a
-    /// share of its own.
+    /// Takes a connection slot, on a server that knows which token a client used but not which user owns the token.
+    /// Each token therefore counts as a separate user for the fair-share limit.
     ///
     /// # Errors
     /// `Busy`.

@@ -1,13 +1,12 @@
-//! Checks whether this worker can use the under-store of each mount, and reports the mounts with a *fault* to the
-//! master.
+//! Checks whether this worker can use the under-store of each mount. If it cannot, the reason (the mount's *fault*) is
+//! reported to the master.
 //!
-//! | store | the check | when |
-//! |---|---|---|
-//! | a folder | the master confirms that it has the same folder | regularly; with a new leader; before a write, if the folder has changed |
-//! | any other | the store's own | after a request has failed, if there are other workers; never while all is well |
+//! - For a local-folder under-store, the master confirms that it sees the same directory as this worker. This check
+//!   runs regularly, after a change of leader, and before a write if the directory was replaced.
+//! - Any other under-store runs its own health check, but only after a request has failed and if other workers exist.
 //!
-//! A mount with a fault is checked until it has none. Meanwhile other workers relay its reads, and the master gives its
-//! writes to them.
+//! A failed check is repeated until it succeeds. Meanwhile this worker reads the mount through other workers, and the
+//! master assigns the mount's writes to them.
 
 use super::master::unexpected_outcome;
 use super::peers::{PeerRequest, shard_for};
@@ -25,22 +24,23 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often faults are reported, and checks that are due are started.
+/// How often the worker reports unusable under-stores to the master, and starts the access checks that are due.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a mount with a fault is checked.
+/// How often an under-store that this worker cannot use is checked again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// How often a folder without a fault is compared with the master's, which may have changed.
+/// How often the worker confirms that a healthy local-folder under-store is still the directory that the master sees.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit for the check of a store, and for a request to the master.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a failed read waits for a check, before it tries other workers.
+/// How long a failed read waits for the under-store's health check, before it is retried through other workers.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a starting worker waits for its first checks.
+/// How long a starting worker waits for its first checks of access to the under-stores.
 const FIRST_CHECKS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of workers that are asked to relay one read. Workers with the same fault refuse at once.
+/// The maximum number of other workers that are asked to read from an under-store on this worker's behalf. Those that
+/// cannot use the under-store either refuse at once.
 const RELAYS_MAX: usize = 16;
 
-/// The state of the checks of one mount.
+/// Tracks whether this worker can use the under-store of one mount.
 #[derive(Default)]
 pub(crate) struct Access {
     findings: Mutex<Findings>,
@@ -55,7 +55,7 @@ struct Findings {
     proof: Option<Proof>,
 }
 
-/// Two ids that were found to name the same folder.
+/// This worker's id and the master's id for a local-folder under-store, confirmed to refer to the same directory.
 #[derive(Clone, Copy)]
 struct Proof {
     own: FolderId,
@@ -77,8 +77,8 @@ impl Access {
     }
 }
 
-/// Checks all mounts once, so that the first writes already avoid this worker if it has a fault. Returns the task that
-/// runs the later checks.
+/// Checks access to all under-stores once, so that the master sends this worker no writes for one that it cannot use.
+/// Returns the background task that runs the later checks.
 pub(crate) async fn run_access_checks(worker_state: Arc<SharedWorkerState>) -> JoinHandle<()> {
     let mut leader = worker_state.master.named_cluster.subscribe();
     let mut is_reported = false;
@@ -98,8 +98,9 @@ pub(crate) async fn run_access_checks(worker_state: Arc<SharedWorkerState>) -> J
 }
 
 impl SharedWorkerState {
-    /// Returns the under-store of a mount, but fails if it is a different folder from the master's. A write calls this
-    /// before it stages its file and again before it logs its intent, because the folder may be replaced in between.
+    /// Returns the under-store of a mount. Fails for a local-folder under-store if this worker and the master see
+    /// different directories. A write calls this before it creates its temporary file and again before it publishes the
+    /// file, because the directory may be replaced in between.
     pub(super) async fn store_to_write(self: &Arc<Self>, mount: MountId) -> Result<Arc<dyn UnderStore>, Failure> {
         let store = self.store(mount).await?;
         let Some(folder) = store.folder() else { return Ok(store) };
@@ -111,7 +112,8 @@ impl SharedWorkerState {
         Ok(store)
     }
 
-    /// The fault of a mount, after a read from it has failed with `status`.
+    /// Checks a mount's under-store after a read has failed with `status`. If this worker cannot use the under-store at
+    /// all, returns the reason.
     pub(crate) async fn diagnose(self: &Arc<Self>, mount: MountId, status: Status) -> Option<String> {
         if status == Status::VersionChanged {
             self.store_to_write(mount).await.err()?;
@@ -123,7 +125,7 @@ impl SharedWorkerState {
         self.view().fault(mount)
     }
 
-    /// Reads a range within one block through another worker.
+    /// Asks another worker to read a range from the under-store on this worker's behalf. The range is within one block.
     ///
     /// # Errors
     /// `VersionChanged` or `NoSpace`, which any worker would answer; else `Unavailable`.
@@ -180,8 +182,8 @@ impl SharedWorkerState {
         view.accesses().filter(is_due).map(|(mount, _)| self.start_check(mount)).collect()
     }
 
-    /// Checks a mount in a task of its own, so that a caller that gives up leaves no sample behind. The task fails with
-    /// the fault, or with the reason why the check was not possible.
+    /// Checks access to a mount's under-store. The check runs as a separate task, so that its probe file is removed
+    /// even if the caller is cancelled. The task fails if the under-store is unusable or could not be checked.
     fn start_check(self: &Arc<Self>, mount: MountId) -> JoinHandle<Result<(), Failure>> {
         let worker_state = Arc::clone(self);
         let requested = Instant::now();
@@ -236,8 +238,8 @@ impl SharedWorkerState {
         }
     }
 
-    /// Compares this worker's folder with the master's, and returns the fault if there is one. Fails if the master
-    /// cannot compare them now.
+    /// Checks that this worker and the master see the same directory for a local-folder under-store. Returns a
+    /// description of the problem if not. Fails if the master cannot compare them now.
     async fn compare_folder(
         &self,
         mount: MountId,
@@ -285,7 +287,8 @@ impl SharedWorkerState {
         Ok(None)
     }
 
-    /// Asks the master to compare the folders. Returns the id of the master's folder if both are the same.
+    /// Asks the master whether it sees the same under-store directory as this worker. If so, returns the master's id
+    /// for the directory.
     async fn ask_master(&self, comparison: FolderComparison) -> Result<Option<FolderId>, Failure> {
         match self.master.operate(Operation::CompareFolder(Box::new(comparison)), CHECK_TIMEOUT).await? {
             Outcome::SameFolder(master) => Ok(master.map(|id| *id)),
@@ -293,8 +296,8 @@ impl SharedWorkerState {
         }
     }
 
-    /// Reports the faults of mounts to the master. The report is repeated while there are faults, because masters keep
-    /// it only in memory. `is_reported` says whether the master may still have a fault on record.
+    /// Tells the master which under-stores this worker cannot use. The report is repeated while there are any, because
+    /// masters keep it only in memory. `is_reported` says whether the master may still have an earlier report to clear.
     async fn report_faults(&self, is_reported: &mut bool) {
         let view = self.view();
         let faults: Vec<_> = view.accesses().filter_map(|(mount, _)| Some((mount, view.fault(mount)?))).collect();

@@ -1,4 +1,5 @@
-//! Copies blocks of unpersisted files into the journal, as the master orders, to replace dead and draining copies.
+//! Re-replicates files that are not in their under-store yet. On the master's orders, this worker copies blocks into
+//! its journal to replace the replicas on dead and draining workers.
 //!
 //! ```text
 //!  heartbeat: "there is a backlog" --+--> CopyReport --> orders --> one batch of jobs at a time
@@ -51,7 +52,8 @@ async fn copy_all(worker_state: Arc<SharedWorkerState>, CopyOrders { epoch, jobs
         async move { (job.source.file, job.epoch, worker_state.copy_file(&job, epoch).await) }
     };
     let mut ended: Vec<Ended> = stream::iter(jobs).map(copy).buffer_unordered(COPIES_MAX).collect().await;
-    // Do not report failures that happened under an old ring. The master gives new orders for the new ring.
+    // Do not report failures from before the last change of the worker ring. The master plans the copies anew for the
+    // current workers.
     ended.retain(|(.., result)| result.is_ok() || !worker_state.is_past(epoch));
     if ended.iter().any(|(.., result)| result.is_err()) {
         tokio::time::sleep(FAILURE_PAUSE).await;
@@ -85,7 +87,7 @@ impl SharedWorkerState {
         Ok(())
     }
 
-    /// The blocks of a file that this worker holds in the ring of an epoch.
+    /// Returns the indexes of the file's blocks that version `epoch` of the worker ring assigns to this worker.
     pub(crate) async fn held_blocks(&self, file: &Claims, epoch: Epoch) -> Result<Vec<u32>, Failure> {
         let ring = self.ring_of(epoch).await?;
         let is_held = |index: &u32| {

@@ -1,4 +1,5 @@
-//! Chooses the dirty files that heartbeats report, so that the master can answer with those that it has forgotten.
+//! Chooses the dirty (unpersisted) files to report in heartbeats. The master replies with those that it no longer
+//! knows, so that the worker can drop their blocks.
 //!
 //! A worker may have millions of dirty files. So it lists them once, and then reports one page with each heartbeat. One
 //! pass over the list is a *round*.
@@ -8,13 +9,13 @@ use std::time::Duration;
 
 /// How long a file may be dirty here before the master is asked whether it still exists.
 const DIRTY_AGE_MIN: Duration = Duration::from_secs(60);
-/// The number of files in one page of an inventory. Even if the master orders all of them dropped, the orders fit into
-/// one reply.
+/// The number of dirty files that one heartbeat reports during a full inventory. It is small enough that the master's
+/// reply can order all of them dropped.
 const INVENTORY_PAGE_FILES: usize = 4_000;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Round {
-    /// A round that reports only the older dirty files, one page with each regular heartbeat.
+    /// A pass that reports only the files that have been dirty for a while, one batch with each regular heartbeat.
     #[default]
     Routine,
     InventoryDue,
@@ -26,7 +27,7 @@ enum Round {
 pub(super) struct DirtyFiles {
     round: Round,
     unreported: Vec<FileKey>,
-    /// See [`citius_wire::HeartbeatReply::inventory`].
+    /// The last value of [`citius_wire::HeartbeatReply::inventory`]. The master changes it to ask for all dirty files.
     inventory: u64,
 }
 
@@ -41,7 +42,8 @@ impl DirtyFiles {
         self.round != Round::Routine
     }
 
-    /// The minimum age of the files to list for the next round, or `None` if the current round is not finished.
+    /// How long a file must have been dirty to be included in the next pass of reports. `None` if the current pass
+    /// still has files to report.
     pub(super) fn age_of_next_round(&self) -> Option<Duration> {
         self.unreported.is_empty().then_some(if self.is_urgent() { Duration::ZERO } else { DIRTY_AGE_MIN })
     }

@@ -15,19 +15,21 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often the master is asked for the files that are left.
+/// How often a draining worker asks the master which files still depend on it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a worker with unpersisted files waits for a leader. The masters may have been stopped first.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the worker waits for files that are still being written. None of their data is acknowledged yet.
 const OPEN_WRITES_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the worker waits for files that are safe in the journal, while all attempts to persist them fail.
+/// How long a draining worker keeps waiting when all attempts to persist its remaining files fail. These files are safe
+/// in its journal.
 const FAILING_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a worker that cannot stop yet says why.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SharedWorkerState {
-    /// Drains this worker and leaves the cluster. Without a `limit`, it only syncs the journal.
+    /// Waits until the files that only this worker has are saved elsewhere, or until `limit` completes, and leaves the
+    /// cluster. If `limit` is `None`, waits only for the journal to be synced.
     pub(crate) async fn drain(&self, limit: Option<impl Future<Output = ()>>) {
         let mut last = None;
         if let Some(limit) = limit {
@@ -107,7 +109,8 @@ impl SharedWorkerState {
         }
     }
 
-    /// The `must-cache` files with blocks here, by the names under which they were written.
+    /// The `must-cache` (memory-only) files that have blocks on this worker. Each has the path that it had when
+    /// written.
     async fn memory_only_files(&self) -> BTreeSet<String> {
         self.shards.memory_only_files().await.into_iter().collect()
     }

@@ -1,4 +1,4 @@
-//! Lets the publications of a local folder share their syncs.
+//! Group commit for local-folder under-stores: files that are written at the same time share their fsyncs.
 //!
 //! Only a few calls to a folder run at a time, and each call takes all files that have queued up meanwhile. A single
 //! file is not delayed.
@@ -15,18 +15,18 @@ use tokio::time::timeout;
 
 /// The maximum number of files in one call.
 const FILES_MAX: usize = 128;
-/// Calls to one folder at a time: one writes while the other waits for the disk.
+/// The maximum number of concurrent batches in one local-folder under-store: one writes while the other syncs.
 const CALLS_MAX: usize = 2;
-/// After this time a file stops waiting for its turn, because the earlier calls may be stuck on another file system
-/// that is mounted below the folder.
+/// The longest time that a file waits for earlier batches. They may be stuck on a different file system, mounted
+/// somewhere below the under-store's directory.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A group's permission to call the folder. It is released when all files of the group have dropped it.
+/// The permit for one group of files to write to the under-store. It is released when all of them have dropped it.
 #[derive(Clone, Default)]
 pub(super) struct Turn {
     /// The permit, or `None` if the group timed out waiting for it.
     _permit: Option<Arc<OwnedSemaphorePermit>>,
-    /// Held by the files that have not called [`Turn::gather`] yet.
+    /// Each file of the group holds this sender until it calls [`Turn::gather`]. The channel closes when all have.
     underway: Option<watch::Sender<()>>,
 }
 
@@ -41,7 +41,7 @@ impl Turn {
 
 type Sender<Done> = oneshot::Sender<(Done, Turn)>;
 
-/// The files of each mount that wait for one kind of call.
+/// Batches one kind of under-store operation. Has a queue of waiting files for each mount.
 pub(super) struct GroupCommit<File, Done>(Mutex<HashMap<MountId, Arc<Queue<File, Done>>>>);
 
 struct Queue<File, Done> {
@@ -56,11 +56,11 @@ impl<File, Done> Default for GroupCommit<File, Done> {
 }
 
 impl<File, Done> GroupCommit<File, Done> {
-    /// Adds `file` to a group, and returns the file's result. Any caller in the group may be the one whose `call` runs.
-    /// `call` returns one result for each file, in order.
+    /// Adds `file` to a batch, and returns the file's result. One of the batch's callers runs its `call` for all files
+    /// of the batch. `call` must return one result for each file, in order.
     ///
     /// # Errors
-    /// `Unavailable` if the caller that had the file was cancelled, which happens when the worker stops.
+    /// `Unavailable` if the caller that ran the batch was cancelled, which happens when the worker stops.
     pub(super) async fn run<Call: Future<Output = Vec<Done>>>(
         &self,
         mount: MountId,
@@ -113,8 +113,8 @@ mod tests {
     use super::*;
     use futures::future::join_all;
 
-    /// The sizes of the calls for 20 files that arrive 1 ms apart. A call with file 0 or 1 takes `time`, and they keep
-    /// their turns for `kept`.
+    /// Submits 20 files 1 ms apart, and returns the sizes of the resulting batches. A batch with file 0 or 1 takes
+    /// `time`, and these two files then keep their permits for the duration `kept`.
     async fn calls(time: Duration, kept: Duration) -> Vec<usize> {
         let groups = GroupCommit::<usize, usize>::default();
         let sizes = Mutex::new(Vec::new());

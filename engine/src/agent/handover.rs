@@ -11,14 +11,14 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Blocks that are handed on at the same time.
+/// The maximum number of blocks that are transferred to their next owners at the same time.
 const BLOCKS_IN_FLIGHT_MAX: usize = 8;
 /// Time limit for one range of a block.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Owners that are tried for one block, while the ring changes.
+/// The maximum number of attempts to hand one block over. Its next owner may change as workers join or leave.
 const ATTEMPTS_MAX: usize = 4;
 
-/// The part of a block that one tier has.
+/// The part of a block that is cached in one tier (memory or disk) of this worker.
 pub(crate) struct HeldBlock {
     pub(crate) block: BlockId,
     pub(crate) file: FilePath,

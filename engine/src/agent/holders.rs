@@ -1,10 +1,9 @@
-//! Finds the workers that have a block of an under-store, so that the store is read once.
+//! Finds other workers that have a block cached, so that it need not be read from the under-store again.
 //!
-//! | this worker | asks |
-//! |---|---|
-//! | makes an extra copy | the owner, which names a source ([`crate::spread`]) |
-//! | has joined lately | the next workers in the block's ranking, since several may have joined together |
-//! | owns a block of a worker that has left the ring | that worker, which may be draining |
+//! - To copy a block that it does not own, a worker asks the owner which worker to copy from ([`crate::spread`]).
+//! - A worker that has recently joined asks the workers that would own the block without it. It asks several, because
+//!   other workers may have joined at the same time.
+//! - A worker that has inherited a block from one that left the ring asks that worker, which may still be draining.
 
 use super::SharedWorkerState;
 use super::peers::{PeerRequest, shard_for};
@@ -21,18 +20,18 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time limit for a read from a worker that answers other requests meanwhile.
+/// Time limit for reading cached data from another worker, even if that worker still answers other requests.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long after its start a worker asks the former owners of its blocks. They evict these blocks over time, and
-/// asking in vain delays the fetch from the under-store.
+/// For this long after its start, a worker tries to fetch missing blocks from their former owners. Later they have
+/// probably evicted the blocks, and asking them would only delay the fetch from the under-store.
 const FORMER_OWNER_PERIOD: Duration = Duration::from_secs(3600);
 /// How long a former owner is not asked after it has failed to answer, unless the view of the cluster changes.
 const SILENCE_PERIOD: Duration = Duration::from_secs(60);
-/// The maximum number of workers that are asked for a block. When a cluster doubles, the former owner is not among them
-/// for one block in 2^8.
+/// The maximum number of possible former owners that are asked for a block. After a cluster has doubled in size, this
+/// misses the real former owner for one block in 2^8.
 const FORMER_OWNERS_MAX: usize = 8;
-/// The maximum number of workers that are asked for a source: the owner, and then the next in rank while it is
-/// unreachable.
+/// The maximum number of workers that are asked where to copy a block from. The block's owner is asked first; if it is
+/// unreachable, the workers that are next in line to own the block are asked.
 const ACTING_OWNERS_MAX: usize = 3;
 /// The bytes read to measure the owner's speed. A thousand such samples cost the owner as much as one copy of a block.
 const SAMPLE_BYTES: u64 = 64 << 10;
@@ -81,10 +80,11 @@ impl Absences {
 }
 
 impl SharedWorkerState {
-    /// The source for an extra copy of a block; `None` if this worker must read the under-store itself.
+    /// Finds a worker from which to copy a block that this worker does not own. Returns `None` if this worker must read
+    /// the under-store itself.
     ///
-    /// A worker asks only workers that outrank it for the block. So two workers never wait for each other, even if they
-    /// know different rings.
+    /// A worker asks only workers that come before it in the block's placement order. So two workers never wait for
+    /// each other, even if they disagree about the cluster's members.
     pub(crate) async fn find_source(&self, claims: &Claims, index: u32, failed: Vec<WorkerId>) -> Option<Holder> {
         let file = Attach { capability: claims.sign(&self.signing_key().ok()?) };
         let request = FindSource { file, index, copier: self.worker, failed };
@@ -145,7 +145,7 @@ impl SharedWorkerState {
         self.absences.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks workers at the same time for the sector before `end`, and returns the first that has it.
+    /// Asks `holders` concurrently for the sector before offset `end`, and returns the first worker that has it cached.
     pub(crate) async fn first_with_sector(
         self: &Arc<Self>,
         holders: Vec<Holder>,
@@ -153,7 +153,7 @@ impl SharedWorkerState {
         end: u64,
     ) -> Option<Holder> {
         let start = (end - 1) / SECTOR_BYTES as u64 * SECTOR_BYTES as u64;
-        // Each probe is a task of its own, so that the slower probes still finish and detach their handles.
+        // Each probe is a separate task, so that the slower probes still finish and release their remote file handles.
         let probe = |holder: Holder| {
             let worker_state = Arc::clone(self);
             let claims = Arc::clone(claims);

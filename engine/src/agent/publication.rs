@@ -1,16 +1,16 @@
-//! The steps by which a file gets into its under-store, for writers that wait (`publish`) and for the backlog
-//! (`persist`).
+//! The steps that write a file to its under-store and make it visible there. Both synchronous writes (`publish`) and
+//! background uploads (`persist`) use them.
 //!
 //! ```text
 //!  write... | write_whole | copy ──▶ seal ──▶ log_intent ──▶ publish ──▶ log_done
 //!        an upload id is logged      durable                 visible     may be acknowledged
 //! ```
 //!
-//! The master can settle everything that a crashed worker leaves behind: an upload id is in the log, and the name of a
-//! temporary file follows from the id of the publication.
+//! The master can clean up after a worker that crashes at any step: the id of a multipart upload is in the master's
+//! log, and the name of a temporary file is derived from the id of the publication.
 //!
-//! Budget: two log entries, and in a folder two syncs. Publications that run at the same time share the log writes and
-//! the syncs.
+//! Budget: two entries in the master's log, plus two fsyncs in a local-folder under-store. Concurrent publications
+//! share the log writes and the fsyncs.
 
 use super::SharedWorkerState;
 use super::group_commit::{GroupCommit, Turn};
@@ -45,7 +45,7 @@ pub(crate) struct CopySource {
     pub(crate) length: u64,
 }
 
-/// A checked [`citius_wire::CopiedRange`].
+/// A range of a new file that is copied from an existing file: a [`citius_wire::CopiedRange`] after validation.
 pub(crate) struct CopiedRange {
     pub(crate) offset: u64,
     pub(crate) source: CopySource,
@@ -60,7 +60,7 @@ impl CopiedRange {
 
 type StagedWrite = Box<dyn Staged>;
 
-/// The calls to local folders that the publications of a worker share.
+/// The group-commit queues through which concurrent writes to local-folder under-stores share their fsyncs.
 #[derive(Default)]
 pub(crate) struct SharedSyncs {
     staging: GroupCommit<SmallFile, Result<StagedWrite, StoreError>>,
@@ -73,7 +73,7 @@ pub(super) enum StepError {
     Master(Failure),
 }
 
-/// The metadata that an object gets.
+/// Tracks whether the metadata of the object being written is known, and whether it has been applied.
 enum Metadata {
     Unknown,
     /// The writer has supplied the metadata.
@@ -94,7 +94,7 @@ pub(super) struct Publication<'a> {
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
     is_upload_logged: bool,
     metadata: Metadata,
-    /// The group-commit turn in which the file was staged. It is held until the file is published.
+    /// The group-commit permit of the batch that wrote the temporary file. It is held until the file is published.
     turn: Turn,
 }
 
@@ -119,7 +119,8 @@ impl<'a> Publication<'a> {
         }
     }
 
-    /// Starts the staged write, unless that has been done. It can be repeated after a failure.
+    /// Starts the staged (not yet visible) write in the under-store, if it has not started. May be retried after a
+    /// failure.
     pub(super) async fn begin(&mut self) -> Result<&mut StagedWrite, StepError> {
         let staged = match self.staged.take() {
             Some(staged) => staged,
@@ -165,8 +166,8 @@ impl<'a> Publication<'a> {
     /// Appends bytes.
     pub(super) async fn write(&mut self, bytes: Bytes) -> Result<(), StepError> {
         let written = self.begin_with_metadata(false).await?.write(bytes).await;
-        // Log the upload even if the write failed. A store that refused the parts may refuse their removal too, and the
-        // master can then retry the removal.
+        // Record the multipart upload in the master's log even if the write failed. A store that refused the parts may
+        // also refuse to abort the upload, and the master can then retry the abort.
         let logged = self.log_upload().await;
         written.map_err(|error| self.store_error(WRITING, &error)).and(logged)
     }
@@ -201,14 +202,15 @@ impl<'a> Publication<'a> {
     pub(super) async fn copy(&mut self, source: &CopySource) -> Result<(), StepError> {
         let from = if source.mount == self.mount { source.path.clone() } else { self.begin_beside(source).await? };
         let begun = self.begin_with_metadata(true).await?.copy(&from, &source.token, source.length).await;
-        // Log the upload now, because waiting for the copy may take long.
+        // Record the multipart upload in the master's log now, because waiting for the copy may take long.
         let logged = self.log_upload().await;
         begun.map_err(|error| self.copy_error(&error)).and(logged)?;
         let sealed = self.begin().await?.seal().await;
         sealed.map(drop).map_err(|error| self.copy_error(&error))
     }
 
-    /// Makes all bytes durable, and returns the record for the intent.
+    /// Makes the written bytes durable, but not yet visible. Returns a description of the staged write, which the
+    /// master logs for crash recovery.
     pub(super) async fn seal(&mut self) -> Result<StagedRecord, StepError> {
         let sealed = self.begin_with_metadata(false).await?.seal().await;
         let record = sealed.map_err(|error| self.store_error(WRITING, &error))?;
@@ -219,8 +221,8 @@ impl<'a> Publication<'a> {
         Ok(record)
     }
 
-    /// Logs the intent to publish the file. The staged file first gets the attributes that its store can keep, which
-    /// updates `record`. The intent may be in the log even if this call fails.
+    /// Has the master log that the file is about to be published. Before that, sets the attributes that the under-store
+    /// supports on the staged file, and updates `record` to match. The log entry may exist even if this call fails.
     pub(super) async fn log_intent(
         &mut self,
         record: &mut StagedRecord,
@@ -258,7 +260,7 @@ impl<'a> Publication<'a> {
         Ok(set.is_ok().then_some(change))
     }
 
-    /// One request of [`Self::log_intent`].
+    /// Sends one request to log that the file is about to be published. [`Self::log_intent`] may need more than one.
     pub(super) async fn send_intent(
         &self,
         record: &StagedRecord,
@@ -280,7 +282,7 @@ impl<'a> Publication<'a> {
         self.worker_state.master.operate(intent, MASTER_TIMEOUT).await.map_err(StepError::Master)
     }
 
-    /// The condition that the master has set for the publication.
+    /// Extracts from the master's reply the precondition for publishing the file, such as that its path must not exist.
     pub(super) fn condition_of(&self, outcome: Outcome) -> Result<Condition, Failure> {
         match outcome {
             Outcome::Intent { replaces: None } => Ok(Condition::MustNotExist),
@@ -291,7 +293,8 @@ impl<'a> Publication<'a> {
         }
     }
 
-    /// Makes the sealed file visible. After an error the outcome is unknown until the record is settled.
+    /// Makes the fully written file visible in the under-store. After an error the file may or may not be visible;
+    /// recovery finds that out from the logged description of the write.
     pub(super) async fn publish(&mut self, condition: Condition) -> Result<VersionToken, StoreError> {
         let cancelled = || StoreError::Cancelled { path: self.path.to_owned() };
         let _turn = std::mem::take(&mut self.turn);
@@ -308,7 +311,7 @@ impl<'a> Publication<'a> {
         published
     }
 
-    /// Logs that the file is in its under-store, and returns its new key.
+    /// Has the master log that the file is in its under-store. Returns the cache key of the published version.
     pub(super) async fn log_done(&self, token: &VersionToken, timeout: Duration) -> Result<FileKey, Failure> {
         let done = Operation::PublishDone { file: self.id, token: token.as_bytes().to_vec() };
         match self.worker_state.master.operate(done, timeout).await? {
@@ -327,7 +330,7 @@ impl<'a> Publication<'a> {
         }
     }
 
-    /// The failure for an error of the under-store.
+    /// Converts an under-store error into a failure that names the operation and this file's path.
     pub(super) fn failure(&self, doing: &str, error: &StoreError) -> Failure {
         error.to_failure(doing, self.path)
     }
@@ -337,8 +340,8 @@ impl<'a> Publication<'a> {
         Ok((store, StorePath::parse(self.path).map_err(|error| self.store_error(WRITING, &error))?))
     }
 
-    /// Starts the staged write in an under-store that also contains a source of another mount. Returns the source's
-    /// path there.
+    /// Starts the write for a copy between two mounts of one bucket, by opening the bucket at a prefix that contains
+    /// both mounts. Returns the source's path relative to that prefix.
     async fn begin_beside(&mut self, source: &CopySource) -> Result<StorePath, StepError> {
         let text = format!("{} and its copy are not in the same under-store", source.path);
         let apart = || StepError::Store(Failure::new(Status::Unsupported, text.clone()));
@@ -357,12 +360,12 @@ impl<'a> Publication<'a> {
         Ok(from)
     }
 
-    /// Makes the record's path relative to the mount, because the mount's under-store settles the write after a crash.
+    /// Makes the path in a staged write's record relative to the mount, because crash recovery resolves it from there.
     async fn relative_to_mount(&self, record: StagedRecord) -> Result<StagedRecord, StepError> {
         self.target().await.map(|(_, path)| StagedRecord { path, ..record })
     }
 
-    /// Logs an upload as soon as it has an id.
+    /// Records the id of a multipart upload in the master's log, once, so that the upload can be aborted after a crash.
     async fn log_upload(&mut self) -> Result<(), StepError> {
         let Some((_, staged)) = self.staged.as_ref().filter(|_| !self.is_upload_logged) else { return Ok(()) };
         let record = staged.record();
@@ -375,7 +378,7 @@ impl<'a> Publication<'a> {
         Ok(())
     }
 
-    /// Encodes a record for the log, with its time limit by the master's clock.
+    /// Encodes the description of a staged write for the master's log. Its deadline is converted to the master's clock.
     fn export(&self, record: StagedRecord) -> Vec<u8> {
         record.exported(self.worker_state.clock.now_ms()).encode()
     }
@@ -401,8 +404,8 @@ fn likely_change(closing: &Attributes, kept: KeptAttributes) -> Option<Attribute
         .then(|| AttributeChange { attributes, ..AttributeChange::default() })
 }
 
-/// Whether the store's files can use group commit. A store that keeps owners cannot, because one thread writes the
-/// whole group with the rights of one user.
+/// Whether writes to this store can use group commit. Only a local store that does not set file owners can, because one
+/// thread writes the whole group with the permissions of one user.
 fn shares_syncs(store: &dyn UnderStore) -> bool {
     store.local().is_some() && store.kept_attributes() != KeptAttributes::All
 }

@@ -1,4 +1,5 @@
-//! Copies between two mounts of one bucket, which must keep the properties of an object as a copy within a mount does.
+//! Supports server-side copies between two mounts of the same bucket. Like a copy within one mount, such a copy must
+//! preserve the object's metadata and tags.
 //!
 //! An under-store reaches only its own prefix. So the bucket is opened once more, at the common prefix of both mounts
 //! and with the options of the target.
@@ -36,7 +37,7 @@ impl SharedBucket {
         Some(Self { store, has_same_options, prefixes })
     }
 
-    /// Converts the paths of a source and a target, each relative to its mount.
+    /// Converts the mount-relative paths of a copy's source and target into paths within the shared `store`.
     pub(super) fn paths(&self, from: &StorePath, to: &StorePath) -> Result<[StorePath; 2]> {
         let join = |prefix: &str, path: &StorePath| StorePath::parse(&[prefix, path.as_str()].concat());
         Ok([join(&self.prefixes[0], from)?, join(&self.prefixes[1], to)?])

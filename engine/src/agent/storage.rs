@@ -1,4 +1,5 @@
-//! The interfaces through which the agent uses the shards and the journal. The simulator has stand-ins for both.
+//! The interfaces through which the agent (the part of a worker that talks to the master and to under-stores) uses the
+//! shards and the journal. The simulator has stand-ins for both.
 
 use bytes::Bytes;
 use citius_wire::{BlockId, Counters, Failure, FileKey, JournalUsage};
@@ -21,29 +22,32 @@ pub type ReadPiece<'a> = dyn Fn(Range<u32>) -> BoxFuture<'a, Result<Bytes, Failu
 pub trait Shards: Send + Sync {
     /// Tells all shards that the agent has a newer view of the cluster.
     fn notify_view(&self);
-    /// Tells one shard that the under-store has a block too, and whether to keep it cached.
+    /// Tells one shard that a block has been written to the under-store, and whether to keep the block cached.
     fn notify_staged(&self, shard: u16, block: BlockId, keep: bool);
-    /// Gives the blocks of a persisted file their new key. Returns whether all shards were told.
+    /// Moves a file's cached blocks from the key used while writing to the key of the persisted version. Returns
+    /// whether all shards got the message.
     fn rekey(&self, from: FileKey, to: FileKey) -> bool;
     /// Drops the blocks of a file. Returns whether all shards were told.
     fn drop_file(&self, file: FileKey) -> bool;
-    /// Shares a sealed block for reading.
+    /// Borrows a completely written block from a shard's memory, for reading.
     fn share_block(&self, shard: u16, block: BlockId) -> BoxFuture<'_, Result<SealedBlock, Failure>>;
     /// The sum of the counters of all shards.
     fn counters(&self) -> BoxFuture<'_, Counters>;
     /// The files that have been dirty for longer than `age`.
     fn dirty_files(&self, age: Duration) -> BoxFuture<'_, Vec<FileKey>>;
-    /// The `must-cache` files with blocks here, by the names under which they were written.
+    /// The `must-cache` (memory-only) files that have blocks on this worker. Each has the path that it had when
+    /// written.
     fn memory_only_files(&self) -> BoxFuture<'_, Vec<String>>;
 }
 
-/// The journal of a worker, without the appends, which come from its shards.
+/// The agent's interface to the journal, a worker's on-disk store for blocks of unpersisted files. Appends are not part
+/// of it, because the shards make them.
 pub trait JournaledBlocks: Send + Sync {
     /// The files that have blocks here.
     fn files(&self) -> Vec<FileKey>;
     /// Whether a block is on the disk.
     fn has(&self, block: BlockId) -> bool;
-    /// The acknowledged blocks that are not on the disk.
+    /// Reports how much acknowledged data is not on the disk yet.
     fn usage(&self) -> JournalUsage;
     /// From now on, blocks are acknowledged only after they are on the disk.
     fn close(&self);

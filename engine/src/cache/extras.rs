@@ -7,18 +7,18 @@ use super::Cache;
 use super::event::{EntryId, FilePath};
 use citius_wire::{BlockId, FileKey};
 
-/// Extra copies that are still arriving cannot be evicted. They may take at most `1 / ARRIVING_PART` of the memory that
-/// owned blocks leave free, so that owned blocks can still grow.
+/// Limits the copies of other workers' blocks that are still being fetched, and so cannot be evicted. They may take at
+/// most `1 / ARRIVING_PART` of the memory that this worker's own blocks leave free.
 const ARRIVING_PART: u64 = 2;
 
 impl Cache {
-    /// Whether an extra copy of this size would displace nothing but older extra copies.
+    /// Whether a copy of another worker's block (an *extra copy*) would fit by evicting only older extra copies.
     pub(crate) fn has_room_for_extra(&self, bytes: u64) -> bool {
         let arriving_bytes = self.entries.memory().busy_extra_bytes + self.budget.awaited_bytes() + bytes;
         arriving_bytes <= self.room_for_extras() / ARRIVING_PART
     }
 
-    /// The memory that is free or is used by extra copies.
+    /// The bytes of memory that are free, or that hold copies of blocks that other workers own.
     pub(crate) fn room_for_extras(&self) -> u64 {
         let totals = self.entries.memory();
         let capacity = self.budget.capacity_bytes;
@@ -26,8 +26,8 @@ impl Cache {
         capacity.saturating_sub(taken)
     }
 
-    /// Returns the entry's block and file if a draining worker should hand it over. Extra copies are skipped, and so is
-    /// anything but the current version of a file in an under-store.
+    /// Returns the entry's block and file if a draining worker should transfer the block to its next owner. Skips
+    /// copies of other workers' blocks, and anything but the current version of a file in an under-store.
     pub(crate) fn block_to_hand_on(&self, id: EntryId) -> Option<(BlockId, FilePath)> {
         let entry = self.entries.get(id).filter(|entry| !entry.is_extra)?;
         (self.entries.version_at(&entry.file) == Some(entry.block.file)).then(|| (entry.block, entry.file.clone()))

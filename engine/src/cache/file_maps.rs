@@ -8,8 +8,8 @@ use super::entries::{Class, Entry, Location};
 use citius_wire::FileKey;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 
-/// File maps leave `1 / WRITER_PART` of the memory to writers, up to [`WRITER_BYTES_MAX`]. Pins leave less, because a
-/// waiting writer can take more room from pins but not from file maps.
+/// Files that clients map as a whole must leave `1 / WRITER_PART` of the memory to writers, up to [`WRITER_BYTES_MAX`].
+/// Pinned files leave less, because they can be unpinned for a waiting writer, whereas a mapping cannot be revoked.
 const WRITER_PART: u64 = 2;
 
 /// The cap on the memory reserved for writers. It is two blocks, because an upload can hold the end of one block until
@@ -17,9 +17,9 @@ const WRITER_PART: u64 = 2;
 const WRITER_BYTES_MAX: u64 = 2 * BLOCK_BYTES_DEFAULT as u64;
 
 impl Cache {
-    /// Whether writers still have enough memory if the current file maps, including this file, are never evicted.
+    /// Whether writers still have enough memory if no file that clients map as a whole, including `file`, is evicted.
     pub(crate) fn can_keep_file_map(&self, file: FileKey) -> bool {
-        // `room_max` has already left out the pins that must stay in memory.
+        // A pinned file that cannot move to disk needs no further room: `room_max` already excludes its memory.
         let can_move_pins = self.can_move_pins();
         if self.is_pinned(file) && !can_move_pins {
             return true;
@@ -41,8 +41,7 @@ impl Cache {
             .filter(|entry| matches!(entry.location, Location::Memory { .. }))
     }
 
-    /// Whether there is room to join a file's blocks into one memfd, with `more_bytes` on top, and to map the file
-    /// afterwards.
+    /// Whether there is enough memory to merge a file's blocks into one memfd and map it, plus `more_bytes`.
     pub(crate) fn has_room_to_join(&self, file: FileKey, more_bytes: u64) -> bool {
         let evictable_bytes: u64 = self
             .blocks_in_memory(file)

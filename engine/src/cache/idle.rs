@@ -12,8 +12,8 @@ pub(super) const IDLE_TIMEOUT_MS: u64 = 60_000;
 pub(super) const REUSED_IDLE_TIMEOUT_MS: u64 = 600_000;
 
 impl Cache {
-    /// Whether a block is evicted because it seems idle. Only its shard can tell whether a client reads it through a
-    /// mapping.
+    /// Whether the block was chosen for eviction because it seems idle. A client may still be reading it through
+    /// `mmap`, which only the block's shard can detect.
     pub(crate) fn is_taken_for_idle(&self, id: EntryId) -> bool {
         self.entries.get(id).is_some_and(|entry| entry.is_taken_for_idle)
     }

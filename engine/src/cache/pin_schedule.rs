@@ -2,25 +2,27 @@
 
 use super::event::PinState;
 
-/// The time between rounds while nothing happens. Only a round finds what other programs have changed.
+/// The time between scans of the pinned files if nothing triggers one. Only these scans notice the changes that other
+/// programs make in the under-store.
 const ROUND_INTERVAL_MS: u64 = 60_000;
-/// The minimum delay between a change and the round that it triggers, so that one round covers a burst of changes.
+/// The minimum delay between a change and the scan of pinned files that it triggers, so that one scan covers a burst.
 const DELAY_MS: u64 = 1_000;
-/// The pause after a round is this many times as long as the round, which bounds the cost of large pins.
+/// The pause after a scan of the pinned files is this many times as long as the scan, which bounds the scanning load.
 const PAUSE_FACTOR: u64 = 10;
 const PAUSE_MS_MAX: u64 = 300_000;
 
-/// A round that is due.
+/// A scan that is due: the worker should compare its cache with the pinned files, and load missing blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PinRound {
     /// Whether files that were complete in an earlier round may lack blocks now.
     pub may_have_lost: bool,
 }
 
-/// Decides when a round begins. Times are milliseconds on a monotonic clock.
+/// Decides when to scan the pinned files for missing blocks; each scan is a *round*. Times are milliseconds on a
+/// monotonic clock.
 #[derive(Debug, Default)]
 pub struct PinSchedule {
-    /// The view and the counters at the start of the last round.
+    /// The version of the cluster view, and the cache's pin counters, at the start of the last scan.
     seen: Option<(u64, PinState)>,
     changed_ms: Option<u64>,
     begun_ms: u64,
@@ -30,7 +32,7 @@ pub struct PinSchedule {
 }
 
 impl PinSchedule {
-    /// Begins a round if one is due. `view` is the version of the worker's view of the cluster.
+    /// Begins a scan of the pinned files if one is due. `view` is the version of the worker's view of the cluster.
     pub fn begin(&mut self, view: u64, state: PinState, now_ms: u64) -> Option<PinRound> {
         let (seen_view, seen) = self.seen.unzip();
         let is_new_view = seen_view != Some(view);
@@ -40,7 +42,7 @@ impl PinSchedule {
             true => *self.changed_ms.get_or_insert(now_ms) + DELAY_MS,
             false => self.ended_ms + ROUND_INTERVAL_MS,
         };
-        // A new view skips the pause, because the pins or the workers may have changed.
+        // Skip the pause between scans if the cluster view is new, because the pins or the workers may have changed.
         let pause_ms = ((self.ended_ms - self.begun_ms) * PAUSE_FACTOR).min(PAUSE_MS_MAX).max(self.retry_ms);
         if now_ms < changed_ms || !is_new_view && now_ms < self.ended_ms + pause_ms {
             return None;
@@ -60,8 +62,8 @@ impl PinSchedule {
 mod tests {
     use super::*;
 
-    /// Runs the next round, which takes `duration_ms`. Returns how long it was waited for, and whether it follows a
-    /// loss.
+    /// Simulates the next scan, which takes `duration_ms`. Returns the wait before it began, and whether pinned blocks
+    /// may have been lost since the previous scan.
     fn next(
         schedule: &mut PinSchedule,
         view: u64,

@@ -1,8 +1,8 @@
-//! Limits the memory that pins take, and retires the blocks of versions that no path refers to any more.
+//! Limits the memory that pinned files take, and marks the blocks of obsolete file versions for eviction.
 //!
-//! The cache learns that a version is gone in three ways: another version is cached at its path, the master reports
-//! that the path was deleted or renamed, or a listing of a pin lacks it. Its blocks then lose their pin, and are the
-//! next victims.
+//! The cache learns that a version is obsolete in three ways: another version is cached at the same path, the master
+//! reports that the path was deleted or renamed, or the version is missing from a listing of the pinned directory. The
+//! version's blocks are then unpinned, and are evicted first.
 
 use super::Cache;
 use super::entries::Class;
@@ -24,7 +24,7 @@ impl Cache {
         self.entries.get(id)?.is_over_pin_limit.then_some(Refusal::PinLimit { limit_bytes })
     }
 
-    /// Checks that the user who has pinned a block has room for it, in all tiers together.
+    /// Checks that the user who has pinned a block stays within their fair share of the cache, summed over all tiers.
     pub(crate) fn check_pin_share(&self, id: EntryId) -> Result<(), Failure> {
         let Some(entry) = self.entries.get(id) else { return Ok(()) };
         let Some((user, used)) = self.entries.rules().pinner(entry) else { return Ok(()) };
@@ -53,7 +53,8 @@ impl Cache {
         totals.of(Class::Kept) + pinned_bytes
     }
 
-    /// Returns a quota that covers `file`, if `must-cache` files would exceed it after growing by `more_bytes`.
+    /// Returns the size of a cache quota that applies to `file`, if the unevictable `must-cache` files under that quota
+    /// would exceed it after growing by `more_bytes`.
     pub(crate) fn quota_full_of_kept(&self, file: &FilePath, more_bytes: u64) -> Option<u64> {
         self.entries.rules().quota_full_of_kept(file, more_bytes)
     }
@@ -66,8 +67,8 @@ impl Cache {
         capacity.saturating_sub((capacity / WRITER_PART).min(block).max(self.writers.room_for_waiting(block)))
     }
 
-    /// Unpins the most recently pinned block if pins exceed their limit and cannot move to a device, or if the pinning
-    /// user is over their share. Returns whether a block was unpinned.
+    /// Unpins the most recently pinned block if pinned blocks exceed their memory limit and cannot move to disk, or if
+    /// the user who pinned it is over their fair share of the cache. Returns whether a block was unpinned.
     pub(super) fn limit_pins(&mut self) -> bool {
         let Some(id) = self.entries.newest_pin() else { return false };
         let is_over = self.entries.memory().pinned_by_rules() > self.pinned_bytes_max() && !self.can_move_pins()
@@ -78,8 +79,8 @@ impl Cache {
         is_over
     }
 
-    /// Retires the cached versions at or below a path. Unused pinned blocks are dropped at once, so that the pin's
-    /// reported usage is correct.
+    /// Marks the cached file versions at or below a path as obsolete. Pinned blocks that are not in use are dropped at
+    /// once, so that the pin's reported usage is correct.
     pub(super) fn free_path(&mut self, path: &FilePath) {
         for key in self.entries.versions_within(path) {
             let was_pinned = self.is_pinned(key);
@@ -91,8 +92,8 @@ impl Cache {
         }
     }
 
-    /// Keeps only the listed blocks pinned. Blocks that were pinned after the listing began are left alone, because the
-    /// listing may have missed them.
+    /// Unpins the blocks that are missing from a fresh listing of a pinned path. Blocks that were pinned after the
+    /// listing began are left alone, because the listing may have missed them.
     pub(super) fn apply_listing(&mut self, listing: &PinListing) {
         for key in self.entries.versions_within(&FilePath::new(listing.mount, &listing.path)) {
             let is_newer = self.entries.of_file(key).any(|(_, entry)| entry.pinned_at > listing.serial);

@@ -1,4 +1,4 @@
-//! The room for the files of scratch directories.
+//! Limits the cache space of scratch files: temporary files that have no under-store, and are deleted when evicted.
 //!
 //! Only the master evicts scratch files, because their names must be removed first and only the master knows which
 //! files are open. The worker reports by how many bytes it is over its limit.
@@ -50,7 +50,7 @@ impl Cache {
         devices.fold(self.scratch_memory(), |room, (device, bytes)| room.with(bytes, self.entries.device(device)))
     }
 
-    /// Moves the least recently used blocks to a device, while scratch files have more than their part of the memory.
+    /// Moves the least recently used blocks of scratch files to a disk tier, until these files fit their memory limit.
     pub(super) fn demote_scratch(&mut self) {
         while self.scratch_memory().excess_bytes() > 0
             && let Some(victim) = self.scratch_victim()

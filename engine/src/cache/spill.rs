@@ -1,20 +1,20 @@
-//! Which unfinished blocks leave memory for a file on the worker's disk.
+//! Decides which partly written blocks are moved from memory to a file on the worker's disk.
 //!
-//! Waiting helps a writer only if others finish their blocks. A program with many open files finishes none before it
-//! has written all. So blocks whose writers pause are *spilled*: they go on in a file, and need memory again only when
-//! they are sealed. Writers that wait for an under-store are not spilled, because that wait is what slows them to its
-//! pace.
+//! A writer that waits for memory gets it only if other writers finish their blocks. But a program that writes many
+//! files at once may finish none until the end. So the blocks of idle writers are *spilled*: further writes go to a
+//! file, and the block needs memory again only when it is complete. Writers that wait for an under-store are not
+//! spilled, because that wait is the intended backpressure.
 
 use super::Cache;
 use super::event::{Command, Refusal, Ticket, WriterId};
 use super::writers::{STALL_MS, TURN_MS};
 
-/// How long a writer waits for other unfinished blocks, before its own is spilled.
+/// How long a writer waits for other writers to free memory, before its own block is spilled to disk.
 pub(super) const WAIT_MS_MAX: u64 = 2_000;
 /// How long nothing is spilled after the disk has refused a block.
 const FAILURE_PAUSE_MS: u64 = 60_000;
-/// Stalled writers are spilled while unfinished blocks take more than `1 / UNFINISHED_PART` of the room, so that
-/// readers still get memory.
+/// The blocks of stalled writers are spilled to disk while partly written blocks take more than `1 / UNFINISHED_PART`
+/// of the available memory, so that readers still get some.
 const UNFINISHED_PART: u64 = 2;
 
 #[derive(Default)]
@@ -62,7 +62,7 @@ impl Cache {
         due.max_by_key(|request| request.writer).map(|request| request.ticket)
     }
 
-    /// Answers a request with the order to spill its block.
+    /// Refuses a writer's request for memory, and tells the writer to continue its block on disk instead.
     pub(super) fn spill_instead(&mut self, ticket: Ticket) {
         self.writers.withdraw_to_spill(ticket);
         self.commands.push(Command::Refuse(ticket, Refusal::Spill));

@@ -1,4 +1,5 @@
-//! Spreads copies and checksums over the rounds of the event loop. A round ends with a look at the sockets.
+//! Limits the bytes that are copied or checksummed in one iteration (*round*) of the event loop, so that new requests
+//! are noticed soon. Sockets are polled at the end of each round.
 //!
 //! Task priorities alone would not be enough, because a read request that is still in its socket is in no task queue.
 //! Also, io_uring copies bytes from the page cache during submission, outside any task.
@@ -14,7 +15,7 @@ pub(crate) const STEP_BYTES_MAX: usize = 256 << 10;
 const ROUND_BYTES_MAX: usize = 2 * STEP_BYTES_MAX;
 
 pub(super) struct Pace {
-    /// One permit for each byte that this round may still take.
+    /// One permit for each byte that may still be copied or checksummed in this iteration of the event loop.
     left: Semaphore,
     spent_bytes: Cell<usize>,
 }
@@ -26,7 +27,8 @@ impl Default for Pace {
 }
 
 impl Executor {
-    /// Returns when the caller may work on this many bytes. Tasks take their turns in order.
+    /// Waits until an iteration of the event loop has the budget to copy or checksum this many bytes. Tasks are served
+    /// in FIFO order.
     pub(crate) async fn step(&self, bytes: usize) {
         let bytes = bytes.min(ROUND_BYTES_MAX);
         self.pace.left.acquire_many(bytes as u32).await.expect("the semaphore is never closed").forget();
@@ -41,7 +43,8 @@ impl Executor {
         }
     }
 
-    /// Whether tasks may be waiting for the next round. The event loop must not sleep then.
+    /// Whether this iteration's byte budget is used up. If so, the event loop must not sleep: tasks may be waiting for
+    /// the next iteration.
     pub(crate) fn is_round_full(&self) -> bool {
         self.pace.left.available_permits() == 0
     }

@@ -1,8 +1,8 @@
 //! Runs the tasks of a shard in two task queues of glommio, which shares the core between them by their run time.
 //!
-//! glommio's own io_urings stay idle, because version 0.9 takes four system calls and two timers to sleep once. The
-//! event loop is a task that sleeps in the shard's I/O queue instead, with one call. So glommio never hears of other
-//! threads, and its wakers must not leave this one.
+//! glommio's own io_urings stay idle, because version 0.9 takes four system calls and two timers to sleep once.
+//! Instead, the event loop is a task that sleeps in the shard's I/O queue, with one call. As a result glommio does not
+//! notice wake-ups from other threads, so its wakers must stay on this thread.
 
 use super::{Queue, panic_message};
 use futures::FutureExt;
@@ -22,8 +22,8 @@ const RING_ENTRIES: usize = 16;
 /// The locked memory that each shard needs. With a lower limit, glommio could use up the memory that a later shard
 /// needs for its own io_uring.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
-/// An interval so long that glommio's preemption timer never fires; tasks yield by themselves. If it did just after
-/// glommio has polled for I/O, version 0.9 would go to sleep although tasks are ready.
+/// An interval so long that glommio's preemption timer never fires; tasks yield by themselves. If the timer fired just
+/// after a poll for I/O, glommio 0.9 would go to sleep although tasks are ready.
 const PREEMPT_INTERVAL: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// The glommio executor of this thread, before it runs.

@@ -53,7 +53,7 @@ pub(super) enum Request {
     Call(Call),
 }
 
-/// A system call that may block, but waits for no peer.
+/// A system call that may block on a disk or on memory allocation, but never waits for the other end of a socket.
 #[derive(Clone, Copy)]
 pub(super) enum Call {
     Read { fd: RawFd, into: *mut u8, len: u32, offset: u64 },
@@ -67,7 +67,7 @@ pub(super) enum Call {
 // SAFETY: the pointers are only passed to the kernel, under the contract of `Driver::push`.
 unsafe impl Send for Call {}
 
-/// A slot, and the result of its request: a negative errno for an error.
+/// The slot number that identifies a request, and the request's result: a negative errno for an error.
 pub(super) type Completion = (u32, i32);
 
 /// Executes I/O requests. Each request that was pushed completes exactly once, in any order.
@@ -75,8 +75,8 @@ pub(super) trait Driver {
     /// Queues a request.
     ///
     /// # Safety
-    /// Its memory and its descriptor must stay valid, and its destination unused, until its completion is taken: for
-    /// ever if the driver is dropped before that.
+    /// Until the request's completion is taken, its buffer and descriptor must stay valid, and nothing else may access
+    /// a buffer that it reads into. If the driver is dropped first, this applies forever.
     unsafe fn push(&mut self, slot: u32, request: Request) -> io::Result<()>;
 
     /// Lets a request complete with `ECANCELED`, unless it is about to complete anyway.

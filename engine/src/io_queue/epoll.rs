@@ -3,8 +3,8 @@
 //! Invariant: a descriptor is armed only while a request waits for it, and that request keeps it open. So a reused
 //! descriptor number never gets an event of the file that had the number before.
 //!
-//! Budget: an `epoll_ctl` for each wait of a socket, and an `epoll_wait` for each turn of the shard. A call costs two
-//! wake-ups.
+//! Budget: one `epoll_ctl` for each wait on a socket, and one `epoll_wait` for each iteration of the event loop. A
+//! blocking call costs two thread wake-ups.
 
 #![allow(unsafe_code)]
 

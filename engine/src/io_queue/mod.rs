@@ -1,10 +1,8 @@
 //! The I/O queue of a shard, for disks, page allocation and sockets. The shard also sleeps in it.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `driver` | the choice of an [`IoEngine`], and what both drivers do |
-//! | `uring`, `epoll` | the drivers |
-//! | `slots`, `op`, `span` | operations in flight, their futures, and their memory |
+//! - `driver` defines the interface of a driver, and [`IoEngine`], which selects one.
+//! - `uring` and `epoll` are the two drivers.
+//! - `slots` tracks the operations in flight, `op` has their futures, and `span` has their buffers.
 //!
 //! One [`IoQueue`] belongs to one shard and never leaves its thread. Operations are queued without a system call, and
 //! submitted together by [`IoHandle::submit`] or [`IoHandle::submit_and_wait`]. [`IoHandle::reap`] then wakes
@@ -96,7 +94,8 @@ impl IoQueue {
         self.handle.clone()
     }
 
-    /// Waits until all operations have completed, except those that wait for peers. Returns false after `timeout`.
+    /// Waits until all operations have completed, except socket waits, which may never end. Returns false after
+    /// `timeout`.
     ///
     /// Blocks the thread: for a stopping shard, and for tests.
     pub fn drain(&self, timeout: Duration) -> bool {
@@ -160,7 +159,7 @@ impl IoHandle {
         self.core.driver.borrow_mut().submit_and_wait(timeout);
     }
 
-    /// Operations that are queued or in the kernel, orphans included.
+    /// The number of operations that are queued or in the kernel, including those whose futures were dropped.
     pub fn in_flight(&self) -> usize {
         self.core.slots.borrow().in_flight()
     }
@@ -175,7 +174,7 @@ impl IoHandle {
 
     /// Reads the available completions and wakes their tasks. Returns the number of completions.
     ///
-    /// Makes a system call only if the kernel has flagged that completions are waiting for one.
+    /// Makes a system call only if the kernel has flagged that it needs one to deliver more completions.
     pub fn reap(&self) -> usize {
         if self.core.abandoned.get() {
             return 0;
@@ -186,7 +185,7 @@ impl IoHandle {
             let Some((slot, result)) = self.core.driver.borrow_mut().next_completion() else { return count };
             count += 1;
             let finished = self.core.slots.borrow_mut().complete(slot, result);
-            // Nothing is borrowed from here on, because a callback, a guard or a waker may queue further operations.
+            // No `RefCell` may be borrowed from here on: a callback, a guard or a waker may queue further operations.
             if let Some(done) = finished.done {
                 done(result_of(result));
             }
@@ -206,8 +205,7 @@ impl IoHandle {
         let fd = fd.into();
         let request =
             Request::Call(Call::Read { fd: fd.raw(), into: into.start().as_ptr(), len: op_length(into.len()), offset });
-        // The guard holds the owner of the whole span, so the destination is released by the completion and not
-        // earlier.
+        // The guard keeps the destination buffer alive until the read completes, even if the future is dropped.
         let guard = Guard { fd: Some(fd.into_owner()), memory: Some(Rc::clone(into.owner())), ..Guard::default() };
         Read::new(self.start(request, guard, OnDrop::Cancel), into)
     }
@@ -280,7 +278,7 @@ impl IoHandle {
         self.detach(request, Guard { memory: Some(memory), ..Guard::default() }, Box::new(done))
     }
 
-    /// Closes a descriptor on another thread, because the last close of a block frees its pages.
+    /// Closes a descriptor on another thread, because the last close of a block's memfd frees its pages, which is slow.
     ///
     /// # Errors
     /// If the operation is refused. The descriptor is then closed on this thread, and `done` is dropped without a call.
@@ -308,7 +306,7 @@ impl IoHandle {
 
     fn poll_op(&self, slot: u32, waker: &Waker) -> Option<i32> {
         let polled = self.core.slots.borrow_mut().poll(slot, waker);
-        // A replaced waker is dropped here, after the borrow.
+        // If a waker was replaced, it is dropped here, when the slot table is no longer borrowed.
         polled.ok()
     }
 

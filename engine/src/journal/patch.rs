@@ -1,4 +1,4 @@
-//! Journals a modified version of a pending file's block, without writing the unchanged bytes again.
+//! Writes a modified version of a block that is already in the journal, without writing its unchanged bytes again.
 
 use super::block_file::{self, Changes};
 use super::{Journal, remove_partial, sync_dir};
@@ -8,8 +8,8 @@ use citius_wire::{BlockId, Claims, Failure, FileKey, PatchedBlock, Status};
 use std::sync::Arc;
 
 impl Journal {
-    /// Writes and syncs a patched block of `file`. The call can be repeated. A disk error is reported later, by the
-    /// commit.
+    /// Writes and syncs a block of `file` that is a modified version of a journaled block of `source`. The call can be
+    /// repeated. A disk error is reported later, when the file is committed.
     ///
     /// # Errors
     /// `NotFound` if the block of the source is not here.

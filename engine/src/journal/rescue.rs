@@ -1,5 +1,5 @@
-//! Copies the files in journals out to plain files, without a worker or a master: the last resort when the log that
-//! knew their names is lost.
+//! Extracts the unpersisted files from workers' journals into plain files, without a running worker or master. This is
+//! the last resort when the master's log, which has the names of these files, is lost.
 
 use super::{block_file, parse_name};
 use citius_wire::{BlockId, FileKey};
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// A file that was copied out of journals.
 #[derive(Debug)]
 pub struct RescuedFile {
-    /// The copy, named by the key of the file.
+    /// The path of the extracted file. It is named after the file's internal key, since journals do not store names.
     pub path: PathBuf,
     /// Its length in bytes.
     pub length: u64,
@@ -21,8 +21,8 @@ pub struct RescuedFile {
     pub has_gap: bool,
 }
 
-/// Joins the verified blocks in the folders of `journals`, and writes one file for each key into `to`. This call
-/// blocks.
+/// Reassembles files from the verified blocks in the `journals` directories, and writes them into the directory `to`,
+/// named after their internal keys. This call blocks.
 ///
 /// # Errors
 /// If a journal cannot be listed, or a copy cannot be written.

@@ -43,7 +43,7 @@ struct Unsynced {
 /// The next step after an attempt to append a block.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum AppendEnd {
-    /// The block may leave memory: it is synced, or its write fails.
+    /// The block's memory may be freed: either the block is synced, or the client's write of the file will fail.
     Release,
     /// The block must be removed, because its file was persisted or deleted meanwhile.
     Unlink,

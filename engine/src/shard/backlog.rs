@@ -1,5 +1,5 @@
-//! The shard's part of `async-through`: hands sealed blocks to the journal, and fetches blocks of files that are not
-//! persisted yet.
+//! The shard's part of `async-through` (write-back) writes. Passes complete blocks to the on-disk journal, and fetches
+//! blocks of files that are not in their under-store yet.
 
 use super::read::ColdReply;
 use super::write::stopping;
@@ -30,7 +30,7 @@ impl Shard {
         self.journal.append(block, self.share_block(block)?, release)
     }
 
-    /// Answers [`citius_wire::Commit`], for all shards of the worker.
+    /// Handles [`citius_wire::Commit`]: commits a file's blocks in the journal, whichever shards have written them.
     ///
     /// # Errors
     /// The failure of the journal.
@@ -41,14 +41,15 @@ impl Shard {
         self.on_agent(move |_| async move { journal.commit(key, must_sync).await }).await
     }
 
-    /// Answers [`Patch`].
+    /// Handles [`Patch`]: journals a new version of an unpersisted file's block from the old block and a set of
+    /// changes.
     ///
-    /// Within one epoch no worker has restarted, so the source's blocks were written or verified by this process, and
-    /// are not torn.
+    /// The old block cannot be torn by a crash. No worker restarts within one epoch (version) of the ring, so this
+    /// process has written or verified the block.
     ///
     /// # Errors
-    /// `InvalidArgument` if the files do not have the same holders, or the changes do not fit; the failure of the
-    /// journal.
+    /// `InvalidArgument` if the two versions are not stored on the same workers, or the changes do not fit; otherwise
+    /// the journal's error.
     pub(crate) async fn patch(&self, file: &AttachedFile, request: Patch) -> Result<(), Failure> {
         let source = Claims::check(&request.source.capability, &self.view().keys, self.now_ms())?;
         let target = file.for_writing()?;
@@ -87,8 +88,8 @@ impl Shard {
         self.fetch_on_agent(offset, into, read).await
     }
 
-    /// Fills memory with what `read` returns on the agent's threads for each page of it, and returns it with its
-    /// checksums.
+    /// Fills a buffer by calling `read` for each of its pages, on the agent's threads instead of the shard's. Returns
+    /// the buffer with its checksums.
     pub(super) async fn fetch_on_agent<Read: Future<Output = Result<Bytes, Failure>> + Send>(
         &self,
         offset: u64,
@@ -112,7 +113,7 @@ impl Shard {
         Ok((vec![loan.reclaim().map_err(in_use)?], crcs))
     }
 
-    /// Serves this worker's copy of a block to another worker, past the cache.
+    /// Serves this worker's replica of an unpersisted block to another worker, without adding it to the cache.
     pub(super) async fn read_own_copy(&self, file: &AttachedFile, wanted: &BlockRange) -> Result<ColdReply, Failure> {
         let claims = Arc::clone(&file.claims);
         let offset = wanted.offset();

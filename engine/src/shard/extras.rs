@@ -1,4 +1,5 @@
-//! Extra copies: this shard keeps blocks of other workers for readers, and helps other workers to copy its own.
+//! Replicates popular blocks. This shard caches *extra copies* of blocks that other workers own, and helps other
+//! workers to copy the blocks that it owns. The diagram shows the requests that a reader tries, from top to bottom.
 //!
 //! ```text
 //!  reader ──IfCopied──▶ its host's worker ──FindSource──▶ owner ──▶ under-store
@@ -24,11 +25,12 @@ use std::rc::Rc;
 const SPREADING_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
 /// The maximum number of other workers' blocks for which this shard counts misses.
 const MISSED_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
-/// A block is copied to this worker at the first read after misses have added up to `1 / MISSED_PART` of its length.
-/// For a small file, that is the second read.
+/// Another worker's block is copied to this worker at the first read after the bytes of its cache misses have added up
+/// to `1 / MISSED_PART` of its length. For a small file, that is the second read.
 const MISSED_PART: u32 = 4;
 
-/// The sources, the demand and the misses that a shard tracks for recently requested blocks.
+/// The state for replicating popular blocks. For recently requested blocks, tracks which workers have copies, how much
+/// is read, and how many bytes have missed the cache.
 pub(super) struct Spreading {
     sources: LruCache<BlockId, Sources>,
     demands: LruCache<BlockId, Demand>,
@@ -47,7 +49,8 @@ impl Default for Spreading {
 
 /// Making and serving extra copies of other workers' blocks.
 impl Shard {
-    /// Serves a read in [`ReadMode::IfCopied`] or [`ReadMode::Copy`] whose bytes no tier has.
+    /// Handles a cache miss of a read that asks for a copy of another worker's block: one in [`ReadMode::IfCopied`] or
+    /// [`ReadMode::Copy`].
     pub(super) async fn read_extra(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
@@ -74,8 +77,8 @@ impl Shard {
             || self.cache.shared.ask(|cache| cache.has_room_for_extra(wanted.block_length.into()))
     }
 
-    /// Marks a block as an extra copy if another worker owns it. The check is not repeated when the ring changes,
-    /// because a block that this worker used to own is the only copy until its new owner has fetched it.
+    /// Marks a block as an extra copy, to be evicted first, if another worker owns it. The check is not repeated when
+    /// ownership changes, because the old owner has the only cached copy until the new owner has fetched it.
     pub(super) fn mark_if_extra(&self, entry: &CacheEntry) {
         let ring = &self.view().ring;
         let owner = ring.owner(entry.place, entry.block.get().index).map(|owner| ring.members[owner.member].worker);
@@ -87,8 +90,8 @@ impl Shard {
 
 /// Helping other workers to copy the blocks that this shard owns.
 impl Shard {
-    /// Answers [`FindSource`]. This shard need not own the block, because a sender that cannot reach the owner asks
-    /// another worker.
+    /// Handles [`FindSource`]: tells another worker where to copy a block from. This shard need not own the block,
+    /// because a sender that cannot reach the owner asks another worker.
     pub(crate) async fn find_source(self: &Rc<Self>, request: &FindSource) -> Result<FoundSource, Failure> {
         let file = Rc::new(AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?);
         let wanted = file.whole_block(request.index)?;
@@ -102,10 +105,10 @@ impl Shard {
         Ok(FoundSource { worker: sources.assign(request.copier, &request.failed) })
     }
 
-    /// Counts a read from another host.
+    /// Counts a read from another host towards the block's popularity, and decides whether to serve it here.
     ///
     /// # Errors
-    /// `Redirected` if a copy should serve it.
+    /// `Redirected` if the client should read a copy of the block on another worker.
     pub(crate) fn admit_read(&self, reader: ClientId, file: &AttachedFile, read: &Read) -> Result<(), Failure> {
         let ring = &self.view.borrow().ring;
         if ring.members.len() < 2 || read.mode != ReadMode::Cache || file.token.is_none() {

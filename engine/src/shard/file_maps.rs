@@ -1,4 +1,5 @@
-//! Keeps the files that clients hold as a whole within the limit of the cache, so that writers have room.
+//! Limits the memory of files that clients map as a whole or read by FUSE passthrough. Such files cannot be evicted,
+//! and must leave memory for writers.
 //!
 //! The kernel does not report when a client closes such a file. So the file's blocks stay counted until the limit is
 //! reached. Only then do the shards ask the kernel which blocks are still in use, with one system call for each block.
@@ -8,7 +9,7 @@ use citius_wire::{Failure, Status};
 use tokio::sync::oneshot;
 
 impl Shard {
-    /// Checks that all file maps together, including this file, leave enough memory for writers.
+    /// Checks that the files that clients map as a whole, including this one, leave enough memory for writers.
     ///
     /// # Errors
     /// `NoSpace`.

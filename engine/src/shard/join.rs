@@ -1,4 +1,4 @@
-//! Moves the blocks of a cached file into one memfd, because FUSE passthrough needs a single backing file.
+//! *Joins* a cached file: moves its blocks into one memfd, because FUSE passthrough needs a single backing file.
 //!
 //! ```text
 //!  the joining shard:   Find ──▶ Lend ──▶ for each block: reserve, copy, verify, Move ──▶ seal
@@ -9,9 +9,9 @@
 //! Budget: a join copies the file once, and needs room for one more block. No open waits for it. An open costs two
 //! messages for each block.
 //!
-//! A joined file is evicted as a whole, and extra copies are evicted first. So if some blocks of a file are extra
-//! copies, only these blocks give up their old memory. The blocks that this worker owns also keep their separate
-//! memory.
+//! A joined file is evicted as a whole, and copies of other workers' blocks (extra copies) are evicted first. So if a
+//! file has extra copies, only they give up their old memory. The blocks that this worker owns also keep their separate
+//! memory, so that they survive the eviction of the joined file.
 //!
 //! Rejected: fetching into one memfd from the start. It could not be sealed before the last block has arrived, so no
 //! client could map the others, and files that are never passed through would lose eviction by blocks.
@@ -32,8 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, Sender};
 
-/// How often a join retries to reserve memory. A moved block's old memory is freed only when clients have unmapped it,
-/// which takes up to two seconds.
+/// How often memory is requested again while a file's blocks are moved into one memfd. A moved block's old memory is
+/// freed only when clients have unmapped it, which takes up to two seconds.
 const ROOM_INTERVAL: Duration = Duration::from_millis(25);
 const ROOM_ATTEMPTS_MAX: usize = 120;
 
@@ -57,7 +57,7 @@ impl Layout {
     }
 }
 
-/// The memory that a join may take for its next block.
+/// Which memory may be taken for the next block while a file's blocks are moved into one memfd.
 #[derive(Clone, Copy)]
 pub(super) enum Room {
     /// Only free memory and the memory of idle blocks.
@@ -69,14 +69,14 @@ pub(super) enum Room {
 pub(crate) enum JoinStep {
     /// Asks where the block's memory is.
     Find(Sender<FoundBlock>),
-    /// Asks for a descriptor of the joined file that contains the block.
+    /// Asks for a descriptor of the whole-file memfd that contains the block.
     Open(Sender<Result<OwnedFd, Failure>>),
     /// Borrows the block's bytes. The block is not evicted while they are borrowed.
     Lend(Sender<SharedBlock>),
-    /// Switches the block to a range of a joined file, and gives the borrowed bytes back. The block is not evicted
-    /// until the join has ended. The reply says whether a client still maps the old memory.
+    /// Makes the block use a range of the whole-file memfd as its memory, and returns the bytes borrowed by `Lend`. The
+    /// block is not evicted until the join has ended. The reply says whether a client still maps the old memory.
     Move(Arc<JoinedFile>, Range<usize>, SharedBlock, Sender<bool>),
-    /// Sets whether a client holds the joined file. The reply says whether the mark has changed.
+    /// Sets the flag that says that a client has the whole-file memfd open. The reply says whether the flag changed.
     Mark(bool, Sender<bool>),
 }
 
@@ -87,31 +87,31 @@ pub(crate) struct FoundBlock {
     is_extra: bool,
 }
 
-/// The blocks of a complete file that belong into its joined file.
+/// The blocks of a fully cached file that should use its whole-file memfd as their memory.
 struct Parts {
     indexes: Vec<u32>,
     are_extras: bool,
     are_joined: bool,
-    /// Whether a client may still map the file as a whole, and would keep its old memory.
+    /// Whether a client may still map the whole file, in which case moving the blocks would not free their old memory.
     may_be_held: bool,
-    /// The number of blocks that are in an earlier joined file. That file's memory is freed only when all of them have
-    /// moved.
+    /// The number of blocks that are still in an earlier whole-file memfd. That memfd is freed only when all of them
+    /// have moved out.
     stranded: u64,
 }
 
 impl Shard {
-    /// Answers [`citius_wire::MapFile`].
+    /// Handles [`citius_wire::MapFile`]: returns a descriptor of one memfd that contains the whole cached file.
     ///
     /// # Errors
-    /// `NotFound`, `NoSpace`; `Unsupported` if this worker joins no files.
+    /// `NotFound`, `NoSpace`; `Unsupported` if this worker's configuration does not allow whole-file memfds.
     pub(crate) async fn map_file(self: &Rc<Self>, file: &AttachedFile) -> Result<OwnedFd, Failure> {
         // Fail early for an empty file, which has nothing to map.
         file.whole_block(0)?;
         let layout = Layout::of(&file.claims);
         let parts = self.find_parts(layout).await?;
         if !parts.are_joined {
-            // Skip the check while a join is running: that join takes memory only briefly, and may be joining this very
-            // file.
+            // Skip the check for memory while some file is being joined (moved into one memfd). That takes extra memory
+            // only briefly, and it may be this very file.
             if self.file_being_joined().is_none() {
                 self.check_joinable(layout, &parts)?;
             }
@@ -126,8 +126,8 @@ impl Shard {
         Ok(descriptor)
     }
 
-    /// Marks a file as a file map, and then checks the limit. This order makes concurrent opens count each other. The
-    /// caller already has a descriptor, so no shard mistakes the file for closed.
+    /// Marks a file as mapped by a client, and then checks the memory limit for such files. This order makes concurrent
+    /// opens count each other. The caller already has a descriptor, so no shard mistakes the file for closed.
     async fn mark_as_file_map(&self, file: &AttachedFile) -> Result<(), Failure> {
         let layout = Layout::of(&file.claims);
         let changes = self.ask_shards(layout, |reply| JoinStep::Mark(true, reply)).await?;
@@ -151,8 +151,8 @@ impl Shard {
         Ok(Parts { indexes, are_extras, are_joined, may_be_held, stranded })
     }
 
-    /// Joins a file, unless it is joined. With `Room::Spare`, a file that a client may still map is skipped too. After
-    /// a failure, the blocks that have moved go on serving reads.
+    /// Moves a file's blocks into one memfd, unless that is done already. With `Room::Spare`, skips a file that a
+    /// client may still map. After a failure, the blocks that have moved go on serving reads.
     pub(super) async fn join(&self, file: Layout, mut room: Room) -> Result<(), Failure> {
         let parts = self.find_parts(file).await?;
         if parts.are_joined || parts.may_be_held && matches!(room, Room::Spare) {
@@ -162,7 +162,7 @@ impl Shard {
         let blocks = self.ask_shards(file, JoinStep::Lend).await?;
         let (joined, mut filler) =
             JoinedFile::create(file.length as usize, self.pool.backing()).map_err(failure_of_io)?;
-        // This empty part owns the joined file, so that the pages are freed even if no block moves into it.
+        // This empty `FilePart` owns the new memfd, so that its pages are freed even if no block moves into it.
         let owner = FilePart::new(&self.pool, Arc::new(joined), 0..0);
         for (index, block) in (0..).zip(blocks) {
             let range = file.range_of(index);
@@ -175,15 +175,17 @@ impl Shard {
                 .await?;
             if parts.indexes.binary_search(&index).is_ok() {
                 let step = |reply| JoinStep::Move(Arc::clone(owner.file()), range, copied, reply);
-                // Others may take the memory that the move frees, so the next block may evict to get it back. But if a
-                // client still maps the old memory, only spare room is used.
+                // Moving a block frees its old memory, but other requests may take that memory. So the next block may
+                // evict any block to make up for it. If a client still maps the old memory, nothing was freed, and the
+                // next block may use only free or idle memory.
                 room = if self.ask_shard(file, index, step).await? { Room::Spare } else { Room::OfAnyBlock };
             }
         }
         self.on_other_thread(|| filler.seal()).await
     }
 
-    /// Makes sure that nothing is evicted for a join that cannot be finished.
+    /// Checks up front that the file can be moved into one memfd, so that nothing is evicted for an attempt that must
+    /// fail.
     fn check_joinable(&self, file: Layout, parts: &Parts) -> Result<(), Failure> {
         if self.pool.backing() == Backing::Hugetlb || !JoinedFile::is_supported() {
             let text = "passthrough needs a worker with --hugepage-pool=false, and the sysctl fs.leases-enable=1";
@@ -201,7 +203,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Reserves memory as a read does. A reservation for a load would wait for the blocks that this join holds.
+    /// Reserves memory for moving a block into a whole-file memfd. It reserves as a read does, not as a preload: a
+    /// preload would wait for the eviction of blocks that the caller itself has borrowed.
     async fn reserve_for_join(&self, pages: usize, room: Room, attempts_max: usize) -> Result<(), Failure> {
         let purpose = match room {
             Room::Spare => Purpose::Speculation(None),
@@ -226,7 +229,7 @@ impl Shard {
         self.on_agent(run).await
     }
 
-    /// Sends a step for each block, and returns the answers in the order of the blocks.
+    /// Sends a request to the shard of each block of the file, and returns the replies in block order.
     async fn ask_shards<T>(&self, file: Layout, step: fn(Sender<T>) -> JoinStep) -> Result<Vec<T>, Failure> {
         if file.length > self.cache.shared.memory_bytes {
             return Err(not_cached());
@@ -306,14 +309,16 @@ impl Shard {
         if !self.move_block(block, &Memory::Part(Rc::clone(&part))) {
             return;
         }
-        // Free the old memory now. The pool would keep its pages for reuse, but the next block of the join needs them.
+        // Release the block's old pages now. The pool would keep them for reuse, but the memory is needed to move the
+        // file's next block.
         self.release_returned();
         self.pool.trim().await;
         self.return_pages();
         let _ = reply.send(is_mapped);
         part.file().until_ended().await;
-        // Record the moved block for a warm restart. Even if it had no record before, it may need one now: it may have
-        // been persisted meanwhile, or have come from an abandoned join.
+        // Register the moved block with the keeper process, so that it survives a worker restart. A block that was not
+        // registered before may qualify now: it may have been persisted meanwhile, or have moved out of an unfinished
+        // memfd.
         let is_current = self.cache.shared.ask(|cache| cache.version_at(&hold.file)) == Some(hold.block.get().file);
         if was_kept || is_current && !hold.is_dirty() {
             self.keep(hold.block.get());

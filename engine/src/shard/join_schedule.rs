@@ -1,13 +1,12 @@
-//! Decides when files are joined, so that they are ready before a program opens them.
+//! Decides when cached files are *joined*: moved into one memfd, as FUSE passthrough requires. The aim is to do so
+//! before a program opens them.
 //!
-//! | a file has become complete by | it is joined |
-//! |---|---|
-//! | a load | before the load returns |
-//! | reads, or a `cache-through` write | when such reads and writes pause, if there is room |
-//! | anything else | after its next open on a mount |
+//! - A file that is cached by an explicit load is joined before the load returns.
+//! - A file that is cached by reads or a `cache-through` write is joined when such traffic pauses, if there is room.
+//! - Any other fully cached file is joined after its next open on a FUSE mount.
 //!
-//! A join costs a copy, and the file can no longer be evicted block by block. So a worker joins nothing until a mount
-//! of its host has asked for it.
+//! A join costs a copy, and the file can no longer be evicted block by block. So a worker joins nothing until a FUSE
+//! mount on its host has asked for joined files.
 
 use super::Shard;
 use super::join::{Layout, Room};
@@ -20,28 +19,30 @@ use std::rc::Rc;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The maximum number of files that wait to be joined. Beyond it, the oldest are forgotten.
+/// The maximum number of files that wait to be joined (moved into one memfd each). Beyond it, the oldest are forgotten.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
-/// A join starts only when no block has arrived for this long, because readers that wait for fetches need the CPU more.
+/// A file is moved into one memfd in the background only when no block has entered the cache for this long. Until then,
+/// readers that wait for fetches need the CPU more.
 const PAUSE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The joins of a worker.
+/// Schedules a worker's *joins*, each of which moves the blocks of a cached file into one memfd.
 pub(super) struct JoinSchedule {
     state: Mutex<State>,
-    /// Held during a join. Two concurrent joins could deadlock, each holding the blocks that the other needs to evict.
+    /// Locked while a file is moved into one memfd. Two such moves could deadlock, each holding the blocks that the
+    /// other needs to evict.
     turn: tokio::sync::Mutex<()>,
 }
 
 struct State {
     joiner: Joiner,
     current: Option<FileKey>,
-    /// Files that may be complete.
+    /// The files that wait to be moved into one memfd each. Some may not be fully cached yet.
     waiting: LruCache<FileKey, Layout>,
-    /// Whether a block has arrived since the joiner last looked.
+    /// Whether a block has entered the cache since the background task last checked.
     has_arrivals: bool,
 }
 
-/// The task that joins the waiting files.
+/// The state of the background task that moves each waiting file into one memfd.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Joiner {
     Unwanted,
@@ -64,7 +65,7 @@ impl State {
         }
     }
 
-    /// The newest waiting file. If there is none, the joiner must end.
+    /// Takes the most recently queued file. If there is none, marks the background task as stopped, and it must exit.
     fn next_for_joiner(&mut self) -> Option<Layout> {
         if self.waiting.is_empty() {
             self.joiner = Joiner::Stopped;
@@ -74,7 +75,7 @@ impl State {
 }
 
 impl Shard {
-    /// Answers [`citius_wire::JoinFiles`].
+    /// Handles [`citius_wire::JoinFiles`]: moves each waiting file into one memfd, ready for FUSE passthrough.
     pub(crate) async fn join_cached_files(&self) {
         self.joins().note_mount();
         let count = self.joins().waiting.len();
@@ -83,8 +84,8 @@ impl Shard {
         }
     }
 
-    /// Called after a block of the file was loaded. Joins a large file at once if a mount uses this worker, and
-    /// otherwise leaves it for later.
+    /// Called after a block of the file was loaded. If the file is large and a FUSE mount uses this worker, tries at
+    /// once to move the file into one memfd for passthrough. Otherwise leaves that for later.
     pub(super) async fn join_loaded(self: &Rc<Self>, file: Layout) {
         if file.length >= JOINED_BYTES_MIN && self.joins().joiner != Joiner::Unwanted {
             Box::pin(self.join_in_turn(file, Room::OfAnyBlock)).await;
@@ -93,8 +94,8 @@ impl Shard {
         }
     }
 
-    /// Called when a mount has opened a complete file that is not joined. Starts the join, or queues it if another join
-    /// is running.
+    /// Called when a FUSE mount has opened a fully cached file whose blocks are not in one memfd yet. Starts to move
+    /// them there, or queues the file if another one is being moved.
     pub(super) fn join_opened(self: &Rc<Self>, file: Layout) {
         self.joins().note_mount();
         if self.file_being_joined().is_some() {
@@ -104,7 +105,8 @@ impl Shard {
         self.executor.spawn(async move { this.join_in_turn(file, Room::OfAnyBlock).await });
     }
 
-    /// Queues a file to be joined when blocks stop arriving. Called when a block of the file has become complete.
+    /// Queues a file to be moved into one memfd once no more blocks are entering the cache. Called when a block of the
+    /// file has become complete.
     pub(super) fn join_in_a_pause(self: &Rc<Self>, file: Layout) {
         if file.length < JOINED_BYTES_MIN {
             return;
@@ -130,8 +132,8 @@ impl Shard {
     }
 
     async fn join_in_turn(&self, file: Layout, room: Room) {
-        // Return before taking the lock if the file is incomplete. That is the common case, and must not wait for the
-        // join of another file.
+        // Return before taking the lock if the file is not fully cached. That is the common case, and it must not wait
+        // while another file is being copied.
         if self.cache.shared.ask(|cache| cache.bytes_in_memory(file.key)) < file.length {
             return;
         }

@@ -1,5 +1,5 @@
-//! Keeps `must-cache` files within the quotas of their directories and the shares of their users. They cannot be
-//! evicted, so they are refused while they are written.
+//! Keeps `must-cache` (memory-only) files within their directories' quotas and their users' fair shares of memory.
+//! These files cannot be evicted, so a write that would exceed a limit is refused.
 
 use super::Shard;
 use crate::cache::FilePath;
@@ -9,7 +9,7 @@ use citius_wire::{BlockId, Claims, Failure, FileKey, Origin, Status, WriteType};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 
-/// The bytes for which the blocks of a shard are charged to users, by file and index.
+/// The bytes that each `must-cache` block counts against its user's fair share of memory, by file and block index.
 #[derive(Default)]
 pub(super) struct Charges(RefCell<HashMap<FileKey, BTreeMap<u32, Permit>>>);
 
@@ -18,7 +18,7 @@ impl Charges {
         self.0.borrow_mut().remove(&file);
     }
 
-    /// Corrects the charge of a block whose final length is known now.
+    /// Reduces the bytes that a block counts against its user's memory limit to the block's final length.
     pub(super) fn settle(&self, block: BlockId, length: u32) {
         if let Some(permit) = self.0.borrow_mut().get_mut(&block.file).and_then(|blocks| blocks.get_mut(&block.index)) {
             permit.shrink_to(length.into());
@@ -27,7 +27,7 @@ impl Charges {
 }
 
 impl Shard {
-    /// Charges the user of a `must-cache` file for growing a block to `length` bytes.
+    /// Counts the growth of a `must-cache` (memory-only) block to `length` bytes against its user's share of memory.
     ///
     /// # Errors
     /// `NoSpace` if its file is `must-cache`, and a quota or the share of its user is used up.

@@ -1,4 +1,5 @@
-//! Fetches blocks from other workers: from a block's former owner, or to make an extra copy.
+//! Fetches blocks from other workers: from a block's former owner, or to make an *extra copy*, a local replica of a
+//! block that another worker owns.
 //!
 //! Budget of an extra copy: one request to the owner, and for each piece three round trips to the source and one copy
 //! in memory. The under-store gets a request only if no worker delivers.
@@ -23,16 +24,18 @@ use std::time::Duration;
 /// delay at each hop of a chain.
 const PIECE_BYTES: u32 = 512 << 10;
 const PIECES_IN_FLIGHT_MAX: usize = 2;
-/// The maximum number of sources that are tried for one copy.
+/// The maximum number of workers from which this worker tries to copy one block.
 const SOURCES_MAX: usize = 6;
-/// A source's speed is first compared with the owner's after this time. The interval then doubles.
+/// When a copy from another worker has run this long, its speed is compared with reading from the block's owner. The
+/// interval doubles after each comparison.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(2);
-/// A source is given up if the owner is this many times as fast. The limit is relative, because the copier's own link
-/// may be the slow part.
+/// A copy from another worker is abandoned if the block's owner is this many times as fast. The limit is relative,
+/// because this worker's own network link may be the bottleneck.
 const SLOWNESS_MAX: f64 = 8.0;
 
 impl Shard {
-    /// A worker that has at least the end of a range, and is a better source than the under-store.
+    /// Finds a former owner of the block that still caches at least the end of `range`. Returns `None` if there is
+    /// none, or if the under-store is the better source.
     pub(super) async fn former_owner(&self, file: &AttachedFile, range: Range<u64>) -> Option<Holder> {
         if !file.is_handed_on() && self.view().store(file.claims.mount).is_ok_and(|store| store.local().is_some()) {
             return None;
@@ -69,8 +72,8 @@ impl Shard {
         fetched.ok().inspect(|_| add(&self.counters.moved_bytes, length))
     }
 
-    /// Starts to copy the missing parts of a block. They are marked as in flight before the owner names this worker as
-    /// a source, so that other copiers wait for them.
+    /// Starts to copy the missing parts of a block from another worker. The parts are marked as in flight first, so
+    /// that workers that are sent here to copy the same block wait for them instead of missing.
     pub(super) fn start_copy(self: &Rc<Self>, task: FetchTask, wanted: &BlockRange) {
         let whole = BlockRange { range: 0..wanted.block_length, ..*wanted };
         if self.indexed(task.hold.id).is_none() {
@@ -136,11 +139,12 @@ impl Shard {
         future::select(pin!(left), pin!(watch)).await.factor_first().0
     }
 
-    /// Returns when a source delivers far less than the owner would, or with an error when the worker stops.
+    /// Monitors a running copy, and returns once the worker `source` proves much slower than the block's owner. Fails
+    /// if this worker stops.
     async fn until_slow(&self, source: WorkerId, task: &FetchTask, copied_bytes: &Cell<usize>) -> Result<(), Failure> {
         let index = task.hold.block.get().index;
         let mut interval = COMPARISON_INTERVAL;
-        // Start measuring only after the first piece, which has to pass through the whole chain.
+        // Start measuring only after the first piece, which may have to pass through a long chain of workers.
         while copied_bytes.get() == 0 {
             self.sleep(interval / 4).await?;
         }

@@ -1,11 +1,11 @@
-//! Takes a small file through all steps of a write, for one request.
+//! Writes a whole small file with a single request, which runs all the steps that a larger write requests separately.
 
 use super::{AttachedFile, Shard};
 use citius_wire::{BlockId, Failure, FileKey, Origin, Put, Status, WriteType};
 use std::rc::Rc;
 
 impl Shard {
-    /// Answers [`Put`] with the key of the file.
+    /// Handles [`Put`]: writes a whole small file, and returns the key under which it is cached.
     ///
     /// # Errors
     /// `Aborted` if it is meant for an earlier run of this worker; the failure of any step.
@@ -19,7 +19,7 @@ impl Shard {
             let words = format!("the worker was restarted while {} was written: write the file again", claims.path);
             return Err(Failure::new(Status::Aborted, words));
         }
-        // The request may be a retry, after any of the steps.
+        // The request may be a retry, so skip the steps that an earlier attempt has completed.
         if let Some(key) = worker_state.publisher.published_key(claims.file) {
             return Ok(key);
         }

@@ -78,8 +78,8 @@ impl Shard {
     }
 }
 
-/// Replaces `VersionChanged` with the fault of the mount. If the worker has the wrong folder, every file merely seems
-/// to have changed.
+/// Replaces a `VersionChanged` error with `fault`, the reason why this worker cannot use the under-store. If the worker
+/// sees the wrong directory at the under-store's path, every file merely seems to have changed.
 pub(super) fn explain(failure: Failure, fault: String) -> Failure {
     if failure.status == Status::VersionChanged { Failure::new(Status::UnderStore, fault) } else { failure }
 }

@@ -1,7 +1,7 @@
-//! Admits the blocks of scratch files.
+//! Admission control for writes to scratch files: temporary files without an under-store, which only the master evicts.
 //!
-//! A worker hears of evicted files only in the reply to a heartbeat, and writers can fill its memory between two of
-//! them. So writes cause further heartbeats.
+//! A worker learns of evictions only from heartbeat replies, and writers can fill its memory between two heartbeats. So
+//! writes trigger extra heartbeats.
 
 use super::Shard;
 
@@ -26,10 +26,11 @@ impl Shard {
         self.view().scratch_bytes(claims.mount).is_some()
     }
 
-    /// Waits until a new block of a file may begin.
+    /// Waits until there is room to start a new block, if the file is in a scratch directory.
     ///
     /// # Errors
-    /// `NoSpace` for a scratch file that has outgrown its directory, or if open ones take all their room.
+    /// `NoSpace` if the file exceeds the size limit of its scratch directory, or if open scratch files, which cannot be
+    /// evicted, take all the space.
     pub(super) async fn admit_block(&self, claims: &Claims, index: u32) -> Result<(), Failure> {
         let offset = u64::from(index) * u64::from(claims.block_bytes);
         let exceeded_size = || self.view().scratch_bytes(claims.mount).filter(|size| offset >= *size);
@@ -72,7 +73,7 @@ impl Shard {
         self.cache.shared.ask(Cache::scratch_room)
     }
 
-    /// Waits until scratch files are within their room.
+    /// Waits until the master has evicted enough scratch files to bring them within this worker's limit.
     async fn wait_for_evictions(&self) -> Result<(), Failure> {
         let began = Instant::now();
         while self.scratch_room().is_exceeded() {
@@ -93,7 +94,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Counts a sealed block of a scratch file towards the next heartbeat.
+    /// Counts the bytes written to scratch files, and triggers an early heartbeat when enough have accumulated, so that
+    /// the master can evict in time.
     pub(super) fn count_scratch_block(&self, length: u32) {
         let Ok(worker_state) = self.worker_state() else { return };
         let bytes_max = HEARTBEAT_BYTES_MAX.min(self.cache.shared.memory_bytes / 64);

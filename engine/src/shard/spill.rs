@@ -82,8 +82,8 @@ impl Drop for SpillFile {
 }
 
 impl Shard {
-    /// Carries out [`Command::Spill`](crate::cache::Command::Spill). It takes no lock, so the writer may go on
-    /// meanwhile; the block then stays in memory.
+    /// Moves an idle writer's unfinished block to disk, for [`Command::Spill`](crate::cache::Command::Spill). The block
+    /// is not locked, so the writer may resume meanwhile; the block then stays in memory.
     pub(super) async fn spill_idle(&self, writer: WriterId) {
         let is_idle = |block: &BlockId| !self.writes.is_locked(*block);
         if let Some((block, memory, written)) = self.writes.in_memory(writer).filter(|(block, ..)| is_idle(block)) {
@@ -100,8 +100,8 @@ impl Shard {
         self.cache.send([Event::NotSpilled { writer, has_failed: false }]);
     }
 
-    /// Spills a block that the caller has locked, or begins it in a file if `is_new`. Returns `None` if the disk
-    /// refuses.
+    /// Moves an unfinished block, which the caller has locked, to a file on disk. A new block (`is_new`) starts as an
+    /// empty file. Returns `None` if the file cannot be written.
     ///
     /// # Errors
     /// `Aborted` if its file was aborted meanwhile.
@@ -171,7 +171,7 @@ impl Shard {
     }
 }
 
-/// Writes the next bytes of a spilled block, and returns them.
+/// Appends bytes to a block that was spilled to disk, and gives the buffer back.
 pub(super) async fn append(file: Arc<SpillFile>, bytes: Vec<u8>, offset: usize) -> Result<Vec<u8>, Failure> {
     file.run(move |file| file.write(&bytes, offset as u64).map(|()| bytes)).await
 }

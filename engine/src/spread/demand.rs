@@ -1,12 +1,12 @@
-//! The demand for one block at its owner, and the number of workers that should share it.
+//! Measures the read traffic for one block at its owner, and decides how many workers should serve copies of the block.
 //!
 //! The owner counts only the bytes that it serves itself, and adds a worker for each [`BYTES_PER_COPY`] of them. So the
 //! number of copies grows more slowly than the demand, and each copy has several readers.
 
 use citius_wire::ClientId;
 
-/// This many first readers are always served by the owner, and do not count as demand. Making a copy costs the owner as
-/// much as serving one reader.
+/// The number of clients, counted from a block's first read, that the owner always serves itself. Their reads do not
+/// count towards replicating the block, because sending a copy costs the owner as much as serving one reader.
 const FIRST_READERS_MAX: usize = 3;
 const BYTES_PER_COPY: u64 = 16 << 20;
 /// The half-life with which the count of served bytes decays.
@@ -21,7 +21,8 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
-    /// Returns the rank of the worker that should serve a read, out of `workers`. The owner has rank 0.
+    /// Chooses which worker should serve a read. Returns its position in the block's placement order, which is less
+    /// than `workers`. Position 0 is the owner.
     pub(crate) fn rank_for(&mut self, reader: ClientId, bytes: u32, workers: usize, now_ms: u64) -> usize {
         let period = now_ms / HALF_LIFE_MS;
         if period > self.period {
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// The ranks that are assigned to `readers` if each of them reads 10 MiB.
+    /// Lets each reader read 10 MiB, and returns the ranks of the workers that serve them. The owner has rank 0.
     fn ranks(demand: &mut Demand, readers: impl Iterator<Item = u128>, now_ms: u64) -> BTreeSet<usize> {
         readers.map(|reader| demand.rank_for(ClientId(reader.to_le_bytes()), 10 << 20, 4, now_ms)).collect()
     }

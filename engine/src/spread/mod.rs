@@ -1,10 +1,8 @@
-//! Decides how a block spreads to many hosts. The block's owner decides, so masters know nothing about extra copies.
-//! This module does no I/O.
+//! Decides how a popular block is replicated to many hosts. The worker that owns the block decides, so masters know
+//! nothing about these copies. This module does no I/O.
 //!
-//! | file | decides |
-//! |---|---|
-//! | `sources` | which worker copies the block from which |
-//! | `demand` | which of the owner's readers are sent to a copy |
+//! - `sources` chooses the worker from which each new copy is fetched.
+//! - `demand` chooses the readers that the owner redirects to a copy.
 //!
 //! These decisions are only hints. If a copy fails to deliver, the copier or reader falls back to the owner.
 

@@ -11,17 +11,19 @@
 
 use citius_wire::{WORKERS_MAX, WorkerId};
 
-/// The maximum length of a chain of copiers.
+/// The maximum length of a chain of workers in which each copies a block from the one before.
 const DEPTH_MAX: u16 = 16;
-/// After this many sources have failed, a copier is sent to the owner. The other copies were probably evicted too.
+/// A worker that has failed to copy a block from this many others is sent to the block's owner. The remaining copies
+/// were probably evicted too.
 const FAILURES_MAX: usize = 3;
 
-/// The owner, and then the copiers in the order of their first requests.
+/// The workers that have or are copying one block: its owner, and then the others in the order in which they asked.
 pub(crate) struct Sources(Vec<Holder>);
 
 struct Holder {
     worker: WorkerId,
-    /// The index of this holder's source. `None` for the owner, and for a holder that has failed to serve a copier.
+    /// The index of the worker from which this one copies. `None` for the block's owner, and for a worker that has
+    /// failed to pass the block on.
     source: Option<usize>,
     depth: u16,
     copiers: u16,
@@ -38,8 +40,8 @@ impl Sources {
         Self(vec![Holder::new(owner)])
     }
 
-    /// Chooses the source for a copier. The workers in `failed` are no longer offered as sources until they ask for the
-    /// block again.
+    /// Chooses the worker from which `copier` should fetch the block. The workers in `failed` are no longer offered
+    /// until they ask for the block again.
     pub(crate) fn assign(&mut self, copier: WorkerId, failed: &[WorkerId]) -> WorkerId {
         if self.0.len() > WORKERS_MAX {
             *self = Self::new(self.0[0].worker);

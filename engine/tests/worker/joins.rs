@@ -1,4 +1,4 @@
-//! Files whose blocks are joined into one memfd.
+//! Tests of *joining*: a worker moves all cached blocks of a file into one memfd, for FUSE passthrough.
 
 use crate::cluster::{BLOCK_BYTES, Cluster, MEMORY_BYTES, noise, unique_noise, wait_until};
 use crate::peer::Peer;
@@ -91,8 +91,8 @@ fn files_that_were_cached_before_a_mount_are_ready_for_its_first_open() {
     peer.ask(&MapFile { handle }).unwrap();
 }
 
-/// Regression: the mount's own mapping was mistaken for an earlier mapping of the whole file, so the file was never
-/// passed through.
+/// Regression test: the worker mistook a FUSE mount's mapping of one block for an earlier mapping of the whole file. So
+/// it never merged ("joined") the blocks into the single memfd that FUSE passthrough needs.
 #[test]
 fn a_file_that_was_mapped_as_a_whole_is_joined_at_its_next_open() {
     let cluster = Cluster::start();
@@ -105,7 +105,8 @@ fn a_file_that_was_mapped_as_a_whole_is_joined_at_its_next_open() {
     drop(file_map);
     peer.ask(&JoinFiles {}).unwrap();
     assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NotFound);
-    // The old block counts as a file map until it is unmapped, which may leave writers no room.
+    // `NoSpace` is allowed here. Until it is unmapped, the block's old memory counts against the limit on mapped files,
+    // which keeps memory free for writers.
     assert!(matches!(open_when_joined(&mut peer, handle), Ok(()) | Err(Status::NoSpace)));
     drop(of_mount);
     wait_until("the file is passed through", || peer.ask(&MapFile { handle }).is_ok());
@@ -124,7 +125,8 @@ fn incomplete_corrupt_and_too_large_files_are_not_joined() {
     let handle = cache(&cluster, &mut peer, "corrupt", &bytes);
     flip_first_bit_of_block(&bytes[BLOCK_BYTES as usize..][..16]);
     peer.ask(&JoinFiles {}).unwrap();
-    // The first block has moved, into a file that no client gets.
+    // The first block was moved into the whole-file memfd before the corrupt second block was found. It must stay
+    // readable, although no client gets that memfd.
     assert!(peer.read(handle, 0, 4096).unwrap() == bytes[..4096]);
     peer.ask(&Map { handle, index: 0, mode: MapMode::Complete, accepts_offset: true }).unwrap();
     assert!(content(&peer.descriptor().into()) == bytes[..BLOCK_BYTES as usize]);
@@ -137,7 +139,7 @@ fn incomplete_corrupt_and_too_large_files_are_not_joined() {
     assert_eq!(cluster.counters().evictions, 0);
 }
 
-/// Files that a mount had passed through once took all memory, and writes failed with `NoSpace`.
+/// Regression test: files held open for FUSE passthrough pinned all worker memory, so writes failed with `NoSpace`.
 #[test]
 fn open_files_leave_writers_their_room() {
     let cluster = Cluster::start();
@@ -177,13 +179,13 @@ fn a_joined_file_is_evicted_as_a_whole_and_gives_all_pages_back() {
     let mut peer = cluster.unix();
     let joined = cache(&cluster, &mut peer, "joined", &noise(LENGTH, 5));
     drop(join(&mut peer, joined));
-    // These files stay incomplete, so that they are not joined.
+    // Cache these files only in part, so that the worker does not merge their blocks into one memfd.
     let cache_half = |peer: &mut Peer, name| {
         let handle = peer.attach(&cluster.put(name, &noise(MEMORY_BYTES as usize / 2 + 1, 6)));
         fetch(peer, handle, MEMORY_BYTES as usize / 2)
     };
     let older = cache_half(&mut peer, "older");
-    // If blocks were evicted one by one, this read would make the block outlast the older file.
+    // Touch one block of the joined (single-memfd) file. With per-block eviction, that block would now outlive `older`.
     peer.read(joined, 0, 4096).unwrap();
     let newer = cache_half(&mut peer, "newer");
     assert_eq!([joined, older, newer].map(|handle| peer.ask(&Resident { handle }).unwrap().blocks.len()), [0, 2, 2]);

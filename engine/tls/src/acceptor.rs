@@ -19,11 +19,11 @@ use tokio_rustls::server::TlsStream;
 /// The first byte of a TLS handshake. No Citius frame or HTTP request begins with this byte.
 const TLS_FIRST_BYTE: u8 = 0x16;
 
-/// The message for the requests of an [`HttpStream::Refused`].
+/// The error message sent in response to plain HTTP requests on an [`HttpStream::Refused`] connection.
 pub const HTTPS_REQUIRED: &str =
     "this server requires TLS: use https://, and trust the certificate that `citius tls ca` prints";
 
-/// The certificates of a server, and the connections on which it insists on TLS.
+/// Performs the server side of TLS on new connections. Holds the certificates and the policy for requiring TLS.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
     /// Which connections must use TLS. The default is the mode of the process.
@@ -51,9 +51,9 @@ impl Acceptor {
         Self { mode: TlsMode::of_process(), files: None, issued: Arc::new(Issued::new(token, names)) }
     }
 
-    /// Runs the TLS handshake of an RPC connection, if its client begins one. The result is for the handshake of the
-    /// token, which refuses a connection that lacks TLS. A client that is silent until the deadline counts as plain, so
-    /// that it can be told why it is refused.
+    /// Runs the TLS handshake of an RPC connection, if the client begins one. Pass the result to the token
+    /// authentication that follows, which refuses plain connections if TLS is required. A client that sends nothing
+    /// until the deadline is treated as plain, so that it can be told why it is refused.
     ///
     /// # Errors
     /// If the connection breaks, or the handshake fails or misses the deadline.

@@ -39,7 +39,8 @@ impl Authority {
         Ok(Self { public_key: key.verifying_key().to_sec1_point(false).as_bytes().to_vec(), key })
     }
 
-    /// Makes a new key, and a certificate for these host names and addresses. The chain ends with the authority's own.
+    /// Generates a private key and a certificate for these host names and addresses. The returned chain ends with the
+    /// CA's certificate.
     pub(crate) fn issue(&self, names: Vec<String>, now: SystemTime) -> Result<Identity, Error> {
         let own = self.parameters();
         let key = KeyPair::generate()?;
@@ -107,7 +108,7 @@ mod tests {
         Authority::of(token).unwrap().issue(names, SystemTime::UNIX_EPOCH + NOW).unwrap().chain
     }
 
-    /// Users have copied this certificate to their clients, so no upgrade of a library may change it.
+    /// Users install the CA certificate on their clients, so its bytes must not change when a dependency is upgraded.
     #[test]
     fn a_token_always_gives_the_same_authority() {
         assert_eq!(&blake3::hash(&chain(&TOKEN)[1]).to_hex()[..32], "8f86aa429628ee7c4bd6ea414e94a7b1");

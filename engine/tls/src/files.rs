@@ -1,4 +1,5 @@
-//! A certificate that an administrator brings. Tools such as certbot and cert-manager renew it by replacing its files.
+//! Loads a certificate supplied by an administrator, and reloads it periodically, because tools such as certbot and
+//! cert-manager renew it by replacing its files.
 
 use crate::acceptor::http_config;
 use crate::authority::Identity;
@@ -33,8 +34,8 @@ impl CertificateFiles {
         Ok(Self { certificate: certificate.to_owned(), key: key.to_owned(), loaded })
     }
 
-    /// The current configuration, reloaded when it is due. If the files are invalid, the previous configuration stays:
-    /// the certificate and the key cannot be replaced at the same instant.
+    /// Returns the TLS configuration, reloading the files if that is due. If they are invalid, the previous
+    /// configuration is kept, because a renewal may have replaced only one of the two files so far.
     pub(crate) fn get(&self, now: Instant) -> Arc<ServerConfig> {
         let (read_at, config) = &mut *self.loaded.lock();
         if now.saturating_duration_since(*read_at) >= RELOAD_INTERVAL {

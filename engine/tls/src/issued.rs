@@ -42,7 +42,7 @@ impl Issued {
         Self { token: token.clone(), names, by_address: Mutex::default() }
     }
 
-    /// The configurations for a connection to this address of the machine.
+    /// Returns the TLS configurations for a connection that has arrived at the local IP address `address`.
     pub(crate) fn get(&self, address: IpAddr, now: SystemTime) -> io::Result<Configs> {
         let mut by_address = self.by_address.lock();
         let is_fresh =

@@ -6,12 +6,10 @@
 //!                     CertificateFiles of an administrator, for HTTP, read again each minute ──┴─► Acceptor
 //! ```
 //!
-//! | file | contents |
-//! |---|---|
-//! | `acceptor` | tells TLS from plain connections, and runs the handshake |
-//! | `authority` | the cluster's certificate authority |
-//! | `issued` | the certificates that a server has got from it, and their renewal |
-//! | `files` | certificates that an administrator brings |
+//! - `acceptor` tells TLS from plain connections, and runs the handshake.
+//! - `authority` is the cluster's certificate authority (CA).
+//! - `issued` caches and renews the certificates that a server gets from that CA.
+//! - `files` loads certificates supplied by an administrator.
 
 mod acceptor;
 mod authority;

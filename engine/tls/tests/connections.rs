@@ -1,4 +1,4 @@
-//! The real dialer against the real acceptor, with honest and hostile programs between them.
+//! Tests the real TLS client against the real server side, including with proxies and attackers between them.
 
 #![allow(clippy::unwrap_used)]
 
@@ -131,8 +131,8 @@ async fn a_forged_record_ends_the_connection() {
     assert!(matches!(stream.read(&mut [0]).await, Ok(0) | Err(_)));
 }
 
-/// No background task flushes a connection, so sent bytes must not stay in a buffer. Channels that share a connection
-/// may also retry each other's sends with fewer bytes.
+/// Bytes reported as sent must not stay in a TLS buffer, because no background task flushes it. Also, a blocked send
+/// may be retried with fewer bytes, because several RPC channels share one connection.
 #[tokio::test]
 async fn every_byte_that_counts_as_sent_arrives_once_through_a_full_socket() {
     let mut stream = dial(server(TlsMode::Always).await, TlsMode::Always).await.unwrap();

@@ -1,10 +1,11 @@
-//! Whether a worker can use the under-store of a mount: it must reach the store, and a folder must be the one that the
-//! master has at that path.
+//! Messages for checking that a worker can use a mount's under-store. The worker must be able to reach the store. For a
+//! local-folder under-store, worker and master must also see the same directory at its path.
 
 use crate::ids::{Incarnation, MountId, WorkerId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Identifies a directory on one machine. Equal ids mean one directory; a shared one has another id on each machine.
+/// Identifies a directory on one machine. Equal ids prove that two directories are the same. Different ids prove
+/// nothing, because a directory on a network file system has a different id on each machine.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FolderId {
     /// The random id that the kernel chose when it started.
@@ -15,10 +16,11 @@ pub struct FolderId {
     pub inode: u64,
 }
 
-/// Something that one process sees in a folder, and that another one sees only in the same folder.
+/// Evidence that a worker and the master see the same directory as a local-folder under-store. The worker describes an
+/// entry, and the master looks for that entry in its own directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum FolderSample {
-    /// An entry of the folder; a new one with a random name if the folder can be written.
+    /// An entry of the directory. If the directory is writable, the entry is newly created with a random name.
     Entry {
         /// The name of the entry.
         name: String,
@@ -29,7 +31,7 @@ pub enum FolderSample {
     Empty,
 }
 
-/// Asks the master whether the folder that a worker has for a mount is the master's.
+/// Asks the master whether it sees the same directory as this worker at the path of a local-folder under-store.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct FolderComparison {
     /// The worker.
@@ -38,11 +40,12 @@ pub struct FolderComparison {
     pub incarnation: Incarnation,
     /// The mount.
     pub mount: MountId,
-    /// The worker's folder.
+    /// The id of the under-store's root directory on the worker's machine.
     pub folder: FolderId,
-    /// The folder of a master that an earlier comparison found to be the same as `folder`.
+    /// A master's directory id that an earlier comparison has matched with `folder`.
     pub same_as: Option<FolderId>,
-    /// A sample of the worker's folder. It is sent in a second request, if the ids could not decide the comparison.
+    /// An entry of the worker's directory, for the master to look for in its own. It is sent in a second request, if
+    /// comparing the ids was inconclusive.
     pub sample: Option<FolderSample>,
 }
 

@@ -16,12 +16,12 @@ pub const SEARCH: u8 = 1;
 pub const SETGID: u32 = 0o2000;
 /// On a directory: only owners remove entries.
 pub const STICKY: u32 = 0o1000;
-/// The rights that a new file lacks, unless its directory has a default ACL.
+/// The permission bits that are cleared on a new file, unless its directory has a default ACL.
 const UMASK: u32 = 0o022;
 /// The most entries of one ACL, as in HDFS.
 const ENTRIES_MAX: usize = 32;
 
-/// The subject of an entry. The order is that in which entries are checked.
+/// The user or group to which an ACL entry applies. The variants are in the order in which entries are checked.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AclTag {
     /// `user::`
@@ -32,7 +32,7 @@ pub enum AclTag {
     OwningGroup,
     /// `group:NAME:`
     Group(String),
-    /// `mask::`, the most that named users and all groups get.
+    /// `mask::`, the upper bound on the permissions of named users and of all groups.
     Mask,
     /// `other::`
     Other,
@@ -118,8 +118,8 @@ impl Acl {
         Self(vec![entry(AclTag::Owner, 6), entry(AclTag::OwningGroup, 3), entry(AclTag::Other, 0)])
     }
 
-    /// Decodes the extended attribute in which Linux keeps an ACL: the version 2 as a u32, and a tag u16, rights u16
-    /// and an id u32 for each entry. The functions give the names of ids. `None` if it is malformed.
+    /// Decodes Linux's ACL extended attribute: a u32 version (2), then a u16 tag, u16 permissions and u32 id per entry.
+    /// The callbacks map uids and gids to names. Returns `None` if `value` is malformed.
     pub fn from_linux(
         value: &[u8],
         mut user: impl FnMut(u32) -> String,
@@ -246,8 +246,8 @@ impl Permissions {
         Self { owner: None, group: None, flags: 0, access: Acl::of_mode(0), default: Acl::default() }
     }
 
-    /// The permissions assumed for a path that does not exist in a folder. Anybody who can reach the path may learn
-    /// that it is missing.
+    /// The permissions assumed for a path that does not exist in a local-folder under-store. They let anybody who can
+    /// traverse its parents learn that the path is missing.
     pub fn of_missing_path() -> Self {
         Self { access: Acl::of_mode(0o555), ..Self::closed() }
     }
@@ -286,8 +286,8 @@ impl Permissions {
             || self.access.allows(user, self.group.as_deref(), READ)
     }
 
-    /// The mode that a copy with these permissions needs in order to be no more readable than `source`, except to its
-    /// owner. Returns `None` if the current mode is strict enough.
+    /// Returns a stricter mode for a copy of a file, so that nobody but the copy's owner gains read access. `self` has
+    /// the copy's permissions and `source` the original's. Returns `None` if the current mode is strict enough.
     pub fn mode_as_copy_of(&self, source: &Self) -> Option<u32> {
         if source.is_public() || self.subjects().eq(source.subjects()) {
             return None;
@@ -301,7 +301,8 @@ impl Permissions {
         (self.mode() & 0o044 & !allowed != 0).then(|| (self.mode() | 0o110) & source.mode() & allowed | 0o600)
     }
 
-    /// The subjects of the ACL besides the owner, each with whether it may read. The owning group is named.
+    /// Lists the ACL's users and groups except the owner, each with whether it may read. The owning group is returned
+    /// as a named group, so that the lists of two files can be compared.
     fn subjects(&self) -> impl Iterator<Item = (AclTag, bool)> {
         let mask = self.access.get(&AclTag::Mask).unwrap_or(READ);
         self.access.0.iter().filter_map(move |AclEntry { tag, rights }| match tag {
@@ -314,7 +315,8 @@ impl Permissions {
         })
     }
 
-    /// Changes the ACLs. A new default ACL begins with the entries of the mode.
+    /// Applies a change to the access and default ACLs. A new default ACL starts with the owner, group and other
+    /// entries of the access ACL.
     ///
     /// # Errors
     /// `InvalidArgument` for an invalid name, over 32 entries, and the removal of an entry that every ACL has.

@@ -56,7 +56,7 @@ pub struct Added<const NUMBER: u16>;
 /// Whether a stored archive begins with a table of added fields. The layout must be stored together with the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
-    /// All added fields have their defaults, so earlier releases can read it.
+    /// There is no table, because all added fields have their default values. Earlier releases can read the archive.
     Plain,
     /// A table precedes the archive.
     WithTable,
@@ -116,7 +116,7 @@ pub struct Serialized {
 }
 
 impl Serialized {
-    /// Replaces the content with a message.
+    /// Serializes `message` into this buffer, replacing the previous message.
     #[inline]
     pub fn set<T: ToArchive>(&mut self, message: &T) {
         self.archive.clear();
@@ -130,7 +130,7 @@ impl Serialized {
         !self.entries.is_empty()
     }
 
-    /// Takes the table, with its length in front.
+    /// Removes the collected `Added` fields, and returns them as a serialized table with a length prefix.
     pub(crate) fn take_table(&mut self) -> Vec<u8> {
         let mut entries = std::mem::take(&mut self.entries);
         entries.sort_unstable_by_key(|entry| (entry.number, entry.occurrence));
@@ -156,7 +156,7 @@ impl<E> Writer<E> for Serialized {
     }
 }
 
-/// The table of a message that is being deserialized.
+/// Reads the values of `Added` fields from the table that precedes a message, while the message is deserialized.
 #[derive(Default)]
 pub struct TableReader<'a> {
     /// The table's entries, sorted by number and occurrence.

@@ -5,7 +5,8 @@ use crate::ids::FileKey;
 use crate::meta::Operation;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The change of [`Operation::Deferrable`], with the fields of the operation of the same name.
+/// A namespace change that the master may acknowledge before applying it to the bucket; see [`Operation::Deferrable`].
+/// The variants have the same fields as the corresponding `Operation`s.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum DeferrableChange {
     /// Creates a directory with these attributes. Its parent must exist.

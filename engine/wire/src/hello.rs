@@ -31,8 +31,8 @@ use core::net::IpAddr;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::io;
 
-/// The longest frame of a handshake, so that a peer without the token cannot use up memory. The longest is a welcome
-/// that names all masters.
+/// The size limit for handshake frames, so that an unauthenticated peer cannot use up memory. It must fit the largest
+/// such frame: the server's final reply with the addresses of all masters.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4 << 10;
 /// The longest name of a user, as on Linux.
 pub const USER_BYTES_MAX: usize = 256;
@@ -54,14 +54,15 @@ pub enum Target {
     Master,
     /// This shard of a worker.
     Shard(u16),
-    /// The log of a master, for another master.
+    /// A master's Raft replication service, which other masters connect to.
     Log,
-    /// Tells a master that its cluster was recovered without it. The welcome confirms it, and ends the connection.
+    /// Tells a master to stop serving, because its cluster was recovered without it. The master's handshake reply is
+    /// the acknowledgement, after which the connection ends.
     Retirement {
         /// The id of the master that must retire.
         master: u64,
     },
-    /// One [`SignIn`](crate::SignIn) at a master.
+    /// A master's sign-in service. The connection carries a single [`SignIn`](crate::SignIn) request.
     SignIn,
 }
 
@@ -100,13 +101,14 @@ pub const MOUNT_INTERFACE: &str = "mount";
 /// The part of a hello that tells who a client is, and what kind of program.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Login {
-    /// The id of the token, if it is that of a user.
+    /// The id of the client's token, if the client authenticates with a per-user token.
     pub token: Option<crate::TokenId>,
     /// The user that the client wants to impersonate.
     pub acts_for: Option<String>,
     /// The kind of program, such as `python`, for the audit log. It is not verified.
     pub interface: String,
-    /// The address of the client whose requests a server passes on, for the audit log. It is not verified.
+    /// The original client's address if this connection comes from a proxy, such as an S3 endpoint. It is used for the
+    /// audit log, and is not verified.
     #[rkyv(with = crate::Added<15>)]
     pub forwarded_for: Option<IpAddr>,
     /// Whether all of the client's changes are `async-through`, so that no call should wait for an under-store.
@@ -115,7 +117,8 @@ pub struct Login {
     /// Whether a worker may answer the client's reads with [`Status::Redirected`].
     #[rkyv(with = crate::Added<51>)]
     pub follows_redirections: bool,
-    /// The name of the S3 key whose requests an endpoint passes on, for the audit log. It is not verified.
+    /// The name of the S3 access key that signed the requests, if this connection comes from an S3 endpoint. It is used
+    /// for the audit log, and is not verified.
     #[rkyv(with = crate::Added<60>)]
     pub key_name: Option<String>,
 }
@@ -139,7 +142,7 @@ pub struct Proof {
     pub mac: [u8; 32],
 }
 
-/// Answers [`Proof`]. The payload of a master is a [`LeaderHint`](crate::LeaderHint).
+/// The server's reply to a valid [`Proof`]. A master adds a [`LeaderHint`](crate::LeaderHint) as the frame's payload.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Admission {
     /// The server's MAC.
@@ -274,7 +277,7 @@ pub struct ServerHandshake {
     has_sign_in: bool,
 }
 
-/// A client that has proven a token.
+/// A client that has proven that it knows a valid token.
 #[derive(Debug)]
 pub struct Authenticated {
     /// The client's hello.
@@ -304,7 +307,7 @@ impl ServerHandshake {
         Self { protection, ..self }
     }
 
-    /// Admits anybody as a client of [`Target::SignIn`]. The caller must serve such a client nothing else.
+    /// Lets clients without a token connect to [`Target::SignIn`]. The caller must serve them only sign-in requests.
     #[must_use]
     pub fn with_sign_in(self) -> Self {
         Self { has_sign_in: true, ..self }
@@ -397,15 +400,15 @@ impl Authenticated {
     }
 }
 
-/// A hash of the headers of hello and challenge as they were sent, so that it covers fields that one side does not
-/// know.
+/// A hash of the `Hello` and `Challenge` messages. It is computed over their raw bytes, so it also covers newer fields
+/// that one side cannot decode.
 #[derive(Debug)]
 struct Transcript(blake3::Hash);
 
 impl Transcript {
     fn of(hello: &[u8], challenge: &[u8], binding: Option<ChannelBinding>) -> Self {
-        // Use the binding as the hash key. If it were appended to the input, a relay could get the same hash from a
-        // plain client by appending the binding to the challenge.
+        // Use the TLS channel binding as the hash key. If it were appended to the input instead, a man in the middle
+        // could get the same hash from a non-TLS client by appending the binding to the challenge.
         let mut hasher = binding.map_or_else(blake3::Hasher::new, |binding| blake3::Hasher::new_keyed(&binding.0));
         Self(hasher.update(blake3::hash(hello).as_bytes()).update(challenge).finalize())
     }
@@ -438,8 +441,8 @@ fn check_turn(input: &FrameBuffer) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reduces a failure to the statuses that a handshake can produce. The server is not authenticated yet, so it must not
-/// be able to claim that a file is missing, or to supply a ring.
+/// Restricts a server's error to the statuses that a handshake can produce. The server is not authenticated yet, so it
+/// must not be able to claim that a file is missing, or to supply a new list of workers.
 fn unproven(Failure { status, message, .. }: Failure) -> Failure {
     let is_refusal = matches!(status, Status::Unauthenticated | Status::Busy | Status::Unavailable);
     Failure::new(if is_refusal { status } else { Status::Protocol }, message)

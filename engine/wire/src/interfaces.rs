@@ -1,5 +1,5 @@
-//! The traffic of the interfaces that serve other programs. Workers cannot count it, because mapped reads never reach
-//! them.
+//! Traffic counters that S3 endpoints and FUSE mounts report. Workers cannot count this traffic, because they do not
+//! see reads from memory-mapped blocks.
 
 use crate::added::Added;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -32,13 +32,14 @@ pub struct InterfaceTraffic {
     /// The part of `read_bytes` that was read again from mapped blocks, and that no worker has counted.
     #[rkyv(with = Added<18>)]
     pub reread_bytes: u64,
-    /// How many changes an S3 endpoint can run at once, and how many of these slots each account holds now.
+    /// An S3 endpoint's limit on concurrent mutating requests, and how many each user is running now.
     #[rkyv(with = crate::Added<69>)]
     pub turns: Option<(u64, Vec<(crate::Account, u64)>)>,
-    /// How many bytes of unverified request bodies an S3 endpoint can buffer, and how many each account holds now.
+    /// An S3 endpoint's limit on buffered bytes of unverified request bodies, and how many each user has buffered now.
     #[rkyv(with = Added<74>)]
     pub buffers: Option<(u64, Vec<(crate::Account, u64)>)>,
-    /// The largest users of a mount's spool. They are uids or volumes, not users of the cluster.
+    /// The largest consumers of a FUSE mount's spool, its local disk space for unpublished writes. They are local uids
+    /// or volumes, not users of the cluster.
     #[rkyv(with = Added<75>)]
     pub spool: Vec<crate::LimitUse>,
 }

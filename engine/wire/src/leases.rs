@@ -1,26 +1,26 @@
-//! Metadata leases (Gray and Cheriton, 1989), under a short session as in volume leases (Yin and others, 1999).
+//! Metadata leases (Gray and Cheriton, 1989), combined with a short session as in volume leases (Yin and others, 1999).
 //!
-//! A *lease* lets a client cache the entries of one directory, for seconds or minutes. The client uses its cache only
-//! while its *session* is live, which is for [`SESSION_TERM`] after it has sent a poll whose recalls it has carried
-//! out. So a silent client delays a change by at most [`SESSION_TIMEOUT`], and an idle one sends nothing and keeps its
-//! cache.
+//! A *lease* lets a client cache the entries of one directory, for seconds or minutes. The client polls the master for
+//! *recalls*, which invalidate cached directories. Once it has applied a poll's recalls, its *session* is live until
+//! [`SESSION_TERM`] after that poll was sent. The cache may be used only while the session is live. So an unresponsive
+//! client delays a change by at most [`SESSION_TIMEOUT`], and an idle client can stop polling and keep its cache.
 
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// How long a client uses its cache after it has sent a renewal.
+/// How long a client may use its metadata cache after it has sent a session renewal to the master.
 pub const SESSION_TERM: Duration = Duration::from_millis(1000);
-/// How long the master honours a session after it has received a renewal. This exceeds the term, because the rates of
-/// the two clocks may differ by 15%.
+/// How long the master honours a session after it has received a renewal. This exceeds `SESSION_TERM`, because the
+/// client's and the master's clock rates may differ by 15%.
 pub const SESSION_TIMEOUT: Duration = Duration::from_millis(1150);
-/// How long the master holds a poll that has no recall to deliver. Three polls fit into a term.
+/// How long the master keeps a long poll open while it has no lease to recall. Three polls fit into `SESSION_TERM`.
 pub const RECALL_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Identifies a session, which groups the leases of one client at one leader.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionId(pub u64);
 
-/// A lease. It allows a client to cache the answer to a read that was sent after the lease request.
+/// A granted metadata lease. The client may cache the reply to a metadata read that it sent after the lease request.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseGrant {
     /// The session to which the lease belongs. The client's leases from all other sessions have ended.
@@ -29,12 +29,12 @@ pub struct LeaseGrant {
     pub valid_ms: u32,
 }
 
-/// Asks for the recalls of a session.
+/// A client's poll for lease recalls, which name the directories that it must drop from its metadata cache.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecallPoll {
     /// The session.
     pub session: SessionId,
-    /// [`Recalls::count`] of the last reply that the client has carried out.
+    /// The [`Recalls::count`] of the last reply whose cache invalidations the client has applied.
     pub acknowledged: u64,
     /// Whether this poll renews the session.
     pub is_renewal: bool,

@@ -1,8 +1,8 @@
-//! Advisory locks of `flock` and `fcntl`, across hosts.
+//! Advisory `flock` and `fcntl` locks across hosts.
 //!
-//! A holder, such as a POSIX mount, settles conflicts between its own processes. For each file it tells the master all
-//! of their locks at once, and repeats that to renew its lease. After the lease, the locks stay until another holder
-//! wants them.
+//! A *holder* is a client, such as a FUSE mount, that locks files for its local processes and resolves conflicts among
+//! them itself. It sends the master its full set of locks on a file, and resends the set to renew its lease. After the
+//! lease expires, the locks remain until another holder requests a conflicting one.
 
 use crate::ids::ClientId;
 use core::time::Duration;
@@ -16,7 +16,7 @@ pub const LOCKS_MAX: usize = 1024;
 /// One lock.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lock {
-    /// The holder's number for the process or open file that owns the lock.
+    /// Identifies the process or open file that owns the lock. The number is local to the client that holds the lock.
     pub owner: u64,
     /// The first byte.
     pub first: u64,
@@ -42,12 +42,12 @@ impl Lock {
     }
 }
 
-/// A file, as the holder of its locks knows it.
+/// Identifies a locked file and the client that holds the locks.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct LockedFile {
-    /// The holder. It may keep this id through restarts.
+    /// The client that holds the locks, such as a FUSE mount. It may keep this id across restarts.
     pub holder: ClientId,
-    /// The holder's number of the file.
+    /// The number by which that client identifies the file.
     pub number: u64,
     /// The path of the file. The master uses it only for the first lock, and then follows renames and deletes itself.
     pub path: String,

@@ -32,15 +32,15 @@ pub struct MountInfo {
     /// The number of paths whose attributes only the masters keep. These attributes are lost when the mount is removed.
     #[rkyv(with = Added<20>)]
     pub attributed_paths: u64,
-    /// Whether files with temporary names are uploaded only after their rename. That requires a bucket with room in its
-    /// backlog.
+    /// Whether the upload of a file with a temporary name, such as `x.tmp`, is delayed until its rename. This requires
+    /// an object store, and room in the mount's queue of background uploads.
     #[rkyv(with = Added<42>)]
     pub holds_back: bool,
     /// Whether a path without permissions of its own inherits them from its directory. Otherwise it gets the
     /// permissions of the root.
     #[rkyv(with = Added<61>)]
     pub inherits_permissions: bool,
-    /// The usage of the mount, if it is a scratch directory.
+    /// The space usage, if the mount is a scratch directory: a cache-only mount without an under-store.
     #[rkyv(with = Added<71>)]
     pub scratch: Option<crate::ScratchUsage>,
 }

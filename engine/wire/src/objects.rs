@@ -1,5 +1,5 @@
-//! The calls that object protocols need besides those on files: properties, conditions, multipart uploads and access
-//! keys.
+//! The operations that the S3 endpoint needs in addition to file operations: object metadata, conditional writes,
+//! multipart uploads and access keys.
 
 use crate::acl::Permissions;
 use crate::added::Added;
@@ -8,14 +8,15 @@ use crate::ids::{FileKey, StableId, UploadId};
 use crate::secret::Secret;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The beginning of the names of files that belong to unfinished uploads. Listings of objects leave them out.
+/// The name prefix of files that belong to unfinished uploads. S3 listings hide these files.
 pub const UPLOAD_FILE_PREFIX: &str = ".citius-upload-";
 /// The length of a part's file name after the prefix: two ids and a dash. It tells parts from clients' temporary files,
 /// which have the same prefix.
 const PART_IDS_BYTES: usize = 65;
-/// The property of a directory that exists only for the keys below it. Only such a directory is pruned.
+/// The property that marks a directory as created implicitly, as the parent of an S3 key. Only such directories are
+/// removed automatically when they become empty.
 pub const IMPLIED_PROPERTY: &str = "implied";
-/// The property with the lengths of the parts of a multipart upload, as runs: `8388608*3,100*1`.
+/// The property that stores the part sizes of a multipart upload, run-length encoded: `8388608*3,100*1`.
 pub const PARTS_PROPERTY: &str = "parts";
 /// The property with the tags of an object or a bucket, as a query string.
 pub const TAGS_PROPERTY: &str = "tags";
@@ -38,10 +39,10 @@ pub type Properties = Vec<(String, String)>;
 /// An operation on objects. It returns `Outcome::Done` unless its documentation names another outcome.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ObjectOperation {
-    /// A change that needs only the log.
+    /// A change that only updates the masters' replicated state.
     Change(ObjectChange),
-    /// Deletes a file, but no directory. It fails with `FileBusy` instead of aborting a write, and with
-    /// `PermissionDenied` below a symbolic link, as do the next two.
+    /// Deletes a file, but never a directory. Fails with `FileBusy` instead of aborting a write in progress, and with
+    /// `PermissionDenied` if the path leads through a symbolic link. So do `DeleteDirectory` and `PruneDirectory`.
     DeleteFile(String, Expected),
     /// Deletes an empty directory, but no file.
     DeleteDirectory(String),
@@ -66,14 +67,14 @@ pub enum ObjectOperation {
     /// Returns, as [`ObjectOutcome::Properties`], the metadata to set on the object that a write creates. Returns
     /// `Outcome::Done` for a copy that keeps the metadata of its source.
     MetadataOfWrite {
-        /// The key of the file, or of the attempt to publish it.
+        /// Identifies the write: the id of its file, or of one attempt to publish that file to the under-store.
         id: FileKey,
         /// Whether the under-store copies the content.
         is_copy: bool,
     },
 }
 
-/// When the tags of an object are read, which takes a request of its own.
+/// Says when to read an object's tags, which costs an extra request to the store.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TagLookup {
     /// Tags are read only if the store reports that the object has some. Not every store reports that.
@@ -82,10 +83,10 @@ pub enum TagLookup {
     Always,
 }
 
-/// A change that is logged as it is.
+/// A change to object metadata, multipart uploads or access keys. The master appends it to the Raft log unchanged.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ObjectChange {
-    /// Replaces the terms of a file that the caller is writing.
+    /// Replaces the precondition and the metadata (`WriteTerms`) of one of the caller's writes in progress.
     SetTerms(FileKey, WriteTerms),
     /// Sets properties, or removes those without a value.
     SetProperties {
@@ -99,17 +100,18 @@ pub enum ObjectChange {
     },
     /// Begins a multipart upload, for a file with these properties.
     BeginUpload(UploadName, Properties),
-    /// Adds or replaces a part, whose file is complete.
+    /// Adds or replaces a part of a multipart upload. The file with the part's data must be fully written.
     AddPart(UploadName, Part),
-    /// Ends an open upload, or fails with `FileBusy` during its completion. The caller deletes its files.
+    /// Aborts an open multipart upload, or fails with `FileBusy` if it is being completed. The caller must delete the
+    /// part files.
     AbortUpload(UploadName),
     /// Forgets an upload that has ended, once its files are deleted.
     ForgetUpload(UploadName),
-    /// Adds a key, whose name and id must be new.
+    /// Adds an S3 access key, whose name and id must be unused.
     AddKey(AccessKey),
-    /// Revokes the key with this name or id.
+    /// Revokes the S3 access key with this name or id.
     RemoveKey(String),
-    /// Adds to the [sources](Upload::sources) of an open upload.
+    /// Records the permissions of a file from which a part was copied, in the open upload's [sources](Upload::sources).
     AddSource(UploadName, Box<Permissions>),
 }
 
@@ -126,8 +128,8 @@ pub enum ObjectOutcome {
     Keys(Vec<AccessKey>),
 }
 
-/// The file that a change expects at its path. It fails with `NotFound` if there is none, and with `VersionChanged` for
-/// another.
+/// A precondition on the file at the path of a write or delete. The operation fails with `NotFound` if an expected file
+/// is missing, and with `VersionChanged` if the file has a different version.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expected {
     /// There is no condition.
@@ -135,11 +137,11 @@ pub enum Expected {
     Anything,
     /// Any file.
     File,
-    /// This version, or the one that it got when it was persisted.
+    /// The file must have this version. Persisting a version can give it a new id, which matches too.
     Version(FileKey),
 }
 
-/// The condition of a write, and the changes that take effect in the same step as its content.
+/// The *terms* of a write: its precondition, and the metadata changes that take effect atomically with its content.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteTerms {
     /// The file that the write may replace.
@@ -153,21 +155,22 @@ pub struct WriteTerms {
     /// write, that change takes precedence.
     #[rkyv(with = Added<23>)]
     pub attributes: Attributes,
-    /// The stable id that the file at the path must have. The write fails with `NotFound` if that file was moved or
-    /// deleted.
+    /// The stable id (like an inode number) that the file at the path must have. The write fails with `NotFound` if
+    /// that file was moved or deleted.
     #[rkyv(with = Added<24>)]
     pub id: Option<StableId>,
     /// Whether a program has the file open for writing. The file's owner can then replace its content, even if the mode
     /// has become read-only since the open.
     #[rkyv(with = Added<25>)]
     pub is_open: bool,
-    /// Whether the write only passes parts on ahead of the completion of the upload in `completes`. It stays tentative
-    /// until its terms are replaced. A conflicting change, or an abort of the upload, ends a tentative write. In a
-    /// bucket, a superuser can begin one before its directory exists.
+    /// Whether the write is speculative: it forwards the parts of the multipart upload in `completes` before the S3
+    /// client has completed that upload. It stays speculative until these `WriteTerms` are replaced. Until then, a
+    /// conflicting change or an abort of the upload cancels it. In a bucket, a superuser may begin such a write before
+    /// its parent directory exists.
     #[rkyv(with = Added<47>)]
     pub is_tentative: bool,
-    /// The permissions of the private files from which the write copies bytes. The new file gets a mode that keeps the
-    /// same users out. The create fails with `PermissionDenied` if the user cannot set that mode.
+    /// The permissions of the access-restricted files from which this write copies bytes. The new file gets a mode that
+    /// denies access to the same users. The create fails with `PermissionDenied` if the user cannot set that mode.
     #[rkyv(with = Added<55>)]
     pub sources: Vec<Permissions>,
 }
@@ -181,7 +184,7 @@ pub struct UploadName {
     pub id: UploadId,
 }
 
-/// A multipart upload. Its parts are files of their own, so any worker takes any part.
+/// A multipart upload. Each part is stored as a separate file, so any worker can receive any part.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Upload {
     /// The path and the id of the upload.
@@ -192,7 +195,7 @@ pub struct Upload {
     pub properties: Properties,
     /// When the upload began, in milliseconds since 1970.
     pub began_ms: u64,
-    /// When the upload last changed, by the clock of the log.
+    /// When the upload last changed, on the masters' replicated expiry clock, which is not the time of day.
     pub changed_ms: u64,
     /// Whether the upload is open, completed or aborted.
     pub phase: UploadPhase,
@@ -243,7 +246,7 @@ pub struct AccessKey {
 }
 
 impl ObjectOperation {
-    /// Whether the operation goes through the log.
+    /// Whether the operation changes state, and so must go through the Raft log.
     pub const fn is_mutation(&self) -> bool {
         matches!(self, Self::Change(_) | Self::DeleteFile(..) | Self::DeleteDirectory(_) | Self::PruneDirectory(_))
     }

@@ -46,7 +46,7 @@ pub struct ClusterInfo {
 impl ClusterInfo {
     /// The prefix of a warning that something may be accessible to more users than intended.
     pub const STILL_OPEN: &str = "still open: ";
-    /// Begins a warning about work that normally ends by itself.
+    /// The prefix of a warning about a temporary state that normally resolves without an operator.
     pub const IN_PROGRESS: &str = "in progress: ";
 }
 

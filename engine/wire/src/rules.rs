@@ -18,7 +18,7 @@ use crate::workers::WorkersOperation;
 pub enum Callers {
     /// Users with at least this role.
     Users(UserRole),
-    /// Processes with the cluster's token, for whichever user they act.
+    /// Processes that authenticate with the cluster's token, even while they act on behalf of a user.
     Servers,
     /// Processes with the cluster's token, and administrators.
     ServersOrAdministrators,
@@ -41,17 +41,17 @@ pub struct Rule<'a> {
 }
 
 impl<'a> Rule<'a> {
-    /// The rule of a listing.
+    /// The access rule for listing the directory `path`.
     pub const fn of_listing(path: &'a str) -> Self {
         query("list", Reader).on(path).needs(READ)
     }
 
-    /// The rule of a connection.
+    /// The access rule for opening a connection.
     pub const fn of_login() -> Self {
         query("connect", Monitor)
     }
 
-    /// The rule of a [`SignIn`](crate::SignIn).
+    /// The access rule for a [`SignIn`](crate::SignIn) request.
     pub const fn of_sign_in() -> Self {
         change("sign-in", Monitor)
     }
@@ -96,7 +96,7 @@ impl Operation {
         match self {
             Self::Stat { path } => query("stat", Reader).on(path),
             Self::Open { path, .. } | Self::OpenIfCached(path) => query("open", Reader).on(path).needs(READ),
-            // The rights on the new path are checked when it is known.
+            // This request names no path. Permissions are checked once the master has found the moved file's new path.
             Self::OpenMoved(_) => query("open-moved", Reader),
             Self::Lease { path, .. } => query("lease", Reader).on(path),
             Self::UpdateHolds(_) => query("update-holds", Reader),
@@ -126,7 +126,8 @@ impl Operation {
                 }
                 DeferrableChange::Rename(from, to, _) => change("rename", Writer).on(from).and(to),
             },
-            // Only superusers get a write lease, because its holder acknowledges changes that no master has checked.
+            // Only superusers get a write lease, because it lets a client acknowledge changes locally, before the
+            // master has checked their permissions.
             Self::WriteLease(request) => Rule { paths: [request.step.path(), None], ..query("write-lease", Superuser) },
             Self::Exchange(one, other) => change("exchange", Writer).on(one).and(other),
             Self::Link(from, to) => change("link", Writer).on(from).and(to),
@@ -143,7 +144,7 @@ impl Operation {
             Self::AnnounceClose { path, .. } => query("announce-close", Writer).on(path).needs(WRITE),
 
             Self::Cluster | Self::Ring { .. } | Self::MountList => query("status", Monitor),
-            // Only servers may announce URLs, because users send their data there.
+            // Only servers may advertise endpoint URLs, because users will send their data to those URLs.
             Self::ReportTraffic(traffic) if !traffic.urls.is_empty() => internal("announce-endpoint"),
             Self::ReportTraffic(_) => query("report-traffic", Reader),
             Self::MountCheck { path, .. } => query("mount-check", Superuser).on(path),
@@ -179,7 +180,7 @@ fn of_masters(operation: &MastersOperation) -> Rule<'_> {
         MastersOperation::FinishRecovery => change("finish-recovery", Administrator),
         MastersOperation::Join { .. } => internal("masters-join").audited(),
         MastersOperation::Probe(_) => internal("probe"),
-        // A backup needs the cluster's token, because it contains the keys of under-stores and of capabilities.
+        // A backup needs the cluster's token, because it contains under-store credentials and capability signing keys.
         MastersOperation::Backup { offset, .. } => Rule { is_audited: *offset == 0, ..internal("backup") },
     }
 }
@@ -262,8 +263,8 @@ fn of_access(operation: &AccessOperation) -> Rule<'_> {
         AccessOperation::SetUser(_) => change("user-set", Administrator),
         AccessOperation::RemoveUser(_) => change("user-rm", Administrator),
         AccessOperation::Tokens(_) => query("tokens", Monitor),
-        // Servers may issue tokens too: a worker gets one for each run of a command, while it acts for the command's
-        // owner.
+        // Servers may issue tokens too. A worker that runs a user's command requests a token for each run, on behalf of
+        // that user.
         AccessOperation::IssueToken { .. } => {
             Rule { callers: Callers::ServersOrAdministrators, ..change("token-add", Administrator) }
         }

@@ -1,6 +1,6 @@
-//! Scratch directories: mounts whose files only workers have, and whose least recently used files are evicted.
+//! Scratch directories: mounts without an under-store, whose files exist only on workers and are evicted in LRU order.
 //!
-//! An open file is never evicted. So each open gets a *hold* on its file, which the client renews and then releases.
+//! An open file is never evicted. Each open gets a *hold*, a lease on the file that the client renews until the close.
 
 use crate::ids::HoldId;
 use core::time::Duration;
@@ -10,13 +10,13 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub const SCRATCH_URI: &str = "scratch:";
 /// The mount option with the size of a scratch directory.
 pub const SCRATCH_SIZE_OPTION: &str = "size";
-/// How long a hold lasts after a renewal.
+/// How long a hold (a lease that protects an open scratch file from eviction) lasts after a renewal.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a new hold lasts until its first renewal. This is short, because a program that exits right after a read
-/// sends no release.
+/// How long a newly opened scratch file is protected from eviction if the client never renews its hold. This is short,
+/// because a program that exits right after a read does not release the hold.
 pub const NEW_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A client's report on one of its holds. Sending it twice does no harm.
+/// A client's update on a hold, the lease that protects an open scratch file from eviction. It is idempotent.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldUpdate {
     /// The file is still open.

@@ -1,9 +1,9 @@
-//! The limits that users share, and the one rule that divides them.
+//! Divides the cluster's limited resources fairly among users.
 //!
-//! An eighth of each limit is reserved for superusers and administrators. A user may hold half of what the other users
-//! leave of the rest, so something is left for the next one, however many there are. Network switches divide their
-//! buffers this way (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
-//! Nothing is taken away from a user whose share has shrunk.
+//! An eighth of each limit is reserved for superusers and administrators. Any other user may use up to `(limit -
+//! reserve - usage of all others) / 2`, so something is always left for the next user. Network switches divide their
+//! buffers this way (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998). A
+//! user whose allowance drops below their usage keeps what they have.
 
 use crate::ids::ClientId;
 use crate::status::{Failure, Status};
@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 
 /// `1 / RESERVED_PART` of each limit is reserved for superusers and administrators.
 const RESERVED_PART: u64 = 8;
-/// The bytes that precede the account at the end of a client id, if the client belongs to a user.
+/// Magic bytes that mark a client id as belonging to a user. The hash of the user's name follows them, and ends the id.
 const CLIENT_MARK: [u8; 3] = [0xac, 0xc7, 0x1d];
 const CLIENT_MARK_AT: usize = 7;
 
-/// The user who is charged for something: a hash of the name.
+/// Identifies the user whose resource usage is counted against a shared limit. It is a hash of the user's name.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Account([u8; 6]);
 
@@ -33,13 +33,15 @@ impl Account {
 }
 
 impl ClientId {
-    /// The account that the master has put into this id. Writes, locks and leases are charged to it.
+    /// Returns the user account that the master has embedded in this client id. The client's writes, locks and leases
+    /// count against that user's resource limits.
     pub fn account(self) -> Account {
         let account = self.0[CLIENT_MARK_AT..].strip_prefix(&CLIENT_MARK).and_then(|rest| rest.try_into().ok());
         account.map_or(Account::CLUSTER, Account)
     }
 
-    /// Derives, from the id that a client has chosen, an id that is marked with `account`.
+    /// Embeds `account` in an id that a client has chosen, so that the client's resource usage counts against that
+    /// user.
     #[must_use]
     pub fn in_account(mut self, account: Account) -> Self {
         if account != Account::CLUSTER {
@@ -135,7 +137,7 @@ impl core::str::FromStr for SharedLimit {
     }
 }
 
-/// The part of a limit that users may hold together.
+/// Returns how much of a limit is available to ordinary users in total: `size` minus the reserve for superusers.
 pub const fn unreserved(size: u64) -> u64 {
     size - size / RESERVED_PART
 }
@@ -147,14 +149,14 @@ pub struct FairShare {
     pub limit: SharedLimit,
     /// The size of the limit, including the reserve.
     pub size: u64,
-    /// The amount that all accounts hold together.
+    /// The total usage of the resource by all users.
     pub used_by_all: u64,
-    /// The amount that this user holds.
+    /// This user's current usage of the resource.
     pub used: u64,
 }
 
 impl FairShare {
-    /// The most that the user may hold now.
+    /// Returns the maximum amount of the resource that `user` may use now.
     pub fn allowance(&self, user: &User) -> u64 {
         match user.limit(self.limit) {
             _ if user.is_superuser() => self.size.saturating_sub(self.used_by_others()),
@@ -163,7 +165,7 @@ impl FairShare {
         }
     }
 
-    /// Checks that the user may hold `more`.
+    /// Checks that the user's usage can grow by `more` units without exceeding the user's allowance.
     ///
     /// # Errors
     /// `Busy` or `NoSpace`, with the name of the limit, its use, and the command that raises it.
@@ -199,19 +201,19 @@ impl FairShare {
     }
 }
 
-/// The amount that each account holds of one limit.
+/// Tracks how much of one limited resource each user is using.
 ///
 /// Sums use wrapping arithmetic, because file lengths come from clients and could overflow them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The amount of each user's account. The cluster's account has no entry, so a cluster without users only maintains
-    /// the total.
+    /// The usage per user. `Account::CLUSTER` (superusers) has no entry, so a cluster without ordinary users only
+    /// maintains `total`.
     by_user: BTreeMap<Account, u64>,
     total: u64,
 }
 
 impl Usage {
-    /// Charges an account.
+    /// Adds `amount` to a user's usage.
     #[inline]
     pub fn add(&mut self, account: Account, amount: u64) {
         self.total = self.total.wrapping_add(amount);
@@ -223,29 +225,30 @@ impl Usage {
         }
     }
 
-    /// Takes back an earlier charge.
+    /// Subtracts `amount` from a user's usage.
     #[inline]
     pub fn remove(&mut self, account: Account, amount: u64) {
         self.add(account, amount.wrapping_neg());
     }
 
-    /// The amount of a user's account.
+    /// Returns one user's usage.
     pub fn of(&self, account: Account) -> u64 {
         self.by_user.get(&account).copied().unwrap_or(0)
     }
 
-    /// The amount of all accounts.
+    /// Returns the total usage, including that of superusers.
     #[inline]
     pub fn total(&self) -> u64 {
         self.total
     }
 
-    /// The accounts of the users who hold something, with their amounts.
+    /// Returns each user whose usage is not zero, with that usage.
     pub fn users(&self) -> impl Iterator<Item = (Account, u64)> {
         self.by_user.iter().map(|(account, amount)| (*account, *amount))
     }
 
-    /// The share of an account, if this is the usage of a limit of this size.
+    /// Builds the `FairShare` from which a user's allowance is computed. `limit` and `size` describe the resource that
+    /// `self` tracks.
     pub fn share(&self, limit: SharedLimit, size: u64, account: Account) -> FairShare {
         FairShare { limit, size, used_by_all: self.total, used: self.of(account) }
     }
@@ -259,23 +262,24 @@ impl FromIterator<(Account, u64)> for Usage {
     }
 }
 
-/// The use that one user makes of one limit.
+/// Reports one user's usage of one limited resource.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct LimitUse {
     /// The name of the user.
     pub user: String,
-    /// The name of a [`SharedLimit`], which may be of a later release.
+    /// The name of a [`SharedLimit`]. It is a string, because a newer release may report limits that this one lacks.
     pub limit: String,
-    /// The amount that the user holds.
+    /// The user's current usage.
     pub used: u64,
-    /// The most that the user may hold now.
+    /// The maximum usage that the user is allowed now.
     pub allowance: u64,
     /// The size of the whole limit.
     pub size: u64,
 }
 
 impl LimitUse {
-    /// The name of the limit of a mount's spool, which is no [`SharedLimit`] because the mount sets it.
+    /// The name of the limit on a FUSE mount's spool, its local disk space for unpublished writes. It is not a
+    /// [`SharedLimit`], because each mount sets its own.
     pub const SPOOL: &str = "spool-bytes";
 }
 

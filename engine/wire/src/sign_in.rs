@@ -1,8 +1,8 @@
-//! Signing in: an identity that another system vouches for is exchanged for an ordinary token that ends by itself.
+//! Signing in exchanges an external identity, such as an OpenID Connect token, for an expiring Citius token.
 //!
-//! It is the only request of a connection to [`Target::SignIn`](crate::Target::SignIn). A caller without a token makes
-//! the handshake with [`SIGN_IN_TOKEN`], which proves nothing to either side, so it must check the master's certificate
-//! before it sends a secret.
+//! A connection to [`Target::SignIn`](crate::Target::SignIn) carries only this one request. A caller without a token
+//! uses the public [`SIGN_IN_TOKEN`] in the handshake. That authenticates neither side, so the caller must verify the
+//! master's TLS certificate before it sends a secret.
 
 use crate::codec::Request;
 use crate::frame::Kind;
@@ -10,7 +10,7 @@ use crate::secret::Secret;
 use crate::token::Token;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The token that everybody knows. Only masters accept it, and only for signing in.
+/// A public placeholder token for clients that have no token yet. Only masters accept it, and only for signing in.
 pub const SIGN_IN_TOKEN: Token = Token([0; 32]);
 /// The longest ID token. Providers that list groups in it reach several kilobytes.
 pub const ID_TOKEN_BYTES_MAX: usize = 32 << 10;
@@ -20,7 +20,7 @@ pub const ID_TOKEN_BYTES_MAX: usize = 32 << 10;
 pub enum SignIn {
     /// A JSON Web Token of an OpenID Connect provider.
     IdToken(Secret),
-    /// An account whose uid a worker has seen on its socket. Only servers send this.
+    /// A Unix account that a worker has identified by the peer uid on its sign-in socket. Only servers send this.
     Account {
         /// The name of the account.
         name: String,
@@ -37,7 +37,7 @@ pub enum SignIn {
 /// Answers [`SignIn`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct SignedIn {
-    /// The digits of the token.
+    /// The issued token, in text form.
     pub token: Secret,
     /// The remaining lifetime of the token.
     pub lifetime_ms: u64,

@@ -1,12 +1,12 @@
-//! The names under which programs write a file before they rename it into place. An object store renames by copying, so
-//! such a file is better uploaded after its rename.
+//! Recognizes the temporary names under which programs write a file before they rename it into place. An object store
+//! renames by copying, so it is cheaper to upload such a file after its rename.
 
 /// The suffixes of temporary names. Many programs use `.tmp`, huggingface_hub uses `.incomplete`, and rclone and
 /// browsers use `.partial`.
 const SUFFIXES: [&str; 3] = [".tmp", ".incomplete", ".partial"];
 /// The name suffix of the directories in which Orbax collects a checkpoint.
 const DIRECTORY_SUFFIX: &str = "-tmp";
-/// The beginnings of the names under which git writes objects and packs.
+/// The name prefixes of git's temporary object and pack files.
 const GIT_PREFIXES: [&str; 3] = ["tmp_obj_", "tmp_pack_", "tmp_idx_"];
 /// The number of random characters in a name from `mkstemp`.
 const RANDOM_BYTES: usize = 6;

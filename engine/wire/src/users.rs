@@ -8,9 +8,10 @@ use crate::status::{Failure, Status};
 use crate::token::TokenId;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The user of the cluster's token.
+/// The built-in user for connections that authenticate with the cluster's token.
 pub const ADMIN_USER: &str = "admin";
-/// The user of the client token. It is a superuser until an administrator gives it another role.
+/// The built-in user for connections that authenticate with the shared client token. It is a superuser until an
+/// administrator gives it another role.
 pub const CLIENT_USER: &str = "client";
 /// The longest name of a user or a group.
 const NAME_BYTES_MAX: usize = 128;
@@ -59,7 +60,7 @@ pub struct User {
     pub groups: Vec<String>,
     /// Whether this user may impersonate any user except superusers, as a shared service needs to.
     pub can_impersonate: bool,
-    /// Amounts that replace the user's fair share, by the names of their [limits](SharedLimit).
+    /// Per-user quotas that override the computed fair share, as pairs of a [limit](SharedLimit)'s name and an amount.
     #[rkyv(with = Added<54>)]
     pub limits: Vec<(String, u64)>,
 }
@@ -75,12 +76,12 @@ impl User {
         self.role >= UserRole::Superuser
     }
 
-    /// The account that is charged for the things that the user holds.
+    /// Returns the account under which this user's resource usage is counted. All superusers share the cluster's.
     pub fn account(&self) -> Account {
         if self.is_superuser() { Account::CLUSTER } else { Account::of(&self.name) }
     }
 
-    /// The amount of a limit that an administrator has set for the user.
+    /// Returns the quota that an administrator has set for this user on the given resource, if any.
     pub fn limit(&self, limit: SharedLimit) -> Option<u64> {
         self.limits.iter().find(|(name, _)| name == limit.name()).map(|(_, amount)| *amount)
     }
@@ -105,7 +106,7 @@ impl User {
         self.groups = valid;
     }
 
-    /// Checks the names.
+    /// Validates the user's name, groups and limits.
     ///
     /// # Errors
     /// `InvalidArgument` for an invalid name, for over 64 groups, and for a limit that is unknown or set twice.
@@ -143,15 +144,15 @@ pub struct TokenInfo {
     pub user: String,
     /// The purpose of the token.
     pub note: String,
-    /// When the token expires, if ever. The masters store this by the clock of the log; in a reply it is milliseconds
-    /// since 1970.
+    /// When the token expires, if ever. In a reply this is milliseconds since 1970. In the masters' state it is a time
+    /// on their replicated expiry clock, which is not the time of day.
     pub expires_ms: Option<u64>,
 }
 
 /// An operation on users, tokens or ACLs.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum AccessOperation {
-    /// Returns the caller, as the only one of [`AccessOutcome::Users`].
+    /// Returns [`AccessOutcome::Users`] with a single entry: the calling user.
     WhoAmI,
     /// Returns a page of the users whose names follow this one.
     Users(String),
@@ -193,7 +194,7 @@ pub enum AccessOutcome {
     Users(Vec<User>),
     /// Tokens, sorted by id.
     Tokens(Vec<TokenInfo>),
-    /// The digits of a new token. They cannot be asked for again.
+    /// A new token, in text form. It cannot be retrieved again.
     Issued(Secret),
     /// The effective permissions of a path, which may be inherited.
     Permissions(crate::Permissions),

@@ -1,4 +1,4 @@
-//! The messages that drain and remove workers, and that copy unpersisted files again when a worker dies or drains.
+//! The messages that drain and remove workers, and that re-replicate unpersisted files when a worker dies or drains.
 
 use crate::capability::{Claims, Origin};
 use crate::ids::{Epoch, FileKey, Incarnation, WorkerId};
@@ -14,12 +14,12 @@ pub const HOLDINGS_PATHS_MAX: usize = 20;
 pub enum WorkersOperation {
     /// Returns [`WorkersOutcome::List`] with all workers.
     List,
-    /// Takes a worker out of the ring, and has its files copied or persisted. It serves its blocks until it leaves.
-    /// Returns [`WorkersOutcome::Status`], also after it has left.
+    /// Takes a worker out of the hash ring, and has its unpersisted files re-replicated or persisted. The worker serves
+    /// its blocks until it stops. Returns [`WorkersOutcome::Status`], even after the worker has stopped.
     Drain {
         /// The worker.
         worker: WorkerId,
-        /// The incarnation to drain. After a restart the worker joins the ring again.
+        /// The run of the worker process to drain. If the worker restarts, it joins the hash ring again.
         incarnation: Incarnation,
     },
     /// Removes a stopped worker from the cluster for good. Returns [`Outcome::Done`](crate::Outcome::Done).
@@ -34,7 +34,7 @@ pub enum WorkersOperation {
         /// The index of the block.
         index: u32,
     },
-    /// Asks for files to copy. Returns [`WorkersOutcome::Orders`].
+    /// Reports a worker's progress, and asks which files it should replicate next. Returns [`WorkersOutcome::Orders`].
     Report(CopyReport),
 }
 
@@ -60,7 +60,7 @@ pub struct WorkerStatus {
     pub state: WorkerState,
     /// The state of the worker's journal at its last report.
     pub journal: JournalUsage,
-    /// The files of the backlog that depend on the worker.
+    /// The unpersisted files that depend on blocks stored on this worker.
     pub holdings: Holdings,
     /// While the worker drains, the number of writes in progress that may still use it.
     pub writes: u64,
@@ -77,7 +77,7 @@ pub enum WorkerState {
     Down,
 }
 
-/// The acknowledged blocks that a worker has only in its memory.
+/// Describes the blocks that a worker has acknowledged to writers but has not yet synced to its on-disk journal.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct JournalUsage {
     /// The total size of the acknowledged blocks that are not synced.
@@ -86,8 +86,8 @@ pub struct JournalUsage {
     pub failure: Option<Failure>,
 }
 
-/// The files that depend on a worker, because no other worker of the ring has one of their blocks. For a draining
-/// worker this includes files that are still being copied.
+/// Summarizes the unpersisted files that depend on a worker, because no other active worker has one of their blocks.
+/// For a draining worker this includes files that are still being re-replicated.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holdings {
     /// The number of files that depend on the worker.
@@ -107,7 +107,7 @@ pub struct Holdings {
 /// The workers that hold a block.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Holders {
-    /// The origin of the block's file, which changes when the file is copied.
+    /// Says where the file's blocks are stored. This changes when the file is re-replicated to other workers.
     pub origin: Origin,
     /// The holders that are running, with their current addresses.
     pub running: Vec<Member>,
@@ -133,7 +133,7 @@ pub struct CopyReport {
 /// Answers a [`CopyReport`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CopyOrders {
-    /// The current epoch. The jobs are void when it ends.
+    /// The current version of the hash ring. The jobs become invalid when the ring changes.
     pub epoch: Epoch,
     /// Copies to make.
     pub jobs: Vec<CopyJob>,
@@ -141,7 +141,8 @@ pub struct CopyOrders {
     pub is_released: bool,
 }
 
-/// Orders a worker to copy into its journal all blocks of a file that a ring places on it, and to verify and sync them.
+/// Orders a worker to replicate an unpersisted file. The worker copies the blocks that the hash ring assigns to it into
+/// its on-disk journal, and verifies and syncs them.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CopyJob {
     /// The right to read the file.

@@ -1,5 +1,5 @@
-//! Write leases, under which a mount changes whole trees by itself and tells the master later, as with the delegations
-//! of NFSv4.
+//! Write leases, which work like NFSv4 delegations: a FUSE mount changes a leased directory tree locally, and tells the
+//! master later.
 //!
 //! ```text
 //!  Take ──▶ held ──another client asks for a path──▶ recalled ──Return──▶ ended
@@ -16,10 +16,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// How long a holder relies on its lease, counted from when it sent the last request that the master confirmed.
 pub const WRITE_LEASE_TERM: Duration = Duration::from_millis(5000);
-/// How long the master honours a lease after the holder's last request. This exceeds the term, because the rates of the
-/// two clocks may differ by 15%.
+/// How long the master honours a lease after the holder's last request. This exceeds `WRITE_LEASE_TERM`, because the
+/// holder's and the master's clock rates may differ by 15%.
 pub const WRITE_LEASE_TIMEOUT: Duration = Duration::from_millis(5750);
-/// How long the master holds a poll that has no recall to deliver.
+/// How long the master keeps a lease holder's long poll open while the lease is not recalled.
 pub const WRITE_LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of directory trees under one lease.
 pub const WRITE_LEASE_TREES_MAX: usize = 64;
@@ -42,15 +42,15 @@ pub struct WriteLeaseRequest {
     pub step: WriteLeaseStep,
 }
 
-/// A step in the life of a write lease. Each can be repeated.
+/// An operation on a write lease. Each is safe to retry.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum WriteLeaseStep {
-    /// Begins the lease, for a directory and everything below it. Fails with `FileBusy` if another client is at work
-    /// there, and with `Unsupported` if the tree can have no lease.
+    /// Acquires the lease for a directory tree. Fails with `FileBusy` if another client is using the tree, and with
+    /// `Unsupported` if the tree cannot be leased.
     Take(String),
     /// Adds a tree to the lease. It fails in the same cases as `Take`.
     Extend(String),
-    /// Begins the lease with the trees that the holder's previous process had.
+    /// Acquires a lease on the directory trees that the same FUSE mount had leased before it restarted.
     Inherit,
     /// Renews the lease, and waits for a recall.
     Poll,

@@ -12,7 +12,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// A file created for writing.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
 pub struct Created {
-    /// The key of the file until it is persisted.
+    /// The id that identifies this version of the file until it is persisted.
     pub file: FileKey,
     /// The hash that decides which workers get the file's blocks.
     pub place: Place,
@@ -30,14 +30,15 @@ pub struct Created {
     /// that one upload can finish.
     #[rkyv(with = Added<5>)]
     pub is_upload_overdue: bool,
-    /// Whether no file exists at the path yet. It is set only for a write with terms.
+    /// Whether no file exists at the path yet. It is set only if the create request included `WriteTerms`.
     #[rkyv(with = Added<30>)]
     pub is_new_file: bool,
-    /// The metadata that the writer passes on in [`Closing::metadata`]. It is valid until the write's terms are
-    /// replaced.
+    /// The object metadata that the client should send in [`Closing::metadata`] when it closes the file. It becomes
+    /// stale if the client replaces the write's `WriteTerms`.
     #[rkyv(with = Added<31>)]
     pub metadata: Option<Properties>,
-    /// The file's mount, if its store can copy the ranges in [`Stage::copied`](crate::Stage::copied).
+    /// The file's mount, if its under-store supports server-side copies of byte ranges; see
+    /// [`Stage::copied`](crate::Stage::copied).
     #[rkyv(with = Added<46>)]
     pub copies_within: Option<MountId>,
     /// Whether the masters treat the write as [tentative](crate::WriteTerms::is_tentative). Earlier releases do not.
@@ -76,29 +77,30 @@ pub struct WriterInfo {
     pub is_publishing: bool,
 }
 
-/// The data that a writer sends to the publishing worker when it closes a file. Each field saves a request to the
-/// master.
+/// The data that a client sends, when it closes a file, to the worker that writes the file to the under-store. Each
+/// field saves a request to the master.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Closing {
-    /// Attributes to set in addition to those in the write's terms. They are logged with the intent to publish.
+    /// Attributes to set in addition to those in the write's `WriteTerms`. The master logs them just before the file
+    /// becomes visible in the under-store.
     pub attributes: Attributes,
-    /// The metadata for the file's object in a bucket. If it is `None`, the publisher asks the master.
+    /// The metadata for the file's object in a bucket. If it is `None`, the worker fetches it from the master.
     pub metadata: Option<Properties>,
 }
 
 impl Closing {
-    /// Returns a function that builds the reply to the close from the file's new key.
+    /// Returns a function that builds the reply to the close request, given the version id of the published file.
     pub fn reply(&self) -> impl FnOnce(FileKey) -> Published + use<> {
         let has_attributes = !self.attributes.is_empty();
         move |file| Published { file, has_attributes }
     }
 }
 
-/// The attributes of a [`Closing`], as its worker passes them on.
+/// The file attributes from a client's [`Closing`], in the form in which the worker forwards them to the master.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WriterAttributes {
     /// The user in the writer's capability, who must be allowed to set the attributes.
     pub user: String,
-    /// Attributes to set in addition to those in the write's terms.
+    /// Attributes to set in addition to those in the write's `WriteTerms`.
     pub attributes: Attributes,
 }

@@ -149,7 +149,7 @@ fn an_unknown_variant_or_kind_spoils_only_its_own_frame() {
     assert_eq!(buffer.next_frame().unwrap().unwrap().0.read(), Ok(older_page()));
 }
 
-/// Two fields with one number would be read as each other.
+/// `Added<N>` fields are identified on the wire only by `N`, so two fields with the same number would be confused.
 #[test]
 fn each_added_field_of_the_protocol_has_its_own_number() {
     let mut numbers = std::collections::BTreeSet::new();

@@ -107,8 +107,8 @@ fn a_reflected_proof_is_refused() {
     assert_eq!(finish_client(&mut client, &reflected).unwrap_err().status, Status::Unauthenticated);
 }
 
-/// Both recordings have the same hello and challenge, so the second admission is the best forgery that a holder of the
-/// client token can make.
+/// An attacker who has only the client token must not be able to pose as the server to an administrator. Both recorded
+/// handshakes use the same nonces, so the second one's final reply is the best forgery that such an attacker can make.
 #[test]
 fn the_client_token_cannot_answer_an_administrator() {
     let Recording { mut client, frames, .. } = record(TOKEN, &TOKEN);
@@ -117,7 +117,7 @@ fn the_client_token_cannot_answer_an_administrator() {
     assert_eq!(finish_client(&mut client, &forged[3]).unwrap_err().status, Status::Unauthenticated);
 }
 
-/// A program at the address of a dead worker passes the handshake on to a master.
+/// An attacker who listens at a dead worker's address must not be able to relay a client's handshake to a master.
 #[test]
 fn a_relay_cannot_change_the_target() {
     let mut victim = client(TOKEN, Target::Shard(0), 1);
@@ -173,8 +173,8 @@ fn a_handshake_has_golden_bytes() {
     );
 }
 
-/// Regression: a server that was paused between challenge and proof seemed to speak another protocol, and a starting
-/// worker gave up.
+/// Regression test: a server's timeout refusal, sent while the client's proof was in flight, was reported as a protocol
+/// mismatch. A starting worker then gave up instead of retrying.
 #[test]
 fn a_refusal_that_crosses_the_proof_keeps_its_status() {
     let mut client = client(TOKEN, Target::Master, 1);
@@ -190,7 +190,7 @@ fn a_refusal_that_crosses_the_proof_keeps_its_status() {
     assert_eq!(finish_client(&mut paused, &[challenge, refusal].concat()).unwrap_err().status, Status::Unavailable);
 }
 
-/// A relay has one TLS session with each side, or TLS with only one of them.
+/// A man in the middle has a separate TLS session with each side, or uses TLS with only one. Both cases must fail.
 #[test]
 fn a_proof_is_valid_only_in_its_own_tls_session() {
     let sessions = [None, Some(1), Some(2)];

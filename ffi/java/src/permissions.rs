@@ -1,4 +1,4 @@
-//! Modes, ACLs, and the rights of the user of a client.
+//! The JNI functions for file modes, ACLs and access checks.
 
 use crate::client::optional_text;
 use crate::error::{Exception, Failure, call, finding};
@@ -122,8 +122,8 @@ pub(crate) fn initial_attributes(mode: i32) -> Attributes {
     Attributes::of_mode(mode.try_into().ok())
 }
 
-/// The permissions of the nearest directory that exists. In an object store, new parents may appear only with their
-/// file.
+/// Returns the permissions of the nearest existing ancestor of `path`. In an object store, a new parent directory may
+/// not exist until a file is written into it.
 fn permissions_above(client: &Client, path: &str) -> Result<Permissions, Error> {
     let mut directory = NamespacePath::parse(path)?;
     loop {

@@ -1,4 +1,4 @@
-//! The users and groups of this host. An id without a name is written as its number.
+//! Translates between this host's uids and gids and their names. An id without a name is represented by its number.
 
 use crate::tree::Accounts;
 use nix::unistd::{Group, User, getegid, geteuid};

@@ -1,4 +1,5 @@
-//! The folder in which the servers of a supervised mount save their drafts.
+//! Manages the local directory in which a mount's FUSE server saves unpublished file changes (drafts), so that they
+//! survive a restart of the server.
 //!
 //! The supervisor and its server hold a shared lock on the folder. An unlocked folder is left over from a machine
 //! crash, and the next mount removes it.
@@ -32,7 +33,8 @@ impl DraftsDir {
             .flatten()
             .filter(is_own)
             .for_each(|entry| drop(Self::open(entry.path())));
-        // Add the prefix only after locking the folder, so that another mount cannot remove it as abandoned.
+        // Give the folder its `citius-drafts-` name only after locking it, because other mounts remove unlocked folders
+        // with such names.
         let new =
             tempfile::Builder::new().prefix("").permissions(PermissionsExt::from_mode(0o700)).tempdir_in(spool_dir)?;
         let mut dir = Self::open(new.keep())?;

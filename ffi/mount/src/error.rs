@@ -14,7 +14,7 @@ pub enum Error {
     Refused(Errno),
     /// A refusal with a message, for cases that the errno alone does not explain.
     Explained(Errno, String),
-    /// The cluster or the spool has failed or refused.
+    /// An error from the cluster, or from the local spool that buffers writes.
     Failed(citius_client::Error),
 }
 
@@ -24,8 +24,8 @@ impl Error {
         Self::Explained(Errno::IO, reason.to_owned())
     }
 
-    /// Converts the error of a lost draft. Errors such as ENOENT become a conflict, because they make no sense for an
-    /// open file and would not be logged.
+    /// Converts the error that caused an open file's unpublished changes to be lost. Path errors such as ENOENT become
+    /// a conflict, because they make no sense for an open file and would not be logged.
     pub(crate) fn of_draft(error: citius_client::Error) -> Self {
         let is_name = matches!(error.status(), Status::NotFound | Status::AlreadyExists | Status::IsADirectory);
         Self::Failed(if is_name { citius_client::Error::new(Status::Conflict, error.to_string()) } else { error })

@@ -1,19 +1,17 @@
-//! The POSIX mount.
+//! Exposes the Citius namespace as a POSIX file system through FUSE.
 //!
 //! ```text
 //!  programs ─▶ kernel ─▶ /dev/fuse ─▶ server ─▶ Vfs ─▶ cluster
 //!                           └─ the supervisor holds it and the saved nodes, and starts the next server when one ends
 //! ```
 //!
-//! | folder or file | contents |
-//! |---|---|
-//! | `tree/` | [`Vfs`]: nodes, handles, directories and locks with the rules of POSIX. It needs no kernel |
-//! | `protocol/` | [`Server`]: the kernel's requests as calls of the tree |
-//! | `mount` | mounting and unmounting, with or without root |
-//! | `supervisor` | the process that outlives the servers |
-//! | `drafts_dir` | its folder, in which they save their drafts |
-//! | `accounts` | users and groups of this host |
-//! | `error` | the errors of calls, as errno numbers |
+//! - `tree/` has the [`Vfs`], which implements inodes, handles, directories and locks without depending on the kernel.
+//! - `protocol/` has the [`Server`], which translates the kernel's requests into `Vfs` calls.
+//! - `mount` mounts and unmounts, with or without root.
+//! - `supervisor` is the parent process that keeps the mount alive and restarts its server.
+//! - `drafts_dir` manages the directory in which a server saves unpublished changes for its successor.
+//! - `accounts` looks up this host's users and groups.
+//! - `error` maps errors to errno values.
 
 mod accounts;
 mod drafts_dir;

@@ -18,7 +18,7 @@ const FUSERMOUNT: &str = "fusermount3";
 /// The kernel's read-ahead for the mount. The default is 128 KiB, and only root can raise it.
 const READ_AHEAD_KIB: &str = "4096";
 
-/// The settings of a mount that the kernel knows.
+/// The mount options that are passed to the kernel.
 #[derive(Clone, Debug, Default)]
 pub struct MountOptions {
     /// The source that `mount` and `df` show.
@@ -36,13 +36,14 @@ pub struct MountOptions {
 /// Determines which permissions the programs on a mount have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Callers {
-    /// Programs have the permissions of the mount's client, restricted by the file modes for their local account.
+    /// Programs act as the cluster user that the mount is logged in as. File modes are also checked against their local
+    /// user.
     #[default]
     Accounts,
     /// Each local account except root has the permissions of the cluster user with the same name.
     ClusterUsers,
-    /// All programs have the permissions of the mount's client, because ids mean nothing in a container. `chown` has no
-    /// effect.
+    /// All programs act as the cluster user that the mount is logged in as. This suits containers, whose uids mean
+    /// nothing to the cluster. `chown` has no effect.
     Anybody {
         /// The owner that all files show.
         uid: u32,
@@ -65,8 +66,8 @@ pub struct Session {
     pub device: OwnedFd,
     /// A file in memory with the nodes and handles that the kernel knows.
     pub nodes: OwnedFd,
-    /// The [`device_number`] of the mount. Without it, duplicated descriptors cannot be recognized, so closing one
-    /// publishes the file.
+    /// The [`device_number`] of the mount, used to find a process's descriptors for it in `/proc`. Without it, closing
+    /// a duplicated descriptor looks like the last close, and publishes the file.
     pub number: Option<String>,
 }
 

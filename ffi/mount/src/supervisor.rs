@@ -1,12 +1,12 @@
 //! Keeps a mount alive while its server is replaced. As long as some process holds /dev/fuse, callers wait instead of
 //! failing.
 //!
-//! A server gets the device as its standard input, the saved nodes as its standard output, and the folder of its drafts
-//! and the number of its mount in environment variables.
+//! A server inherits /dev/fuse as its standard input, and the memfd with the saved inode table as its standard output.
+//! Environment variables give it the folder for saved drafts (unpublished changes) and the mount's device number.
 //!
-//! The CSI driver keeps its devices in a keeper (`citius-keeper`) instead. Kubernetes restarts the driver's whole
-//! container, so a parent process like this one would end with it. A keeper would not be enough here, because it only
-//! holds descriptors, and something has to start the next server.
+//! The CSI driver cannot use a supervisor, because Kubernetes restarts the driver's whole container, including a parent
+//! process. It leaves its descriptors with a separate process (`citius-keeper`) instead. That would not be enough here,
+//! because something also has to start the next server.
 
 use crate::drafts_dir::DraftsDir;
 use crate::mount::{MountOptions, Session, device_number, mount, unmount};
@@ -35,8 +35,8 @@ const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 const CRASH_SIGNALS: [Signal; 6] = [Signal::ABORT, Signal::BUS, Signal::FPE, Signal::ILL, Signal::SEGV, Signal::SYS];
 /// The exit code of a Rust program whose main thread has panicked.
 const PANIC_CODE: i32 = 101;
-/// A marker file that keeps the drafts folder non-empty while a server may have queued changes, because not all of
-/// those have drafts.
+/// A marker file that exists while a server may have unsent write-back changes. The supervisor takes an empty drafts
+/// folder to mean that nothing is left to send, but some changes, such as deletes, have no draft file.
 const QUEUE_MARKER: &str = "queue";
 /// A newly installed program that crashes within this time after its start is considered broken.
 const START_DURATION: Duration = Duration::from_secs(10);
@@ -52,7 +52,8 @@ enum Program {
     Installed,
 }
 
-/// A mount with its server. Dropping it unmounts and kills the server, whose drafts are then lost.
+/// Owns a mount and its FUSE server process. Dropping it unmounts and kills the server, which loses any unpublished
+/// changes.
 pub struct Supervisor {
     dir: PathBuf,
     /// The device number, which distinguishes this mount from a later one at the same directory.
@@ -69,8 +70,9 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Mounts at a canonical path, and starts `command`, which must be this program and call [`serve_supervised`].
-    /// Calls wait until it does. Drafts are saved in a new folder in `spool_dir`.
+    /// Mounts at a canonical path, and starts `command` as the FUSE server. The command must run this executable and
+    /// call [`serve_supervised`]; file system calls block until then. Unpublished changes are saved in a new folder in
+    /// `spool_dir`.
     ///
     /// # Errors
     /// If mounting or starting the server fails.
@@ -94,8 +96,8 @@ impl Supervisor {
         })
     }
 
-    /// Replaces each server that ends, and returns after an unmount. If the installed program cannot serve, the
-    /// original one goes on. Needs tokio, and can be cancelled.
+    /// Restarts the FUSE server whenever it exits, and returns after an unmount. If an upgraded executable cannot
+    /// serve, falls back to the one that started the mount. Needs tokio, and can be cancelled.
     ///
     /// # Errors
     /// If the original program cannot be started, or reports that it cannot serve.
@@ -150,7 +152,7 @@ impl Supervisor {
         self.signal_server(Signal::HUP);
     }
 
-    /// Unmounts, and waits until the files that are being written are closed, and in their under-store.
+    /// Unmounts, and waits until all files that are being written have been closed and uploaded to their under-store.
     ///
     /// # Errors
     /// As [`unmount`].
@@ -161,8 +163,8 @@ impl Supervisor {
         if self.drafts.is_empty() && status.code().is_some_and(|code| code != 0) {
             return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
         }
-        // If drafts are left, the server has crashed or was just being replaced. Run another until the last file is
-        // closed.
+        // If unpublished changes are left, the server has crashed or was being replaced. Run another server until the
+        // last file is closed.
         if self.drafts.is_empty() { Ok(()) } else { self.run().await }
     }
 
@@ -266,8 +268,9 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
     server.wait_for_backlog().await
 }
 
-/// Whether a server has died, but cannot end: a thread of it waits in a notification for a call that only the next
-/// server can answer. Linux 7.3 ends that wait at a fatal signal; older kernels may not.
+/// Whether a server was killed but cannot exit. This happens when one of its threads is blocked in a FUSE notification,
+/// waiting for a request that only the next server can answer. Linux 7.3 ends that wait on a fatal signal; older
+/// kernels may not.
 fn is_stuck(server: &Child) -> bool {
     let state = |task: &Path| std::fs::read_to_string(task.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next();
     let process = PathBuf::from(format!("/proc/{}", server.id()));

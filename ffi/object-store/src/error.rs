@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 /// The name of this store in errors.
 const STORE: &str = "Citius";
 
-/// The error for an object that was to be read, deleted or moved.
+/// Converts an error from reading, deleting or moving the object at `location`.
 pub(crate) fn of_source(error: Error, location: &Path) -> object_store::Error {
     if is_absent(&error) {
         return object_store::Error::NotFound { path: location.to_string(), source: error.into() };
@@ -16,7 +16,7 @@ pub(crate) fn of_source(error: Error, location: &Path) -> object_store::Error {
     of_target(error, location)
 }
 
-/// The error for an object that was to be written.
+/// Converts an error from writing the object at `location`.
 pub(crate) fn of_target(error: Error, location: &Path) -> object_store::Error {
     let status = error.status();
     let is_denied = error.io_kind() == ErrorKind::PermissionDenied;
@@ -42,7 +42,7 @@ pub(crate) fn not_implemented(operation: &str) -> object_store::Error {
     object_store::Error::NotImplemented { operation: operation.to_owned(), implementer: STORE.to_owned() }
 }
 
-/// An error that this crate has found itself.
+/// Builds a Citius error for a failure that this crate detected, not the cluster.
 pub(crate) fn failure(status: Status, message: impl Into<String>) -> Error {
     Failure::new(status, message).into()
 }

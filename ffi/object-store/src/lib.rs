@@ -14,14 +14,12 @@
 //! # Ok(()) }
 //! ```
 //!
-//! | file | contents |
-//! |---|---|
-//! | `store` | [`CitiusStore`]: locations, and the methods of the trait |
-//! | `read` | gets: mapped memory or copies, as a stream or as ranges |
-//! | `write` | puts, copies, renames and deletes; waiting for another writer of the path |
-//! | `upload` | multipart uploads |
-//! | `list` | listings, and the metadata of an object |
-//! | `error` | the errors of `object_store` for those of Citius |
+//! - `store` has [`CitiusStore`], which maps object locations to paths and implements the trait.
+//! - `read` returns objects as streams or byte ranges, either memory-mapped or copied.
+//! - `write` puts, copies, renames and deletes objects, after waiting for any other writer of the path.
+//! - `upload` handles multipart uploads.
+//! - `list` lists objects and builds their metadata.
+//! - `error` converts Citius errors to `object_store` errors.
 
 mod error;
 mod list;

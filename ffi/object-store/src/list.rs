@@ -1,4 +1,4 @@
-//! Listings. A prefix is a directory; one that is missing or is a file has no objects.
+//! Lists objects. A prefix is treated as a directory path. If that path is missing or is a file, the listing is empty.
 //!
 //! A recursive listing goes depth first through several directories at a time. It returns the objects of one directory
 //! in the order of their names, and the directories in no fixed order.
@@ -69,8 +69,8 @@ impl TreeListing {
 }
 
 impl Directory {
-    /// Reads up to `entries_max` entries, and keeps those that are or may contain objects after `offset`. Returns the
-    /// directory too, unless it has ended.
+    /// Reads up to `entries_max` entries, and keeps the objects that sort after `offset` and the subdirectories that
+    /// may contain such objects. Also returns `self`, unless the listing is finished.
     async fn read(self, store: &CitiusStore, offset: &Path, entries_max: usize) -> Result<(ListResult, Option<Self>)> {
         let Self { location, listing } = self;
         let start = || store.client.list_from(&store.path(&location), last_skipped_name(&location, offset), None);
@@ -132,8 +132,8 @@ fn last_skipped_name<'a>(directory: &Path, offset: &'a Path) -> &'a str {
 mod tests {
     use super::*;
 
-    /// Compares both shortcuts with the plain order of locations, for names with characters before and after the
-    /// delimiter.
+    /// Checks `may_contain_later` and `last_skipped_name` against a plain comparison of paths, using names with
+    /// characters that sort before and after `/`.
     #[test]
     fn an_offset_skips_no_later_object() {
         let names = ["a", "a b", "a.b", "a.", "a0", "ab", "ab.c", "abc", "b", "-", "é", "éé"];

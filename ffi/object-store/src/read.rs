@@ -1,4 +1,5 @@
-//! Reads. Bytes are a view of a worker's memory where the client finds that worthwhile, and a copy otherwise.
+//! Reads objects. The result points directly into a worker's shared memory where that pays off, and is a copy
+//! otherwise.
 //!
 //! All bytes of a call are of one version of the file. A get reads its first chunk before it returns, so that it can
 //! start again if the file is replaced meanwhile. Only later chunks can fail for that reason.
@@ -14,7 +15,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{Attributes, Extensions, GetOptions, GetRange, GetResult, GetResultPayload, ObjectMeta, Result};
 
-/// The most bytes that a stream copies at a time. A view is not limited by this, but by its block.
+/// The most bytes that a stream copies at a time. Zero-copy chunks are limited only by the end of their block.
 const COPY_BYTES_MAX: u64 = 8 << 20;
 /// The most versions that one call tries to read if the file keeps being replaced.
 const VERSIONS_MAX: u32 = 8;
@@ -71,7 +72,7 @@ impl CitiusStore {
     }
 }
 
-/// Checks the conditions of a get, and returns the bytes that it asks for.
+/// Checks the preconditions of a get, and returns the requested byte range.
 fn selected_range(options: &GetOptions, meta: &ObjectMeta) -> Result<Range<u64>> {
     options.check_preconditions(meta)?;
     let Some(range) = &options.range else { return Ok(0..meta.size) };

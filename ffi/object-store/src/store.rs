@@ -1,4 +1,5 @@
-//! The store. A location is the path of a file below the root, character for character: nothing is decoded.
+//! Implements `ObjectStore`. An object's location is used verbatim as a file path below the store's root, without
+//! percent-decoding.
 
 use crate::error::{failure, not_implemented, of_source, of_target};
 use crate::upload::Upload;
@@ -44,7 +45,8 @@ impl CitiusStore {
         Self { root, ..self }
     }
 
-    /// Sets where the data of a put, an upload or a copy is when it returns. Default: cached and in the under-store.
+    /// Sets where data must be stored before a put, an upload or a copy returns. The default is both the cache and the
+    /// under-store.
     #[must_use]
     pub fn with_write_type(self, write_type: WriteType) -> Self {
         Self { write_type, ..self }

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// With the id of the client, this makes the name of a temporary file unique.
+/// A counter that, together with the client id, makes the names of temporary files unique.
 static TEMPORARY_NEXT: AtomicU64 = AtomicU64::new(0);
 
 /// A shared future that appends one part. Any task can drive it, and dropping one clone does not cancel it.
@@ -38,7 +38,7 @@ type SharedWriter = Arc<futures::lock::Mutex<Option<AsyncWriter>>>;
 #[derive(Default)]
 struct PartQueue(Mutex<VecDeque<Append>>);
 
-/// Dropping an upload and the futures of its parts discards the file.
+/// A multipart upload in progress. Dropping it and the futures of its parts discards the file.
 pub(crate) struct Upload {
     store: CitiusStore,
     location: Path,

@@ -75,8 +75,8 @@ impl CitiusStore {
 
     async fn make_parent(&self, location: &Path) -> Result<(), Error> {
         match self.client.mkdir(&self.path(&location.parent().unwrap_or_default()), true).await {
-            // A file is in the way. Let the rename report that, because `AlreadyExists` would suggest that its target
-            // exists.
+            // A file exists where the parent directory should be. Let the rename report that, because `AlreadyExists`
+            // would suggest that the destination object exists.
             Err(error) if error.status() == Status::AlreadyExists => Ok(()),
             made => made,
         }

@@ -19,7 +19,8 @@ use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
-/// The calls of one event loop. Each method starts one and returns its number; `poll` returns the results.
+/// The client calls in flight on one event loop. Each I/O method starts a call and returns its number; `poll` returns
+/// the results.
 #[pyclass(frozen, module = "citius._citius")]
 pub(crate) struct Calls {
     state: ProcessOwned<Mutex<State>>,
@@ -91,7 +92,7 @@ impl Calls {
         ended.into_iter().map(convert).collect()
     }
 
-    /// Cancels a call, unless it has ended. A change may still take effect.
+    /// Cancels a call, unless it has finished. A cancelled write or other modification may still take effect.
     fn cancel(&self, number: u64) -> PyResult<()> {
         self.state()?.lock().cancellers.remove(&number).iter().for_each(AbortHandle::abort);
         Ok(())

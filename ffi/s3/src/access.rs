@@ -1,4 +1,4 @@
-//! Access keys, their rights, and the options that requests may have.
+//! Checks the access key of each request, the key's permissions, and the S3 options that the request uses.
 //!
 //! A user's Citius token also works as an access key. Requests signed with it go through a client with that token, so
 //! the master checks their permissions.
@@ -30,7 +30,7 @@ use tokio::sync::{Mutex, Semaphore};
 
 /// A revoked key works for at most this long.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Unknown keys make an endpoint ask the master at most this often.
+/// The shortest interval at which requests with unknown access keys make the endpoint refetch the keys from the master.
 const FETCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The prefix of the access key id for a user's token. The token's id follows it.
 const USER_KEY_PREFIX: &str = "CU";
@@ -142,8 +142,8 @@ impl Access {
         &self.0.callers
     }
 
-    /// Tells the master if this response refuses a key or a signature. The master writes the audit log, and slows down
-    /// an address that keeps trying.
+    /// Reports a failed authentication to the master, if this response body rejects an access key or a signature. The
+    /// master writes the audit log, and slows down an address that keeps trying.
     pub(crate) async fn report_if_wrong_key(&self, body: &[u8], address: IpAddr) {
         let has_code = |code| String::from_utf8_lossy(body).contains(&format!("<Code>{code}</Code>"));
         if has_code("SignatureDoesNotMatch") || has_code("InvalidAccessKeyId") {
@@ -258,7 +258,7 @@ impl S3Access for Access {
     }
 }
 
-/// The checks that do not depend on the key.
+/// Runs the checks on a request that do not depend on its access key.
 pub(crate) fn check_request(request: &S3AccessContext<'_>) -> Result<()> {
     let query: Vec<_> = url::form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()).collect();
     check_signature_scope(request, &query)?;

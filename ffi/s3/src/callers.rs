@@ -1,4 +1,4 @@
-//! Identifies the senders of requests, and limits each user's share of an endpoint.
+//! Identifies the senders of requests, and limits how much of the S3 endpoint's resources each user can take.
 //!
 //! A request uses none of the users' resources until its signature is verified. Until then its sender is a *stranger*,
 //! whose connection can be closed to make room for a newer one. A request that changes something needs one of a limited
@@ -27,7 +27,8 @@ use tokio::sync::oneshot;
 const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
 /// Unauthenticated connections are limited to the total divided by this number.
 const STRANGERS_PART: usize = 3;
-/// How long a user's role is cached. After that, a change or a new connection asks the master again.
+/// How long a user's role is cached. After that, the next modifying request or new connection fetches it from the
+/// master again.
 const USER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The id of an access key and, for a user's key, the source address.
@@ -96,7 +97,8 @@ impl Callers {
         })
     }
 
-    /// The caller of a request whose signature is verified. `key_name` is `None` for the key of a user.
+    /// Returns the `Caller` for a request whose signature is verified. `key_name` is `None` if the access key is
+    /// derived from a user's token.
     pub(crate) async fn find(
         &self,
         key_id: &str,

@@ -27,7 +27,7 @@ pub(crate) async fn rules_of(client: &AsyncClient, bucket: &str) -> Result<Optio
     Ok(find(&properties, CORS).and_then(|text| serde_json::from_str(text).ok()))
 }
 
-/// The headers that allow a request, by the first rule that matches it.
+/// Returns the CORS response headers from the first rule that matches a request, or `None` if no rule allows it.
 pub(crate) fn permission(rules: &[CORSRule], method: &Method, request: &HeaderMap) -> Option<HeaderMap> {
     let text = |name| request.get(name).and_then(|value| value.to_str().ok());
     let origin = text(header::ORIGIN)?;

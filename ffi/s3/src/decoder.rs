@@ -1,5 +1,5 @@
-//! The HTTP layer around s3s. It limits the memory and idle time of request bodies, completes error documents, and
-//! sends padding during slow changes so that clients do not time out.
+//! The HTTP layer around the `s3s` crate. It limits the memory and idle time of request bodies, adds details to error
+//! responses, and sends whitespace during slow modifying requests so that clients do not time out.
 
 use crate::REGION;
 use crate::callers::Caller;
@@ -121,8 +121,8 @@ impl Decoder {
         Self { service: builder.build(), unparsed_budget, form_budget }
     }
 
-    /// Answers a request. A modifying request runs as a task that holds `running`, so that it finishes or cleans up
-    /// even if the client hangs up.
+    /// Answers a request. A modifying request runs as a separate task, so that it finishes or cleans up even if the
+    /// client hangs up. That task holds the guard `running`, for which a shutdown waits.
     pub(crate) async fn answer(&self, mut request: Request<Incoming>, running: impl Send + 'static) -> HttpResponse {
         if request.method().is_safe() {
             return self.call(request.map(|_| Body::empty())).await;
@@ -190,7 +190,8 @@ impl Decoder {
             intake.unparsed = Default::default();
         }
         intake.unparsed.0 += count;
-        // Charge each piece for its overhead too, so that many tiny pieces cannot exceed the budget.
+        // Count each chunk's bookkeeping overhead against the memory budget too, so that many tiny chunks cannot exceed
+        // it.
         let cost = (count + size_of::<(Bytes, Permit)>()) as u64;
         let held = match &intake.turn {
             Some(_) if intake.unparsed.0 <= UNPARSED_BYTES_FREE => return Ok(()),
@@ -217,8 +218,8 @@ impl NameValidation for Names {
     }
 }
 
-/// The error for an XML body that is too long. The usual cause is a `PutObject` with its bucket in an unknown host
-/// name, which is parsed as `CreateBucket`.
+/// The error for an XML body that is too long. The usual cause is a virtual-hosted `PutObject` to a domain that is not
+/// configured, which is then parsed as `CreateBucket`.
 fn xml_too_long() -> Error {
     refusal!(
         MaxMessageLengthExceeded,
@@ -227,7 +228,7 @@ fn xml_too_long() -> Error {
     )
 }
 
-/// The settings of connections.
+/// Returns the HTTP/1 settings for the endpoint's connections.
 pub(crate) fn http() -> hyper::server::conn::http1::Builder {
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX).writev(true);
@@ -278,8 +279,8 @@ fn padded(response: impl Future<Output = HttpResponse> + Unpin + Send + 'static)
     padded
 }
 
-/// Decodes the bytes of a connection as an endpoint does, and returns its answers. Everybody is admitted, and each
-/// valid call gets `NotImplemented`. This is for fuzzing, and needs a tokio runtime.
+/// A fuzzing entry point that parses the bytes of a connection as the endpoint does, and returns the responses. No
+/// request is denied access, and each valid call gets `NotImplemented`. It needs a tokio runtime.
 pub async fn decode_only(bytes: &[u8]) -> Vec<u8> {
     struct NoCluster;
     impl S3 for NoCluster {}

@@ -13,7 +13,7 @@ pub(crate) enum Error {
     Cluster(citius_client::Error),
 }
 
-/// An error with a code of S3 and a formatted message.
+/// Builds an error from an S3 error code and a formatted message.
 macro_rules! refusal {
     ($code:ident, $($message:tt)+) => {
         $crate::error::Error::Refused(s3s::s3_error!($code, $($message)+))
@@ -42,7 +42,7 @@ impl Error {
         }
     }
 
-    /// Whether the path of a key is missing, has the wrong type, or cannot exist.
+    /// Whether the error means that the object does not exist: its path is missing, has the wrong type, or is invalid.
     pub(crate) fn is_absent(&self) -> bool {
         matches!(
             self.status(),

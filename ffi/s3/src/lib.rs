@@ -4,20 +4,18 @@
 //!  server ──▶ cors ──▶ decoder ──▶ s3s: parses, checks signatures ──▶ access ──▶ calls/ ──▶ objects/, client
 //! ```
 //!
-//! | folder or file | contents |
-//! |---|---|
-//! | `server` | [`Server`]: its threads, connections and TLS |
-//! | `socket` | sends mapped blocks without a copy |
-//! | `decoder` | HTTP around s3s: the memory of request bodies, error documents, slow answers |
-//! | `access` | keys and their rights; refuses the options that Citius would have to ignore |
-//! | `cors` | requests of browsers |
-//! | `callers` | the users of requests, and their shares of connections and turns |
-//! | `calls/` | the calls of S3 |
-//! | `hub/` | the protocol of the Hugging Face Hub, on the same port and with the same keys |
-//! | `objects/` | a directory as a bucket: listings in the order of keys, and ranges of files |
-//! | `names`, `properties` | keys as paths and versions as ETags; metadata and tags |
-//! | `payload` | the bodies of uploads, and their checksums |
-//! | `limits`, `error` | the bounds of memory and time; S3's errors for those of Citius |
+//! - `server` has [`Server`], which runs the threads, connections and TLS.
+//! - `socket` sends memory-mapped blocks without a copy.
+//! - `decoder` limits the memory of request bodies, adds details to errors, and keeps slow responses alive.
+//! - `access` checks access keys, and refuses the S3 options that Citius does not support.
+//! - `cors` checks cross-origin requests from browsers.
+//! - `callers` identifies users, and limits each user's connections and concurrent modifying requests.
+//! - `calls/` implements the S3 operations.
+//! - `hub/` serves the Hugging Face Hub API, on the same port and with the same access keys.
+//! - `objects/` lists a directory tree in key order, and streams byte ranges of files.
+//! - `names` converts keys to paths and versions to ETags. `properties` stores metadata and tags.
+//! - `payload` reads the bodies of uploads, and verifies their checksums.
+//! - `limits` defines memory limits and timeouts. `error` converts Citius errors to S3 errors.
 //!
 //! Endpoints keep all essential state in the cluster, so any worker can answer any request.
 

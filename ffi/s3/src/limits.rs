@@ -1,4 +1,5 @@
-//! The bounds of an endpoint. Each connection has a small share of its own, so no client can keep others from reading.
+//! The resource limits and timeouts of the S3 endpoint. Each connection has a little memory outside the shared budgets,
+//! so no client can keep others from reading.
 
 use core::time::Duration;
 
@@ -14,15 +15,16 @@ pub(crate) const CHANGES_MAX: usize = 256;
 pub(crate) const UNPARSED_BYTES_FREE: usize = 256 << 10;
 /// The budget that all requests share for buffered bytes beyond `UNPARSED_BYTES_FREE`.
 pub(crate) const UNPARSED_BYTES_MAX: usize = 256 << 20;
-/// The longest XML body of a request. The completion of 10,000 parts with checksums has 2 MB.
+/// The longest XML body of a request. A `CompleteMultipartUpload` for 10,000 parts with checksums takes 2 MB.
 pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
-/// Browser forms are held in memory before their sender is known, so all of them share a budget of their own.
+/// The memory budget that all browser POST uploads share. It is separate because such forms are buffered before their
+/// sender is authenticated.
 pub(crate) const FORM_BYTES_MAX: usize = 64 << 20;
-/// The size of the pieces in which a download copies data that is not mapped.
+/// The size of the buffers into which a download copies data that is not memory-mapped.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 /// The most pieces of `PIECE_BYTES` that all downloads hold together.
 pub(crate) const PIECES_MAX: usize = 256;
-/// The piece size of a download while `PIECES_MAX` is reached.
+/// The smaller buffer size that downloads fall back to while all `PIECES_MAX` full-size buffers are in use.
 pub(crate) const SMALL_PIECE_BYTES: usize = 32 << 10;
 
 /// How long a client may be silent within or between requests, and how long a request waits for a free slot.

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The ETag of every directory: the MD5 of empty content.
 const DIRECTORY_ETAG: &str = "d41d8cd98f00b204e9800998ecf8427e";
-/// The end of the year 9999. A folder can have later times, which HTTP cannot express.
+/// The end of the year 9999. Files in a local-folder under-store can have later times, which HTTP cannot express.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 /// The bucket and key of an object, as a path in the namespace.
@@ -40,7 +40,7 @@ pub(crate) fn bucket_path(bucket: &str) -> Result<NamespacePath> {
     Ok(NamespacePath::root().join(bucket)?)
 }
 
-/// The bucket in the host name of a request, if that lies below one of these domains.
+/// Extracts the bucket from a host name of the form `BUCKET.DOMAIN`, if the domain is one of `domains`.
 pub(crate) fn bucket_of_host<'a>(host: &'a str, domains: &[String]) -> Option<&'a str> {
     let host = host.split(':').next().filter(|host| domains.iter().all(|domain| domain != host))?;
     domains.iter().filter_map(|domain| host.strip_suffix(domain)?.strip_suffix('.')).min_by_key(|bucket| bucket.len())

@@ -12,8 +12,8 @@ use s3s::dto::StreamingBlob;
 use s3s::{S3Request, StdError, TrailingHeaders};
 use std::sync::Arc;
 
-/// How many bytes are received before the file is created, so that a small upload never keeps its key busy while it
-/// waits for its client.
+/// How many bytes of the body are buffered before the file is created, so that a small upload from a slow client never
+/// blocks other writers of the same key.
 const HEAD_BYTES: usize = 1 << 20;
 const CONTENT_MD5: &str = "content-md5";
 
@@ -100,7 +100,7 @@ impl Checks {
         self.0.iter_mut().for_each(|(_, hasher, _)| hasher.add(bytes));
     }
 
-    /// Ends the checks. Returns the checksum of the object, as a header and as bytes.
+    /// Verifies the checksums once the whole body has arrived. Returns the object's checksum, as a header and as bytes.
     pub(crate) fn verify(&mut self, mut trailers: HeaderMap) -> Result<Option<(HeaderMap, Vec<u8>)>> {
         let mut verified = None;
         for (algorithm, hasher, given) in self.0.drain(..) {

@@ -11,12 +11,12 @@ use url::form_urlencoded;
 pub(crate) const USER_PREFIX: &str = "x-amz-meta-";
 /// The property that holds a bucket's CORS rules as JSON.
 pub(crate) const CORS: &str = "cors";
-/// Marks a directory that was made by a PUT.
+/// The property that marks a directory as created explicitly, by a PUT of a key that ends with a slash.
 pub(crate) const MARKER: &str = "marker";
 /// The default content type. It is not stored, so the objects of most data tools take no room in the masters' log.
 pub(crate) const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 
-/// The limits of S3.
+/// S3's limits on user metadata and tags.
 const USER_BYTES_MAX: usize = 2048;
 const TAG_KEY_CHARS_MAX: usize = 128;
 const TAG_VALUE_CHARS_MAX: usize = 256;
@@ -25,7 +25,7 @@ pub(crate) const BUCKET_TAGS_MAX: usize = 50;
 /// Part lengths are stored run-length encoded. An object that needs more runs than this is treated as a single part.
 const RUNS_MAX: usize = 128;
 
-/// Takes the properties out of the input of a put, a copy or the start of an upload.
+/// Extracts the object metadata from a `PutObject`, `CopyObject` or `CreateMultipartUpload` request.
 macro_rules! properties_of {
     ($input:expr) => {{
         let input = &mut $input;
@@ -116,7 +116,8 @@ pub(crate) fn encode_parts(lengths: &[u64]) -> Option<String> {
     (lengths.len() > 1 && runs.len() <= RUNS_MAX).then(|| runs.join(","))
 }
 
-/// The ranges of the parts; `None` unless they add up to the length of the object.
+/// Decodes the stored part lengths of a multipart object into byte ranges. Returns `None` unless they add up to the
+/// object's length.
 pub(crate) fn decode_parts(text: &str, length: u64) -> Option<Vec<Range<u64>>> {
     let mut parts = Vec::new();
     let mut end = 0_u64;

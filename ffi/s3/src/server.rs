@@ -1,5 +1,5 @@
-//! The threads and connections of an endpoint. It has a runtime of its own, so no load on it delays the heartbeats of
-//! its worker.
+//! Runs the threads and connections of the S3 endpoint. The endpoint has its own async runtime, so that S3 load cannot
+//! delay the heartbeats of the worker in the same process.
 
 use crate::access::Access;
 use crate::callers::Connection;
@@ -56,7 +56,8 @@ pub struct Config {
 pub struct Server {
     url: String,
     endpoint: Arc<Endpoint>,
-    /// Signals the shutdown. Each connection and running change holds a receiver, so `stop` can wait for them.
+    /// Signals the shutdown. Each connection and each running modifying request holds a receiver, so `stop` can wait
+    /// for them.
     stopping: watch::Sender<()>,
     runtime: Option<Runtime>,
 }
@@ -202,8 +203,8 @@ impl Endpoint {
         }
         let address = connection.address;
         request.extensions_mut().insert(connection);
-        // Close the connection in this case: hyper sends no `100 Continue` for an empty body, and botocore would then
-        // misread the next upload's response.
+        // Close the connection after a request with `Expect` and an empty body. hyper sends no `100 Continue` for it,
+        // and botocore would then misread the next upload's response.
         let must_close = request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
         let has_origin = request.headers().contains_key(header::ORIGIN);
         let permission = if has_origin { self.permission(&request).await } else { None };

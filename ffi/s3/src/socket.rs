@@ -35,7 +35,8 @@ thread_local! {
     static PIPE: Cell<Option<(OwnedFd, OwnedFd)>> = const { Cell::new(None) };
 }
 
-/// Wraps a view for a response, and registers it for zero-copy sending if it qualifies.
+/// Wraps memory-mapped cache data as a chunk of a response body, and registers it for zero-copy sending if it
+/// qualifies.
 pub(crate) fn piece_of(view: View) -> Bytes {
     // Do not splice pages of the hugepage pool, because the worker must get them back when it evicts their block.
     if view.len() < SPLICED_BYTES_MIN || view.is_in_hugepage_pool() {
@@ -45,7 +46,7 @@ pub(crate) fn piece_of(view: View) -> Bytes {
     Bytes::from_owner(Immutable(view))
 }
 
-/// A view that is in [`VIEW_ENDS`].
+/// Memory-mapped cache data that is registered in [`VIEW_ENDS`] for zero-copy sending.
 struct Immutable(View);
 
 impl AsRef<[u8]> for Immutable {
@@ -72,8 +73,8 @@ fn can_splice(bytes: &[u8]) -> bool {
     bytes.len() >= SPLICED_BYTES_MIN && VIEW_ENDS.lock().contains_key(&end_of(bytes))
 }
 
-/// Sends the beginning of a view. `None` if it must be copied instead, as under seccomp profiles that forbid
-/// `vmsplice`.
+/// Sends a prefix of memory-mapped cache data without copying it. Returns `None` if the data must be copied instead, as
+/// under seccomp profiles that forbid `vmsplice`.
 fn splice_to(stream: &TcpStream, bytes: &[u8]) -> Option<rustix::io::Result<usize>> {
     let new_pipe = || pipe_with(PipeFlags::CLOEXEC).ok().filter(|(end, _)| fcntl_setpipe_size(end, PIPE_BYTES).is_ok());
     let (outlet, inlet) = can_splice(bytes).then(|| PIPE.take().or_else(new_pipe))??;

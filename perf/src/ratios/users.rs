@@ -1,5 +1,5 @@
-//! The cost of permissions: a member of a group on a guarded mount, compared with the administrator of a cluster
-//! without any.
+//! Measures the cost of permission checks. It compares a user who has access to a mount through a group with the
+//! administrator of a cluster that has no permissions set.
 
 use super::meta::{MOUNT, PATH, PER_SECOND, PIPELINED, UNPIPELINED, mount_folder};
 use super::{Spec, side};
@@ -61,8 +61,8 @@ fn compare<S: crate::measure::Side>(
     spec.measure(context, side(&mut Some(prepare(guarded)?)), &mut prepare(open)?)
 }
 
-/// Creates a raw client whose requests all reach the master. Real clients answer most requests from leases, where
-/// permissions cost nothing.
+/// Creates a raw client whose requests all reach the master. Real clients answer most requests from their metadata
+/// cache, which would hide the cost of permission checks.
 fn requests(citius: Citius, operation: Operation, workload: Workload) -> Result<EchoClient> {
     let batch = Batch { first: Serial(1), operations: vec![operation] };
     let address = citius.endpoint()?.master;

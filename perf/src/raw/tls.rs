@@ -1,4 +1,5 @@
-//! Bare rustls around the connections of [`tcp`](super::tcp), with the cipher suite that Citius negotiates.
+//! The TLS baseline for benchmarks: plain rustls over the connections of [`tcp`](super::tcp), with the cipher suite
+//! that Citius negotiates.
 
 use anyhow::{Context as _, Result};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -9,8 +10,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 const NAME: &str = "localhost";
-/// Bytes that are encrypted for one system call, as in Citius. With the default of 64 KiB the baseline would need more
-/// calls.
+/// The most bytes that are encrypted per send system call, the same as in Citius. With rustls's default of 64 KiB, the
+/// baseline would need more calls.
 const SEND_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) type ClientStream = StreamOwned<ClientConnection, TcpStream>;

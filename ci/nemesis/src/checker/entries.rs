@@ -1,4 +1,4 @@
-//! Checks the work of programs on mounts against docs/mount.md.
+//! Checks what the test programs on FUSE mounts observed against the guarantees in docs/mount.md.
 //!
 //! All of these programs add entries to a list that only grows: lines to a log, to a counter or to a lock file, rows to
 //! a table, commits to a branch. Each entry is unique, so a read shows which additions have taken effect and in which
@@ -20,7 +20,8 @@ struct Read<'a> {
     entries: &'a [Entry],
 }
 
-/// Checks the history of one list. Until `calm_until_us`, faults have hit only the servers of mounts.
+/// Checks the history of one append-only list. Before `calm_until_us`, faults hit only FUSE server processes, not the
+/// cluster.
 pub(super) fn check(history: &History, calm_until_us: u64) -> Result<(), Violation> {
     let mut additions = Vec::new();
     let mut reads = Vec::new();
@@ -44,8 +45,8 @@ pub(super) fn check(history: &History, calm_until_us: u64) -> Result<(), Violati
     check_failures(history, &additions, calm_until_us)
 }
 
-/// Checks that no two programs hold a lock at the same value of a counter, and no two create one file. A fault of the
-/// cluster can take a lock or a new file from a program, but that program must then get an error.
+/// Checks mutual exclusion: no two lock holders saw the same counter value, and no two exclusive creates of one file
+/// succeeded. A cluster fault may cost a program its lock or new file, but that program must then get an error.
 fn check_positions(additions: &[Addition<'_>], calm_until_us: u64) -> Result<(), Violation> {
     let is_holder = |addition: &&Addition<'_>| {
         addition.position.is_some()
@@ -60,8 +61,8 @@ fn check_positions(additions: &[Addition<'_>], calm_until_us: u64) -> Result<(),
     Ok(())
 }
 
-/// Checks that each entry of a read is there once, comes from an addition that was not refused, and follows the entries
-/// that were acknowledged before its addition began.
+/// Checks each list entry that a read returned. The entry must appear once, its append must not have been refused, and
+/// it must come after all entries that were acknowledged before its append began.
 fn check_origins(read: &Read<'_>, origins: &HashMap<Entry, &Call>) -> Result<(), Violation> {
     let mut latest_begin_us = 0;
     let mut seen = HashSet::new();

@@ -25,12 +25,12 @@ pub(crate) enum Kind {
     StaleRead,
     OutOfOrder,
     Repeated,
-    /// A program got an error although only the servers of mounts were disturbed.
+    /// A program got an error although only FUSE servers were paused or restarted, which should merely delay it.
     NeedlessError,
     /// A process ended or panicked by itself.
     Crash,
     NoRecovery,
-    /// The search reached its limit, so the history is not known to be right.
+    /// The linearizability search hit its limit of states, so the history may or may not be valid.
     Undecided,
 }
 
@@ -57,8 +57,8 @@ pub(crate) fn check(history: &History, calm_until_us: u64) -> Result<(), Violati
         return entries::check(history, calm_until_us);
     }
     check_order(history)?;
-    // The model has only one namespace. If another program writes the under-store directly, there are two until the
-    // file is persisted, so a separate check applies.
+    // The linearizability model assumes a single view of the files. If another program writes the under-store directly,
+    // Citius and the store differ until the file is persisted, so a separate check applies.
     if history.calls.iter().any(|call| matches!(call.operation, Operation::StoreCreate { .. })) {
         return check_conflict(history);
     }
@@ -116,8 +116,8 @@ fn check_order(history: &History) -> Result<(), Violation> {
     missing.next().map_or(Ok(()), |(call, ..)| Err(Violation::at(Kind::OutOfOrder, call)))
 }
 
-/// One client and another program have created the same name, both without overwriting. The file of the other program
-/// stays at that name, and the client's file is kept under some name.
+/// Checks a write conflict: a Citius client and a program that bypasses Citius both created the same name exclusively.
+/// The program's file must keep that name, and the client's file must survive under some name.
 fn check_conflict(history: &History) -> Result<(), Violation> {
     let finally_seen = |id, is_place: &dyn Fn(Operation) -> bool| {
         history.calls.iter().any(|call| is_place(call.operation) && call.outcome == Outcome::Saw(Seen::File(id)))

@@ -1,12 +1,12 @@
-//! The guarantees as a sequential model: each call becomes atomic steps on the files of one directory.
+//! A sequential model of the consistency guarantees. Each client call becomes atomic steps on one directory's files.
 //!
-//! - An acknowledged change takes effect at one moment of its call. A refused one never does.
-//! - A change with an unknown outcome may take effect at any later time, since its request may still be on its way. An
-//!   unknown write ends earlier: with the next acknowledged change of its name, which waits for it or aborts it.
-//!   An unknown put does not, because its request may wait in an endpoint before its write begins.
+//! - An acknowledged change takes effect at one instant during its call. A refused change never takes effect.
+//! - A change with an unknown outcome may take effect at any later time, since its request may still be in flight.
+//! - As an exception, a write with an unknown outcome cannot take effect after the next acknowledged change of the same
+//!   file, which waits for that write or aborts it. An S3 PUT still can, because it may be queued in the endpoint.
 //! - `rm -r` and listings are atomic for each name, not for the directory.
-//! - A rename in an object store is a copy and a delete. Readers may see both names in between; changes wait.
-//! - A delete succeeds also without a file, because it may have aborted a write.
+//! - A rename in an object store is a copy and a delete. In between, readers may see both names, and changes wait.
+//! - A delete may succeed although no file exists, because it may have aborted a write in progress.
 
 use super::may_be_lost;
 use crate::history::{Call, Condition, ContentId, History, NAMES, Name, Operation, Outcome, Seen};
@@ -61,9 +61,9 @@ pub(super) enum Effect {
 pub(super) enum Expected {
     Exactly(Option<ContentId>),
     AnyFile,
-    /// No file, or one with another content.
+    /// The file is missing, or has any content but this one.
     Not(ContentId),
-    /// One of the contents whose bits are set.
+    /// The file has one of a set of contents, given as a bitmask of content ids.
     OneOf(u128),
 }
 
@@ -135,7 +135,7 @@ fn holds(condition: Condition, file: Option<ContentId>) -> bool {
     }
 }
 
-/// The steps of the calls that are included, in the order of their beginnings.
+/// Converts the calls that pass `is_included` into model steps, sorted by start time.
 pub(super) fn steps(history: &History, is_included: &dyn Fn(&Call) -> bool) -> Vec<Step> {
     let mut steps = Vec::new();
     for (index, call) in history.calls.iter().enumerate().filter(|(_, call)| is_included(call)) {

@@ -1,7 +1,7 @@
-//! Looks for an order of steps that respects real time and that the model allows.
+//! Checks linearizability: searches for an order of steps that respects real time and that the model allows.
 //!
-//! This is the search of Wing and Gong (1993) with Lowe's cache of visited states (2017). The simulator has a simpler
-//! form of it: its clients get an answer to every call, so that it needs no optional steps.
+//! This is the algorithm of Wing and Gong (1993) with Lowe's cache of visited states (2017). `ci/simulator` has a
+//! simpler version, because its calls always get an answer and so never have an unknown outcome.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ const VISITS_MAX: usize = 2_000_000;
 
 pub(super) enum Verdict {
     Found,
-    /// No valid order exists. The longest partial order leaves `files`, and cannot continue with `step`.
+    /// No valid order exists. The longest valid prefix ends in the state `files`, in which `step` is impossible.
     Blocked {
         step: usize,
         files: Files,

@@ -1,4 +1,4 @@
-//! The checker finds each kind of violation, and accepts the nearest history that the guarantees allow.
+//! Tests that the checker finds each kind of violation, and accepts a nearly identical history that is valid.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! A file system in memory that can be filled.
+//! An in-memory file system that can be filled up, to simulate a full disk.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -29,7 +29,7 @@ impl Disk {
         &self.path
     }
 
-    /// Shrinks the file system, so that little is needed to fill it, and fills it.
+    /// Makes the file system full. It is shrunk first, so that little filler data is needed.
     pub(crate) fn fill(&self) -> Result<()> {
         let usage = rustix::fs::statvfs(&self.path)?;
         self.mount("remount", (usage.f_blocks - usage.f_bfree) * usage.f_frsize + SLACK_BYTES)?;

@@ -23,7 +23,7 @@ const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 #[derive(Clone, Copy, Default)]
 pub(crate) struct S3Request<'a> {
     pub(crate) method: &'a str,
-    /// The path in the namespace, which is also that of the URL. None of its characters needs an escape.
+    /// The file's path in Citius, which is also the URL path. It must not need percent-encoding.
     pub(crate) path: &'a str,
     /// Pairs `name=value` in the order of their names, as a signature needs them.
     pub(crate) query: &'a str,
@@ -33,7 +33,7 @@ pub(crate) struct S3Request<'a> {
 }
 
 impl S3Request<'_> {
-    /// Moves the calling thread to the worker's host, and sends the request there.
+    /// Enters the worker's network namespace on the calling thread, and sends the request to the worker's S3 endpoint.
     pub(crate) fn send(&self, worker: Host) -> Result<Reply> {
         worker.enter()?;
         let Self { method, path, query, headers, body } = *self;

@@ -1,4 +1,5 @@
-//! The mount of a client's host: `citius fuse`, which is the supervisor, and the server that is its child.
+//! Runs the FUSE mount of a client host. It has two processes: the supervisor `citius fuse`, and its child, the FUSE
+//! server.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -21,7 +22,8 @@ pub(super) enum Promise {
     WriteBack,
 }
 
-/// A running mount. Dropping it simulates a power loss: its processes are killed, and its spool is lost.
+/// A running FUSE mount. Dropping it simulates a power loss: its processes are killed, and the writes that it has
+/// buffered on local disk are lost.
 pub(crate) struct Fuse {
     pub(crate) host: Host,
     pub(crate) write_type: WriteType,
@@ -29,7 +31,7 @@ pub(crate) struct Fuse {
     folder: PathBuf,
     spool: PathBuf,
     supervisor: Mutex<Child>,
-    /// The server that has answered last. Only a fault may replace it.
+    /// The FUSE server process that answered most recently. If it changes without an injected fault, it has crashed.
     server: Mutex<Option<Pid>>,
 }
 
@@ -86,7 +88,7 @@ impl Fuse {
         Ok(())
     }
 
-    /// Describes a process that has ended without a fault since the last call.
+    /// Returns a description of the crash, if a process of the mount has exited on its own since the last call.
     pub(crate) fn take_crash(&self) -> Option<String> {
         let newest = self.newest_server();
         if std::mem::replace(&mut *self.server.lock(), newest) == newest {

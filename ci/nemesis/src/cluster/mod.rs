@@ -1,14 +1,13 @@
-//! Three masters, four workers, their under-stores and three mounts, each on a host of its own.
+//! The cluster under test: three masters, four workers, their under-stores and three FUSE mounts, each on its own
+//! simulated host.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `network` | the hosts, and the router between them that drops packets |
-//! | `server` | a master or a worker: its process and its clock |
-//! | `fuse` | the mount of a client's host, and its server |
-//! | `endpoint`, `http` | requests to the S3 endpoints of the workers |
-//! | `disk` | a small file system that can be filled |
-//! | `stores` | the under-stores, and direct access to them |
-//! | `proxy` | the front of the S3 server, which delays replies and catches requests |
+//! - `network` creates the hosts, and the router between them that drops packets.
+//! - `server` controls the process and the clock of a master or worker.
+//! - `fuse` runs the FUSE mount of a client host.
+//! - `endpoint` and `http` send requests to the workers' S3 endpoints.
+//! - `disk` provides a small file system that can be filled up.
+//! - `stores` runs the under-stores, and accesses them directly.
+//! - `proxy` sits in front of the S3 server, to delay replies and intercept requests.
 
 mod disk;
 mod endpoint;
@@ -42,7 +41,7 @@ use crate::random::Random;
 const STATE: &str = "/run/nemesis";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const START_TIMEOUT: Duration = Duration::from_secs(180);
-/// The write types of the mounts of [`CLIENTS`].
+/// The write type (durability on close) of the FUSE mount on each host in [`CLIENTS`].
 const WRITE_TYPES: [WriteType; CLIENTS.len()] =
     [WriteType::CacheThrough, WriteType::CacheThrough, WriteType::AsyncThrough];
 
@@ -57,7 +56,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts everything, and mounts the under-stores. The calling thread ends up on the operator's host.
+    /// Starts all processes, and mounts the under-stores. The calling thread is left in the network namespace of the
+    /// `OPERATOR` host.
     pub(crate) fn start(citius: &Path, weed: &Path, logs: &Path, random: &mut Random) -> Result<Self> {
         let started = Instant::now();
         // Use private temporary folders: libfaketime names files in /dev/shm after process ids, which collide between
@@ -114,7 +114,7 @@ impl Cluster {
         self.fuses.iter().find(|fuse| fuse.host == host).expect("the host is one of the clients")
     }
 
-    /// A further mount of a client's host, with write-back. `name` must be new.
+    /// Starts an additional FUSE mount with `--write-back` on a client host. `name` must not have been used before.
     pub(crate) fn start_write_back(&self, host: Host, name: &str) -> Result<Fuse> {
         Fuse::start(host, name, Promise::WriteBack, &self.citius, &self.logs)
     }
@@ -123,7 +123,8 @@ impl Cluster {
         &self.fuses
     }
 
-    /// A client whose calls give up after `timeout`. Its connections belong to the host of the thread that makes them.
+    /// Connects a client whose calls give up after `timeout`. Each of its connections originates from the simulated
+    /// host (network namespace) of the thread that opens it.
     pub(crate) fn connect(&self, timeout: Duration) -> Result<Client> {
         let endpoint = Endpoint::new(server::master_addresses(), self.token.clone());
         Ok(Client::connect(endpoint, Config { timeout, transfer_timeout: timeout, ..Config::default() })?)

@@ -15,9 +15,9 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::execute;
 
-/// The first retransmission timeout towards the store, which doubles each time. So a lost request is sent again after
-/// 36 s and after 72 s. With the kernel's 200 ms it would come after 51 s, when a busy master may still have its path
-/// locked.
+/// The initial TCP retransmission timeout towards the store. It doubles with each attempt, so a dropped request is
+/// resent after 36 s and 72 s. With the default of 200 ms it would arrive after 51 s, too early to test a late request:
+/// a busy master may still have the file's path locked.
 const STORE_RTO_MIN_MS: u32 = 280;
 
 pub(crate) const MASTERS: [Host; 3] = [Host::new("m1", 11), Host::new("m2", 12), Host::new("m3", 13)];
@@ -25,7 +25,7 @@ pub(crate) const WORKERS: [Host; 4] =
     [Host::new("w1", 21), Host::new("w2", 22), Host::new("w3", 23), Host::new("w4", 24)];
 pub(crate) const CLIENTS: [Host; 3] = [Host::new("c1", 31), Host::new("c2", 32), Host::new("c3", 33)];
 pub(crate) const STORE: Host = Host::new("store", 5);
-/// The host from which the nemesis watches the cluster.
+/// The host from which this test harness monitors the cluster.
 pub(crate) const OPERATOR: Host = Host::new("operator", 6);
 pub(crate) const HOSTS: [&[Host]; 4] = [&MASTERS, &WORKERS, &CLIENTS, &[STORE, OPERATOR]];
 
@@ -55,11 +55,12 @@ impl Host {
         Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
 
-    /// A command that runs `setup` in a shell on this host, and then becomes the program that the caller appends.
+    /// Builds a command that runs the shell code `setup` on this host, and then execs the program that the caller
+    /// appends.
     pub(super) fn command(self, setup: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{self}")).args(["unshare", "--uts"]);
-        // Client hosts get no mount namespace of their own, because the nemesis's programs must see their mounts.
+        // Client hosts get no mount namespace of their own, because the workload's programs must see their FUSE mounts.
         command.args((!CLIENTS.contains(&self)).then_some("--mount")).args(["sh", "-ec"]);
         command.arg(format!("hostname {self}; {setup}; exec \"$@\"")).arg("sh");
         // Use a separate process group. When the starting shell exits, the kernel sends SIGHUP to a group that has a

@@ -11,11 +11,12 @@ use parking_lot::Mutex;
 use super::network::{HOSTS, Host, MASTERS};
 use crate::trap::{Caught, Traps};
 
-/// Time for the server to complete a request whose sender has left. SeaweedFS would cancel it; Amazon S3 does not.
+/// How long the proxy lets the server finish a request after its sender has disconnected. This imitates Amazon S3;
+/// SeaweedFS would cancel the request.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A kind of request that a fault can wait for.
+/// A kind of S3 request whose arrival can trigger a fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request {
     /// The deletion of an object that `rm -r` removes.

@@ -95,7 +95,8 @@ impl Server {
         Ok(fs::rename(next, self.clock_file())?)
     }
 
-    /// Delays each sync of the process, until the returned tracer is killed.
+    /// Slows down each disk sync of the server by attaching a tracer process. Killing the returned tracer ends the
+    /// delay.
     pub(crate) fn delay_syncs(&self, delay: Duration) -> Result<Child> {
         let pid = self.pid().with_context(|| format!("{} does not run", self.host))?;
         let inject = format!("--inject=fsync,fdatasync:delay_enter={}", delay.as_micros());

@@ -1,4 +1,4 @@
-//! The under-stores, an S3 server and a folder, and access to them that bypasses Citius.
+//! Runs the under-stores (an S3 server and local folders), and accesses them directly, bypassing Citius.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,7 +22,7 @@ use super::{START_TIMEOUT, state, wait_until};
 const SERVER_PORT: u16 = 8333;
 const PROXY_PORT: u16 = 9000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The S3 server's accounts. Citius signs its requests, and the nemesis sends anonymous ones.
+/// The S3 server's accounts. Citius signs its requests, and this test harness sends anonymous ones.
 const IDENTITIES: &str = r#"{"identities": [
     {"name": "citius", "credentials": [{"accessKey": "citius", "secretKey": "secret"}], "actions": ["Admin", "Read", "Write", "List"]},
     {"name": "anonymous", "actions": ["Admin", "Read", "Write", "List"]}]}"#;
@@ -49,7 +49,7 @@ impl Mount {
 
 pub(crate) struct Stores {
     pub(crate) proxy: Arc<Proxy>,
-    /// The file system of the folders.
+    /// The file system that holds the local-folder under-stores.
     pub(crate) disk: Disk,
     server: Child,
 }
@@ -117,7 +117,7 @@ impl Stores {
         Ok(kill_process(Pid::from_child(&self.server), signal)?)
     }
 
-    /// The bytes that the under-store has for a path of the namespace; `None` unless it has a file there.
+    /// Reads a file directly from its under-store, given its Citius path. Returns `None` if the store has no such file.
     pub(crate) fn read(&self, path: &str) -> Result<Option<Vec<u8>>> {
         let Some(file) = self.file_of(path) else {
             return match request("GET", path, "", b"")? {
@@ -133,7 +133,7 @@ impl Stores {
         }
     }
 
-    /// Creates a complete file in one step, as a commit protocol does. Returns false if the name is taken.
+    /// Atomically creates a file directly in the under-store, bypassing Citius. Returns false if the name is taken.
     pub(crate) fn create(&self, path: &str, bytes: &[u8]) -> Result<bool> {
         let Some(file) = self.file_of(path) else {
             return match request("PUT", path, "If-None-Match: *\r\n", bytes)?.0 {
@@ -152,8 +152,8 @@ impl Stores {
         }
     }
 
-    /// The local file behind a path of the namespace, or `None` for a path in the bucket. Mounts are named after their
-    /// folder or bucket, so a path in the bucket is also its URL path.
+    /// Maps a Citius path to its file in a local-folder under-store. Returns `None` for a path in the S3 bucket, which
+    /// needs no mapping: the mount is named after the bucket, so the Citius path is also the URL path.
     pub(crate) fn file_of(&self, path: &str) -> Option<PathBuf> {
         (!path.starts_with("/bucket/")).then(|| self.disk.path().join(&path[1..]))
     }

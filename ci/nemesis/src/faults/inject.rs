@@ -1,4 +1,4 @@
-//! Begins a fault, lets it last, ends it, and waits until its processes are back.
+//! Injects a single fault: starts it, waits, heals it, and waits until the affected processes have recovered.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -17,11 +17,10 @@ use crate::random::Random;
 pub(super) const MOMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A process that takes longer than this to stop counts as hung.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The offsets of wrong clocks, used in both directions. They lie around the timeouts of Citius and of S3, and far
-/// beyond.
+/// The clock skews to inject, forwards or backwards. Some are near the timeouts of Citius and S3, others far larger.
 const CLOCK_OFFSETS_S: [i64; 5] = [3, 45, 200, 3600, 8 * 86_400];
 
-/// Injects the faults of one track.
+/// Injects the faults of one track, which is a sequence of faults that never overlap each other.
 pub(super) struct Injector<'a> {
     pub(super) operator: &'a Operator<'a>,
     pub(super) random: Random,
@@ -29,7 +28,7 @@ pub(super) struct Injector<'a> {
     pub(super) cues: &'a Cues,
     /// When the current fault began.
     began: Duration,
-    /// When a fault last put a worker's copies of pending files at risk.
+    /// When a fault last put a worker's copies of not yet persisted files at risk.
     copies_endangered: Duration,
 }
 
@@ -88,7 +87,7 @@ impl<'a> Injector<'a> {
         Ok(chosen)
     }
 
-    /// Begins and ends a fault, and returns its parameters.
+    /// Applies a fault to `hosts` and heals it again. Returns a description of the parameters that were chosen.
     fn disturb(&mut self, kind: Kind, hosts: &[Host]) -> Result<Option<String>> {
         let stores = &self.cluster.stores;
         Ok(Some(match kind {
@@ -168,8 +167,8 @@ impl<'a> Injector<'a> {
         self.last(least..most);
     }
 
-    /// Begins a fault. Half of the time, it waits until one of `hosts` changes the bucket. Also returns a description
-    /// of the timing.
+    /// Starts a fault by calling `begin`. Half of the time, it first waits until one of `hosts` sends a mutating S3
+    /// request. Returns the result of `begin` and a description of the timing.
     fn at_change<T>(&mut self, hosts: &[Host], begin: impl FnOnce() -> Result<T>) -> Result<(T, String)> {
         let catch = || self.cluster.stores.proxy.catch(hosts, Request::Change, MOMENT_TIMEOUT / 5);
         let request = self.random.percent(50).then(catch).flatten();
@@ -217,8 +216,8 @@ impl<'a> Injector<'a> {
         Ok(format!("by {delay:?} for each sync"))
     }
 
-    /// Replaces a host with an empty one. Files that were pending during an earlier fault may have only one copy, so
-    /// this first waits until they are persisted.
+    /// Replaces a host with an empty one. An earlier fault may have left unpersisted files with only one copy, so this
+    /// first waits until those files are persisted.
     fn replace(&mut self, host: Host) -> Result<Option<String>> {
         let is_safe = || {
             let calm = self.cluster.now() - self.copies_endangered;

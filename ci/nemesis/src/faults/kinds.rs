@@ -42,7 +42,7 @@ pub(crate) enum Kind {
 ///
 /// All faults of workers share one track, because an `async-through` file survives only the failure of one machine.
 pub(super) struct Track {
-    /// The kinds with their weights.
+    /// The kinds of fault on this track, each with its weight in the random choice.
     pub(super) kinds: &'static [(usize, Kind)],
     /// The pause before each fault, in which clients make progress.
     pub(super) rest_ms: std::ops::Range<usize>,
@@ -84,7 +84,7 @@ pub(super) const TRACKS: [Track; 6] = [
 ];
 
 impl Kind {
-    /// Whether the fault leaves the cluster alone, and disturbs only the server of a mount.
+    /// Whether the fault hits only a FUSE server process, and not the cluster.
     pub(crate) fn is_of_mount(self) -> bool {
         matches!(self, Self::MountPaused | Self::MountUpgraded | Self::MountKilled)
     }

@@ -1,11 +1,9 @@
-//! Injects faults at random, one after the other on each track.
+//! Injects random faults. They run on several parallel *tracks*, each of which injects one fault at a time.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `kinds` | the kinds of fault, and the tracks |
-//! | `inject` | how each kind begins and ends |
-//! | `mounts` | the same for the servers of mounts |
-//! | `operator` | what an operator sees: the leader, and the members |
+//! - `kinds` defines the kinds of fault and the tracks.
+//! - `inject` starts and heals the faults of the cluster.
+//! - `mounts` starts and heals the faults of FUSE servers.
+//! - `operator` monitors the cluster's leader and members.
 
 mod inject;
 mod kinds;
@@ -48,7 +46,8 @@ pub(crate) struct Fault {
 #[derive(Default)]
 pub(crate) struct Faults {
     interfaces: Vec<Interface>,
-    /// While this is set, faults hit only the servers of mounts, so every error that a program sees is a violation.
+    /// While this is set, faults hit only FUSE servers. Those must merely delay programs, so every error is a
+    /// violation.
     is_calm: AtomicBool,
     pub(crate) cues: Cues,
     pub(crate) ended: Mutex<Vec<Fault>>,
@@ -62,7 +61,7 @@ impl Faults {
         Self { interfaces: interfaces.to_vec(), is_calm, ..Self::default() }
     }
 
-    /// Lets the faults of the cluster begin.
+    /// Ends the initial phase in which only FUSE servers are disturbed, so that faults hit the cluster too.
     pub(crate) fn end_calm(&self) {
         self.is_calm.store(false, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! The faults of the servers of mounts. Most begin at a moment at which a program depends on its server.
+//! Pauses, upgrades and kills FUSE servers. Most of these faults are timed to hit a program at a critical point.
 
 use std::thread::sleep;
 
@@ -28,7 +28,7 @@ impl Injector<'_> {
             None => host.to_string(),
         };
         if moment == Some(Moment::Written) {
-            // Let the program continue for a random time, so that the fault can hit any step of the publication.
+            // Let the program continue for a random time, so that the fault can hit any step of committing its writes.
             caught = None;
             sleep(self.random.millis(0..60));
         }
@@ -44,7 +44,8 @@ impl Injector<'_> {
         }
         drop(caught);
         if kind == Kind::MountPaused {
-            // Each pause is far shorter than the lease of a lock. Some outlast the metadata leases.
+            // The pause is far too short for a file lock to expire. It is sometimes long enough for the mount's leases
+            // on cached metadata to expire.
             let (least, most) = self.random.weighted(&[(4, (500, 900)), (1, (900, 3000))]);
             self.last(least..most);
             fuse.signal_server(Signal::CONT)?;

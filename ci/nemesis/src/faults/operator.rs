@@ -33,7 +33,7 @@ impl<'a> Operator<'a> {
         MASTERS.into_iter().find(|host| host.has(&leader.address))
     }
 
-    /// How long the oldest pending file has waited.
+    /// How long the oldest file in the upload backlog has been waiting to be persisted.
     pub(super) fn backlog_age(&self) -> Option<Duration> {
         Some(Duration::from_millis(self.client.cluster().ok()?.backlog.oldest_age_ms))
     }
@@ -53,8 +53,8 @@ impl<'a> Operator<'a> {
         self.has_given_up.load(Ordering::Relaxed)
     }
 
-    /// Restarts the processes of these hosts that have ended by themselves. Only the track that disturbs these hosts
-    /// may call this.
+    /// Restarts the crashed processes on these hosts. Only the thread that injects faults into these hosts may call
+    /// this.
     pub(super) fn restart_crashed(&self, hosts: &[Host]) -> Result<()> {
         for server in hosts.iter().map(|host| self.cluster.server(*host)) {
             if let Some(status) = server.exit_status() {

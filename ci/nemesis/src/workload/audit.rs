@@ -26,7 +26,8 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(120);
 const ATTEMPTS_MAX: usize = 3;
 const THREADS: usize = 8;
 
-/// Waits until the backlog is empty or stuck. In the second case, the audit finds its files missing in the under-store.
+/// Waits until all background uploads have finished or are stuck. The audit later reports stuck files as missing from
+/// the under-store.
 pub(crate) fn await_backlog(cluster: &Cluster) -> Result<()> {
     let client = cluster.connect(CALL_TIMEOUT)?;
     let files = || client.cluster().map_or(u64::MAX, |cluster| cluster.backlog.files);

@@ -1,4 +1,5 @@
-//! The bytes of files. The length of a file tells which write it came from, so a stat identifies it as well as a read.
+//! Generates file contents. Each write in a directory has a unique length, so even a stat shows which write a file came
+//! from.
 
 use std::sync::LazyLock;
 
@@ -27,7 +28,7 @@ pub(super) enum Size {
     SeveralBlocks,
 }
 
-/// The contents of one directory, by their ids.
+/// The file contents that were written in one directory, indexed by content id.
 #[derive(Default)]
 pub(super) struct Contents(Vec<&'static [u8]>);
 
@@ -61,7 +62,7 @@ impl Contents {
     }
 }
 
-/// The attributes with which a Rust client writes a content of this length. Half of the contents are private.
+/// The attributes that a Rust client gives a file of this length. Files of odd length are private (mode 600).
 pub(super) fn attributes_of(length: u64) -> Attributes {
     let mode = if length.is_multiple_of(2) { 0o644 } else { 0o600 };
     Attributes { mode: Some(mode), modified: Some(Time::from_ns(length * 1_000_001)), ..Attributes::default() }

@@ -1,4 +1,4 @@
-//! The work of three S3 clients in one directory, each at the endpoint of another worker.
+//! Scenarios in which three S3 clients share one directory, each through a different worker's S3 endpoint.
 
 use std::io;
 use std::thread::{self, sleep};
@@ -20,7 +20,7 @@ const KEYS: usize = 2;
 
 pub(super) const CONDITIONAL: Scenario = Scenario { name: "conditional", interface: Endpoints, run: conditional };
 
-/// Each client gets an object, and most often replaces it on the condition that it is still as the client saw it.
+/// Each client reads an object, and then usually replaces it with a conditional PUT (compare-and-swap).
 fn conditional(mut sessions: Sessions<'_>) {
     let first = sessions[0].random.within(0..WORKERS.len());
     thread::scope(|scope| {
@@ -87,7 +87,8 @@ fn put(client: &mut Session<'_>, name: Name, condition: Condition, headers: &str
             match (reply.as_ref().ok().and_then(|reply| reply.element("Code")), condition) {
                 (Some("PreconditionFailed"), Condition::Absent | Condition::Is(_)) => Outcome::Exists,
                 (Some("NoSuchKey"), Condition::Is(_)) => Outcome::Missing,
-                // A slow completion sends its status first, so only its body tells that it has succeeded.
+                // A slow CompleteMultipartUpload sends its HTTP status before it has finished, so only an ETag in the
+                // body proves success.
                 (None, _) if is_multipart && reply.as_ref().is_ok_and(|reply| reply.element("ETag").is_none()) => {
                     Outcome::Unknown(describe(&reply))
                 }

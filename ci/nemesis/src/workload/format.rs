@@ -1,10 +1,11 @@
-//! The forms in which programs keep a list of entries, and the scripts that drive SQLite, git and the shell.
+//! The formats in which test programs store their append-only list, and the scripts that drive SQLite, git and the
+//! shell.
 
 use crate::history::{Entry, Outcome, Seen};
 
 /// The name of the file of [`Format::Lines`].
 pub(super) const FILE: &str = "lines";
-/// Makes all earlier changes of a mount with write-back durable.
+/// The shell command that makes all earlier changes on a write-back FUSE mount durable.
 pub(super) const SYNC_DIRECTORY: &str = "sync .";
 /// The SQLite command. It waits 30 s for a lock, because the lock of a failed holder is freed after 20 s.
 const SQLITE: &str = "sqlite3 -bail -cmd '.timeout 30000' database";
@@ -46,7 +47,7 @@ impl Tool {
 
     pub(super) fn add(self, entry: Entry) -> String {
         match self {
-            // The filler makes the file grow, so that a stale length would show.
+            // The blob makes the database file grow, which exposes a stale cached file size.
             Self::Sqlite => {
                 format!("{SQLITE} 'begin immediate; insert into entries values ({entry}, zeroblob(3000)); commit'")
             }
@@ -55,7 +56,7 @@ impl Tool {
         }
     }
 
-    /// Prints the entries as lines.
+    /// Returns a shell script that prints the entries, one per line.
     pub(super) fn list(self) -> String {
         match self {
             Self::Sqlite => format!("{SQLITE} 'select entry from entries order by rowid'"),
@@ -68,7 +69,7 @@ impl Tool {
         }
     }
 
-    /// Fails if the files are damaged, and else prints the entries.
+    /// Returns a shell script that runs the format's integrity check, and prints the entries if it passes.
     pub(super) fn verify_and_list(self) -> String {
         let verify = match self {
             Self::Sqlite => {

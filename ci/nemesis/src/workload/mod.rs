@@ -1,14 +1,11 @@
-//! The clients. They run one short scenario after the other, each in a new directory.
+//! Generates the workload: a stream of short scenarios, each in a new directory.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `scenarios` | the work of Rust clients in one directory |
-//! | `mounts`, `endpoints` | the same for programs on mounts, and for S3 clients |
-//! | `scratch` | programs that share pages in a scratch directory |
-//! | `session` | the calls of one client, and their outcomes |
-//! | `program` | the same for the system calls of one program |
-//! | `content`, `format` | the bytes of files; the lists that programs keep |
-//! | `audit` | the reads at the end of a run |
+//! - `scenarios`, `mounts` and `endpoints` have the scenarios for Rust clients, programs on FUSE mounts and S3 clients.
+//! - `scratch` has programs that share files in a scratch directory, which has no under-store.
+//! - `session` makes and records the calls of one client.
+//! - `program` makes and records the system calls of one program.
+//! - `content` generates file contents, and `format` defines how programs store their append-only lists.
+//! - `audit` reads everything back at the end of a run.
 
 mod audit;
 mod content;
@@ -49,14 +46,14 @@ const START_INTERVAL: Duration = Duration::from_millis(60);
 const PAUSE_PER_LATENCY: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The load on one interface.
+/// Limits on the scenarios that run concurrently through one interface (Rust client, FUSE or S3).
 struct Load {
     /// Scenarios that may be busy at once.
     busy_max: usize,
     /// A scenario that has run for longer than this is assumed to be waiting, and does not count as busy.
     busy_time: Duration,
-    /// The maximum number of scenarios in the bucket; folders have a limit of their own. So a stuck under-store leaves
-    /// threads and connections for the others, and a slow machine is not overloaded.
+    /// The most concurrent scenarios in the S3 under-store. Local-folder under-stores have a separate limit, so that
+    /// one stuck store cannot take all threads and connections. The limits also protect a slow machine.
     in_bucket_max: usize,
     in_folder_max: usize,
 }
@@ -101,7 +98,7 @@ pub(crate) struct Workload<'a> {
     /// The directories whose scenarios have ended.
     pub(crate) directories: Mutex<Vec<Directory>>,
     pub(crate) acknowledged: AtomicU64,
-    /// For each mount, the beginning of the last write that it has persisted.
+    /// For each under-store, the start time of the last write that was persisted to it.
     written_us: [AtomicU64; Mount::ALL.len()],
     /// For each interface, the start time of the last write that was persisted through it.
     written_through_us: [AtomicU64; Interface::ALL.len()],
@@ -134,7 +131,8 @@ impl<'a> Workload<'a> {
         })
     }
 
-    /// The last time since which every mount and every interface has persisted a new file.
+    /// Returns the latest time after which a write has been persisted to every under-store and through every interface.
+    /// The cluster has recovered from any fault that ended before this time.
     pub(crate) fn last_served(&self) -> Duration {
         let of_interfaces = self.interfaces.iter().map(|interface| &self.written_through_us[*interface as usize]);
         let times_us = self.written_us.iter().chain(of_interfaces).map(|time| time.load(Ordering::Relaxed));
@@ -173,13 +171,13 @@ impl<'a> Workload<'a> {
         });
     }
 
-    /// The next scenario of an interface, if there is room for it.
+    /// Picks the next scenario for an interface, and its under-store. Returns `None` if too many scenarios are running.
     fn choose(&self, interface: Interface, running: &[Running<'_>], random: &mut Random) -> Option<(Mount, Scenario)> {
         let mount = random.weighted(&[(2, Mount::Bucket), (1, Mount::Folder), (1, Mount::CachedFolder)]);
         let is_store_slow = !self.cluster.stores.proxy.delay_to_masters().is_zero();
         let (mount, scenario) = match interface {
-            // Prefer the race while the store is slow, which widens the window between a master's lookup and its
-            // decision.
+            // Prefer the `RACE` scenario while the store is slow. That widens the window between the master's check
+            // that a name is free and its use of the answer.
             Interface::Clients if is_store_slow && random.percent(30) => (Mount::Bucket, RACE),
             Interface::Clients => (mount, random.weighted(&SCENARIOS)),
             Interface::Mounts => (mount, random.weighted(&mounts::SCENARIOS)),

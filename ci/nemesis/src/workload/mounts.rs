@@ -1,4 +1,4 @@
-//! The work of up to three programs in one directory, through the mounts of their hosts.
+//! Scenarios in which up to three programs share one directory through the FUSE mounts of their hosts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
@@ -15,15 +15,15 @@ use crate::interface::Interface::Mounts;
 use crate::process::{Answer, Failure, LockKind, LockMode, OpenMode};
 use crate::random::Random;
 
-/// The lines that a program appends before it publishes them, each with a `write` of its own.
+/// The most lines that a program appends, with one `write` each, before it makes them visible to other hosts.
 const BURST_MAX: usize = 100;
-/// The attempts of one program to create a file that another one holds.
+/// How often a program tries to create a lock file that another program holds.
 const ATTEMPTS_MAX: usize = 500;
 /// How long a program keeps its new file open after it has triggered a fault, so that the mount's next server inherits
 /// the file.
 const HOLD_TIME: Duration = Duration::from_millis(1200);
-/// How long a server with write-back is paused. Some pauses are shorter than the timeout of its write lease, and some
-/// are longer.
+/// How long a write-back FUSE server is paused. Only some pauses outlast its write lease, which is its right to change
+/// a directory tree without asking the master.
 const PAUSE_MS: std::ops::Range<usize> = 3000..9000;
 
 /// The scenarios with their weights.
@@ -87,7 +87,7 @@ fn counter(sessions: Sessions<'_>) {
     });
 }
 
-/// Opens the counter, takes its lock a few times, and closes it. Sometimes the close ends the last lock.
+/// Opens the counter file, locks it a few times, and closes it. Sometimes the last lock is released only by the close.
 fn count(program: &mut Program<'_>, kind: LockKind) -> Answer {
     program.open(OpenMode::Update)?;
     let used = (0..program.session.random.within(1..4)).try_for_each(|_| {
@@ -114,9 +114,11 @@ fn increment(program: &mut Program<'_>, kind: LockKind, moment: Option<Moment>) 
     unlocked
 }
 
-/// A host opens a counter under a metadata lease, and takes the lock just after another host has changed the counter.
+/// Tests that taking a lock refreshes stale data. One host opens the counter file from cached metadata, and locks it
+/// just after another host has changed it.
 fn handover([first, second, _]: Sessions<'_>) {
-    // Create the file with the Rust client, because a mount gets no lease on a directory that it has just changed.
+    // Create the file with the Rust client. The test needs the FUSE mount to cache this directory's metadata, which a
+    // mount may not do just after changing the directory itself.
     let path = format!("{}/{FILE}", first.directory.path);
     let created = first.client.create(&path, CreateOptions { parents: true, ..CreateOptions::default() });
     if created.and_then(|writer| writer.close()).is_err() {

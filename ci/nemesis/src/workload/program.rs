@@ -1,6 +1,6 @@
-//! The calls of one program in one directory of a mount.
+//! Makes and records the system calls of one test program in one directory of a FUSE mount.
 //!
-//! The history gets each system call, and also the additions and reads that these calls make up.
+//! The history records each system call, and also the logical appends and reads that consist of those calls.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use crate::process::{Answer, Failure, LockKind, LockMode, OpenMode, Process, Sys
 
 pub(super) struct Program<'a> {
     pub(super) session: Session<'a>,
-    /// The directory of the session, in the mount of its host.
+    /// The local path of the test directory, under this host's FUSE mount point.
     pub(super) directory: PathBuf,
     write_type: WriteType,
     process: Process,
@@ -75,7 +75,7 @@ impl<'a> Program<'a> {
         self.call(label, &SystemCall::Lock(kind, mode))
     }
 
-    /// Takes a lock on the open file, which must then have its newest version, and reads the file.
+    /// Locks the open file and reads it. After the lock is granted, the read must return the newest version.
     pub(super) fn lock_and_read(&mut self, kind: LockKind, mode: LockMode, moment: Option<Moment>) -> Answer {
         let began = self.session.cluster.now();
         self.lock(kind, mode)?;
@@ -146,7 +146,8 @@ impl<'a> Program<'a> {
         self.call_unless(tool.label(), &SystemCall::Run(self.directory.clone(), script), refusal_of_tool)
     }
 
-    /// Reads the list at the end of a run. These calls are not the work of clients, so the history does not get them.
+    /// Runs a script in `directory` for the final audit. The call is not recorded, because it is not part of the
+    /// workload.
     pub(super) fn inspect(&mut self, directory: &Path, script: &str) -> Answer {
         self.process.call(&SystemCall::Run(directory.to_owned(), script.to_owned()))
     }

@@ -1,4 +1,5 @@
-//! The work of up to three clients in one directory. One scenario is arbitrary; the others aim at dangerous moments.
+//! Scenarios in which up to three Rust clients share one directory. One makes random calls; the others target specific
+//! races.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -16,7 +17,7 @@ use crate::history::{Name, Operation, Outcome, SUCCESS, Seen};
 use crate::interface::Interface::{self, Clients};
 use crate::random::Random;
 
-/// The maximum number of stats by one watcher, which would otherwise take the CPU from the cluster while a write waits.
+/// The most stat calls by one polling client. Without a limit, it would starve the cluster of CPU while a write waits.
 const WATCHES_MAX: usize = 300;
 /// How long a program looks for `_SUCCESS` in the under-store.
 const SUCCESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,13 +53,14 @@ const REWRITE: Scenario = Scenario { name: "rewrite", interface: Clients, run: r
 const SUPERSEDE: Scenario = Scenario { name: "supersede", interface: Clients, run: supersede };
 const AWAIT_SUCCESS: Scenario = Scenario { name: "success", interface: Clients, run: success };
 
-/// The work that a cue asks for, and its under-store.
+/// Returns the scenario that a fault has requested with `cue`, and the under-store to run it in.
 pub(super) fn cued(cue: Cue) -> (Mount, Scenario) {
     match cue {
         Cue::Supersede => (Mount::Bucket, SUPERSEDE),
         Cue::Success => (Mount::Bucket, AWAIT_SUCCESS),
         Cue::Rewrite => (Mount::Bucket, REWRITE),
-        // The cached folder has metadata leases like the bucket, but answers faster.
+        // This scenario needs clients to cache metadata. They do so for this folder as for the bucket, and the folder
+        // is faster.
         Cue::Handover => (Mount::CachedFolder, HANDOVER),
         Cue::LockFile => (Mount::CachedFolder, LOCK_FILE),
     }
@@ -69,7 +71,7 @@ pub(super) fn rounds() -> impl Iterator<Item = usize> {
     (0..ROUNDS_MAX).take_while(move |_| began.elapsed() < ROUNDS_TIMEOUT)
 }
 
-/// Any operations by one to three clients at once. After each, the client looks at all names.
+/// One to three clients run random operations concurrently. After each operation, the client checks all file names.
 fn mixed(mut sessions: Sessions<'_>) {
     let clients = sessions[0].random.within(1..4);
     let names = sessions[0].random.within(2..4);
@@ -132,7 +134,7 @@ fn supersede([mut client, ..]: Sessions<'_>) {
     }
 }
 
-/// One client closes a new file while two others ask for its name, by an exclusive create and by a rename.
+/// One client closes a new file while two others try to take its name, by an exclusive create and by a rename.
 fn race([mut first, creator, mut renamer]: Sessions<'_>) {
     let temporary = any_write(&mut renamer.random, false);
     renamer.write(1, temporary);
@@ -200,7 +202,8 @@ fn success([mut job, ..]: Sessions<'_>) {
     }
 }
 
-/// Another program commits a name in the under-store that a pending file has just got.
+/// A client writes a file that is uploaded in the background. Another program then creates the same name directly in
+/// the under-store.
 fn conflict([mut client, ..]: Sessions<'_>) {
     let name: Name = client.random.within(0..2);
     if client.write(name, pending(Size::Small)) && (name == 0 || client.rename(name, 0, false)) {
@@ -208,7 +211,8 @@ fn conflict([mut client, ..]: Sessions<'_>) {
     }
 }
 
-/// A create below a file that is being written must not leave a directory where that file belongs.
+/// Tries to create a child path of a file that is still being written. That must not leave a directory in the file's
+/// place.
 fn below([mut writer, ..]: Sessions<'_>) {
     let client = writer.client;
     let path = format!("{}/below", writer.directory.path_of(0));

@@ -1,7 +1,8 @@
-//! A program on each mount stores and loads pages in a small scratch directory, for the whole run.
+//! Throughout the run, a program on each FUSE mount writes and reads files ("pages") in a small scratch directory,
+//! which has no under-store and evicts files when it is full.
 //!
-//! Its calls have no history, because a page may vanish at any time. But no page is ever wrong or partial, the size
-//! holds, and after the faults every name that is left can be read.
+//! No history is recorded, because a page may vanish at any time. The checks are that no page is wrong or partial, the
+//! directory stays within its size limit, and every file that remains after the faults can be read.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;

@@ -22,7 +22,8 @@ pub(crate) struct Directory {
     pub(super) mount: Mount,
     pub(super) interface: Interface,
     pub(super) contents: Mutex<Contents>,
-    /// The form of the list that programs keep here. It is set when the list is ready for entries.
+    /// The format of the append-only list that programs share in this directory. It is set once the list is
+    /// initialized.
     pub(super) format: OnceLock<Format>,
     pub(super) last_entry: AtomicU32,
     pub(super) calls: Mutex<Vec<Call>>,
@@ -140,7 +141,7 @@ impl Session<'_> {
         });
     }
 
-    /// Creates a file as another program would.
+    /// Creates a file directly in the under-store, bypassing Citius.
     pub(super) fn create_in_store(&mut self, name: Name) {
         let (content, bytes) = self.directory.contents.lock().add(Size::Small, &mut self.random);
         self.record(Operation::StoreCreate { name, content }, || {
@@ -196,7 +197,7 @@ impl Session<'_> {
         outcome
     }
 
-    /// Adds a call that has just ended.
+    /// Adds a call that has just ended to the history.
     pub(super) fn record_since(&self, began: Duration, operation: Operation, outcome: Outcome) {
         let call = Call { began_us: began.as_micros() as u64, ..self.call(operation, || outcome) };
         self.directory.calls.lock().push(call);

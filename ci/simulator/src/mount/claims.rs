@@ -1,7 +1,7 @@
-//! Programs compete for one new name after the other, with `O_EXCL`, `link` or `mkdir`. One of them succeeds.
+//! Programs race to create a sequence of names, with `O_EXCL`, `link` or `mkdir`. Only one may win each name.
 //!
-//! An exclusive open has won when it returns. Only a fault of the cluster can take the name away again, and the close
-//! must fail then.
+//! A successful exclusive open has won the name. Only a cluster fault can take the name away again, and the file's
+//! close must then fail.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use crate::Violation;
 use crate::executor::{chance, event, fail, now_us, random};
 
 pub(super) const DIRECTORY: &str = "claims";
-/// The file that is linked. Its content is its name.
+/// The source file of the `link` calls. It contains its own name.
 pub(super) const SOURCE: &str = "source";
 
 pub(super) struct Claims {

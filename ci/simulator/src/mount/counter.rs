@@ -1,5 +1,5 @@
-//! Programs add one to a counter under a lock. Each sees the values that earlier holders of the lock have had
-//! acknowledged, and no value that nobody has written.
+//! Programs increment a counter file under a lock. Each must see all acknowledged increments of earlier lock holders,
+//! and never a value that nobody wrote.
 
 use citius_mount::OpenFlags;
 use futures::future::BoxFuture;
@@ -15,8 +15,8 @@ pub(super) const PATH: &str = "counter";
 const LOCK_ATTEMPTS_MAX: usize = 8;
 
 pub(super) struct Counter {
-    /// Whether this history uses `flock` instead of `fcntl`. It cannot mix them, because the two kinds ignore each
-    /// other.
+    /// Whether this simulation uses `flock` instead of `fcntl` locks. It cannot mix them, because the two kinds ignore
+    /// each other.
     uses_flock: bool,
     /// One entry for each time that the lock was granted, in order.
     turns: Mutex<Vec<Turn>>,
@@ -43,8 +43,8 @@ impl Counter {
         Ok(())
     }
 
-    /// Increments the counter under the lock. Returns the index of the turn if only the close will acknowledge the new
-    /// value.
+    /// Increments the counter under the lock. If the new value is acknowledged only when the file is closed, returns
+    /// the increment's index in `turns`.
     async fn count(&self, file: &Descriptor) -> Result<Option<usize>> {
         let Some(turn) = self.take_turn(file).await? else { return Ok(None) };
         let read = file.read().await?;

@@ -1,7 +1,7 @@
-//! The kernel's side of a mount: it numbers the calls, and sends those without an answer to the next server again.
+//! Simulates the kernel side of FUSE. It numbers the requests, and resends the unanswered ones after a server restart.
 //!
-//! [`serve`] takes the place of `ffi/mount/src/protocol`. A simulated server leaves the same state behind as a real
-//! one: its table of nodes in a file in memory, and its drafts in a folder.
+//! [`serve`] replaces `ffi/mount/src/protocol`. A simulated server leaves its successor the same state as a real one:
+//! its inode table in an in-memory file, and the uncommitted writes of open files in a local folder.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -110,7 +110,8 @@ impl Kernel {
         self.queue.lock().crash_percent = percent;
     }
 
-    /// Queues a call at once. Nobody needs to wait for its answer. The trace shows its `subject`.
+    /// Queues a FUSE request immediately, even if the caller never awaits the reply. `subject` describes it in the
+    /// trace.
     pub(super) fn call<T, F>(
         &'static self,
         kind: Kind,
@@ -188,7 +189,7 @@ impl Kernel {
     }
 }
 
-/// The process of a server. As the real one, it begins the calls in the order of their numbers.
+/// Runs a simulated FUSE server process. Like the real one, it starts requests in the order of their ids.
 pub(crate) async fn serve(host: usize) {
     let kernel = kernel(host);
     let config = kernel.config();
@@ -197,7 +198,8 @@ pub(crate) async fn serve(host: usize) {
     let saved_nodes = kernel.saved_nodes.try_clone().expect("a descriptor is free");
     let vfs = Vfs::new(client, config, saved_nodes).expect("the saved nodes can be read");
     if vfs.is_taken_over() {
-        // The error is ignored: if the abort fails, the paths just stay busy until their leases end.
+        // Abort the writes that the previous server left open. If that fails, their paths just stay busy until the
+        // writers' leases expire.
         drop(vfs.abort_previous_writers().await);
     }
     kernel.resend();

@@ -1,5 +1,5 @@
-//! Programs append to one log, and rotate it. Each record that was acknowledged is in exactly one file, and no other
-//! record is there twice.
+//! Programs append records to one log file, and rotate it. Each acknowledged record must end up in exactly one file,
+//! and an unacknowledged record may appear at most once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

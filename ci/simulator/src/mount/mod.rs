@@ -1,15 +1,13 @@
-//! Programs that use two mounts, whose servers die or are upgraded. The tree of each mount is the real one.
+//! Simulates programs on two FUSE mounts whose servers crash or are upgraded. The servers run the real file system
+//! code.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `kernel` | the queue of calls, which outlives the servers; and the process of a server |
-//! | `system_calls` | paths, inodes and descriptors, with the calls and the locks that Linux uses for them |
-//! | `log`, `counter`, `claims`, `tree`, `unpacking` | a workload each, with its part of docs/mount.md as a check |
+//! - `kernel` has the FUSE request queue, which outlives the servers, and the main loop of a server.
+//! - `system_calls` translates system calls into FUSE requests, with the locking that Linux does.
+//! - `log`, `counter`, `claims`, `tree` and `unpacking` are workloads. Each checks some guarantees of docs/mount.md.
 //!
-//! In a *calm* history only the servers of the mounts have faults, so no call may fail. In the others a call may fail
-//! with one of the errors that docs/mount.md lists, and its change may take effect or not. With write-back a history
-//! that is not calm runs only `unpacking`, because a mount that falls silent does not keep the promises that the other
-//! workloads check.
+//! In a *calm* run, faults hit only the FUSE servers, so no call may fail. In other runs a call may fail with an error
+//! that docs/mount.md lists, and may or may not take effect. If such a run uses write-back, its only workload is
+//! `unpacking`, because an unresponsive write-back mount does not give the guarantees that the others check.
 
 mod claims;
 mod counter;
@@ -36,12 +34,12 @@ use crate::scenario::{Size, form, wait_for, wait_until_quiet};
 use crate::{Scenario, Violation, faults};
 
 pub(crate) const HOSTS: usize = 2;
-/// The key prefix of the directory that the mounts show.
+/// The object key prefix of the directory that the FUSE mounts expose.
 pub(crate) const PREFIX: &str = "mounted/";
 const PASSING_ERRORS: [Errno; 4] = [Errno::IO, Errno::TIMEDOUT, Errno::STALE, Errno::BUSY];
 
 type Result<T> = std::result::Result<T, Errno>;
-/// Contents by their paths in the mount.
+/// Maps each file's path in the mount to its content.
 type Files = BTreeMap<String, String>;
 
 /// A kind of program, with a check of the guarantees that it relies on.
@@ -78,7 +76,7 @@ pub(crate) async fn run() {
     run_under_faults(&workloads, is_calm).await;
     wait_for(|| (0..HOSTS).all(|host| kernel(host).is_idle()).then_some(())).await;
     for host in 0..HOSTS {
-        // Repeat the sync until it succeeds. It fails once to report that a change was undone.
+        // Repeat the sync until it succeeds. If a buffered change had to be rolled back, one sync fails to report that.
         while kernel(host).sync_directory().await.is_err() {}
     }
     wait_until_quiet().await;
@@ -132,7 +130,7 @@ async fn upgrade(host: usize) {
     }
 }
 
-/// Pauses a mount for about as long as its write lease lasts, or for much longer.
+/// Pauses a FUSE server for about the length of its write lease (its right to buffer changes), or for much longer.
 async fn fall_silent(is_wanted: bool) {
     if is_wanted {
         sleep_ms(0..faults::PERIOD_MS).await;
@@ -151,7 +149,7 @@ fn stored_files() -> Files {
     files.filter_map(|(key, stored)| Some((key.strip_prefix(PREFIX)?.to_owned(), text(&stored.content)))).collect()
 }
 
-/// The host of the next program.
+/// Picks a random host to run a program on, and returns its kernel.
 fn any_host() -> &'static Kernel {
     kernel(random_index(HOSTS))
 }

@@ -1,7 +1,7 @@
 //! Translates the system calls of programs into the FUSE requests that Linux would send.
 //!
-//! As in Linux, a change of names locks its directories and files, a write locks its file, an open is tried again after
-//! `ESTALE`, and nobody waits for a release. This kernel caches no names, attributes or pages.
+//! As in Linux, a call that changes directory entries locks the inodes involved, a write locks its file, an open is
+//! retried after `ESTALE`, and RELEASE is asynchronous. This kernel caches no names, attributes or pages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -47,14 +47,14 @@ struct Place {
     name: String,
 }
 
-/// An open file, which one process has.
+/// An open file descriptor, owned by a single process.
 pub(super) struct Descriptor {
     inode: Arc<Inode>,
     opened: Opened,
-    /// The number of the process, as an owner of locks.
+    /// The id of the process, used as the FUSE lock owner.
     owner: u64,
     lock: Mutex<Option<Lock>>,
-    /// The write that [`Bug::EarlyUnlock`] sends after the unlock.
+    /// A write that the injected bug [`Bug::EarlyUnlock`] delays until after the unlock.
     held_back: Mutex<Option<(Option<u64>, String)>>,
 }
 
@@ -351,8 +351,8 @@ impl Descriptor {
         kernel.call(Kind::Fsync, &node, move |vfs, _| async move { vfs.sync(node, handle).await }).await
     }
 
-    /// Takes an exclusive lock on the whole file, of `flock` or else of `fcntl`. Fails with `EAGAIN` instead of
-    /// waiting.
+    /// Locks the whole file exclusively, with `flock` if `is_flock` and otherwise with `fcntl`. Fails with `EAGAIN`
+    /// instead of waiting.
     pub(super) async fn try_lock(&self, is_flock: bool) -> Result<()> {
         let Inode { kernel, node, .. } = *self.inode;
         let handle = self.opened.handle;
@@ -386,8 +386,8 @@ impl Descriptor {
         let owner = self.owner;
         let flushed = if needs_flush {
             let flush = kernel.call(Kind::Flush, &node, move |vfs, _| async move {
-                // The real server looks into `/proc` to see whether this is the opener's last descriptor. A simulated
-                // program has only one.
+                // The real server checks in `/proc` whether the process that opened the file is closing its last
+                // descriptor for it. Simulated programs never duplicate descriptors, so the answer is always yes.
                 let is_opener =
                     vfs.question_of_close(node, handle, owner) == Some(CloseQuestion::IsLastOfOpener(owner as u32));
                 vfs.flush(node, handle, owner, if is_opener { Close::Last } else { Close::InPassing }).await

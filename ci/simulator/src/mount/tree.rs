@@ -1,5 +1,5 @@
-//! One program after the other changes a small tree, each on any host. Every answer, content, mode and set time must be
-//! that of a local disk. After a failure the tree is in doubt, so the programs go on in a new one.
+//! Programs on random hosts take turns changing a small directory tree. Results, contents, modes and explicitly set
+//! times must match those of a local disk. After a failed call the tree's state is unknown, so a new tree is started.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::{Files, Result, Workload, any_host, pause};
 use crate::Violation;
 use crate::executor::{chance, choose, event, fail, now_us, random, random_index};
 
-/// The two names that the subdirectory of a tree has in turn.
+/// The two names between which the tree's subdirectory is renamed back and forth.
 const SUBDIRECTORIES: [&str; 2] = ["d", "e"];
 
 pub(super) struct Trees {
@@ -118,8 +118,8 @@ impl Tree {
         existing.cloned().unwrap_or_else(|| self.any_path())
     }
 
-    /// Chooses a random change. An empty file may be published after its close, so only a calm history knows that it
-    /// exists.
+    /// Chooses a random change. An empty file may be committed after its close has returned, so it is certain to exist
+    /// only in a run without cluster faults (`is_calm`).
     fn draw_change(&self, is_calm: bool) -> Change {
         let path = self.likely_file();
         let other = std::iter::repeat_with(|| self.any_path()).find(|other| *other != path).unwrap_or_default();
@@ -156,7 +156,7 @@ impl Tree {
         }
     }
 
-    /// Executes a change as a local disk does, but a link is a copy.
+    /// Applies a change to the model as a local disk would, except that a hard link makes a copy.
     fn apply(&mut self, change: &Change) -> Result<()> {
         match change {
             Change::Replace { path, text, attributes } => {

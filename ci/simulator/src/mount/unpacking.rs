@@ -1,5 +1,5 @@
-//! Each host makes, renames and deletes files in a row, mostly in a tree of its own. Now and then it looks into the
-//! tree of the other host, or takes the name that the other host has just used.
+//! Each host creates, renames and deletes a series of files, mostly in its own directory tree. Occasionally it reads
+//! the other host's tree, or tries to create the name that the other host has just used.
 //!
 //! With write-back, no closed file may be lost or replace another, and the other host must never see a file without the
 //! files that were closed before it. While both hosts are responsive, each sees all of the other's files, and only one
@@ -85,7 +85,7 @@ impl Unpacking {
         Ok(())
     }
 
-    /// Deletes some files of the last directories, and makes one of these names again.
+    /// Deletes some files in the most recent directories, and then recreates one of them.
     async fn delete(&self, host: usize, newest: &str) -> Result<()> {
         let count = self.closed[host].lock().len();
         for index in (count.saturating_sub(12)..count).filter(|_| chance(50)) {

@@ -1,4 +1,4 @@
-//! The server of the object store. It executes each request in one step, as Amazon S3 does.
+//! The simulated object store's server. It executes each request atomically, as Amazon S3 does.
 
 use std::collections::BTreeMap;
 

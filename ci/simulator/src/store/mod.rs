@@ -22,13 +22,13 @@ pub(crate) const URI: &str = "simulated://bucket";
 pub(crate) const REGISTRY: Registry =
     Registry::new(&[&[Backend::new(&["simulated"], protocol::open)], citius_control::SCRATCH]);
 
-/// The timeout of a request, and so its lifetime.
+/// The timeout of a request. Citius also takes it as the request's lifetime, after which it can no longer take effect.
 const REQUEST_TIMEOUT_MS: u64 = 1500;
 const LATENCY_MS: Range<u64> = 0..8;
-/// The delay of a late request. It stays within the request's lifetime, even by the fastest clock.
+/// The delay of a late request. It stays below the request timeout, even as measured by the fastest simulated clock.
 const LATE_MS: Range<u64> = 100..REQUEST_TIMEOUT_MS * 9 / 10;
-/// The delay of a late completion of an upload. It may exceed the request's lifetime, because a completion must be
-/// harmless at any time.
+/// The delay of a late request that completes a multipart upload. It may exceed the request timeout, because Citius
+/// must tolerate a completion that arrives at any time.
 const LATE_COMPLETION_MS: Range<u64> = 100..3 * REQUEST_TIMEOUT_MS;
 
 /// The store and its present faults.
@@ -37,7 +37,7 @@ pub(crate) struct Store {
     pub(crate) bucket: Bucket,
     /// The share of requests with a fault.
     pub(crate) fault_percent: u64,
-    /// The time that each part of an upload takes in addition.
+    /// The extra latency of each part of a multipart upload.
     pub(crate) part_delay_ms: u64,
     /// The waiting caller of [`next_change`], and the fault that it has asked for.
     watcher: Option<(oneshot::Sender<Machine>, Option<Fault>)>,

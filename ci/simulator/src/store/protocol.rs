@@ -50,7 +50,7 @@ pub(super) fn open(_: &MountSpec) -> Result<Arc<dyn UnderStore>> {
 #[derive(Clone)]
 struct StoreClient(Traffic);
 
-/// Why an attempt has no answer; `None` for a broken connection.
+/// The reason why a request got no response. `None` means that the connection broke.
 struct Unanswered(Option<TrafficError>);
 
 impl From<TrafficError> for Unanswered {
@@ -160,7 +160,7 @@ impl Protocol for StoreClient {
             this.request(Request::Delete, &key, move |bucket, key| bucket.delete(key, version.as_deref())).await
         };
         if cluster().has_bug(Bug::DeposedLeaderDeletes) {
-            // Spawning a task lets the delete escape the caller's fence.
+            // Injected bug: in a separate task, the delete escapes the fencing that stops a deposed leader's requests.
             return tokio::spawn(delete).await.expect("the task ends only with its process");
         }
         delete.await

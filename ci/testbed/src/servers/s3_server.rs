@@ -69,7 +69,7 @@ impl S3Server {
         &self.site.bucket
     }
 
-    /// The server's name in the records of tests, such as `garage`.
+    /// The server's name in recorded test results, such as `garage`.
     pub fn system(&self) -> &'static str {
         self.site.system
     }

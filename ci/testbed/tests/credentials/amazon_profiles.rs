@@ -204,7 +204,8 @@ fn set_printed_keys(owner: &str) -> Credential {
     Credential::keys(&id, &secret, Some(&token))
 }
 
-/// Runs in a process with a home of its own, because no option can name the SSO cache or a file with a command.
+/// Runs in a subprocess with its own `HOME`, because no mount option can point at the SSO cache or at a config file
+/// with a `credential_process`.
 #[tokio::test]
 async fn profiles() {
     const TEST: &str = "amazon_profiles::profiles";
@@ -257,8 +258,8 @@ async fn sso(amazon: &Amazon, mount: &MountSpec) {
     amazon.log_in(START_URL, 1);
     issuer.check_login("legacy SSO", &legacy).await;
 
-    // An open mount follows a new login, although its old token has not expired. The keys last long, so that no
-    // renewal in the background races with the revocation.
+    // An open mount must pick up a new SSO login, although its old token has not expired. Use long-lived keys, so that
+    // no background renewal races with the revocation.
     *amazon.lifetime_s.lock().unwrap() = 3600;
     amazon.log_in("corp", 1);
     let store = open(&sso).unwrap();

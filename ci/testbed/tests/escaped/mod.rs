@@ -3,7 +3,7 @@
 use citius_understore::{Condition, Depth, Entry, Error, StorePath, UnderStore};
 use futures::TryStreamExt;
 
-/// Keys below a mount, each of which is also the content of its object.
+/// Returns unusual object keys, relative to the mount. Each test object contains its own key.
 pub(crate) fn odd_keys() -> Vec<String> {
     let short = [
         "/top",
@@ -86,7 +86,8 @@ pub(crate) async fn check_odd_keys(store: &dyn UnderStore, reader: &dyn UnderSto
         assert!(matches!(refused, Err(Error::NotEmpty { .. })), "{dir:?}: {refused:?}");
     }
 
-    // Deeper files go first: a hidden directory has its escaped name only while the object that hides it exists.
+    // Handle deeper files first. A directory with the same name as an object is shown under an escaped name, which is
+    // valid only while that object exists.
     let mut dirs = dirs[1..].to_vec();
     for (number, (file, _)) in files.iter().enumerate().rev() {
         store.rename(file, &path(&format!("plain-{number}")), &Condition::MustNotExist).await.unwrap();

@@ -1,4 +1,4 @@
-//! Large objects on servers that store manifests in two different ways.
+//! Tests Swift large objects (a manifest plus segments) on servers that store manifests in two different ways.
 
 use std::{ops::Range, sync::Arc};
 
@@ -50,7 +50,7 @@ impl OtherClient<'_> {
         self.call(method, behind, headers, content).await.into_body()
     }
 
-    /// Sends a request for the URL of the container plus `behind`.
+    /// Sends a request to the container's URL, with the suffix `behind` appended.
     async fn call(&self, method: &str, behind: &str, headers: &[(&str, &str)], content: &str) -> http::Response<Bytes> {
         let (user, key) = self.keys;
         let login = Request::get(&self.auth_url).header("x-auth-user", user).header("x-auth-key", key);
@@ -83,8 +83,9 @@ async fn on_ceph() {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_swift() {
     let mut server = Swift::start().await.unwrap();
-    // Swift deletes a thousand segments in one request, which a busy machine may not finish within the default. A
-    // retry then returns while the first attempt still runs, and the next step sees its segments.
+    // Raise the timeout: Swift deletes a thousand segments in one request, which is slow on a busy machine. After a
+    // timeout, the retry would return while the first attempt still runs, and the next check would see leftover
+    // segments.
     let store = open(&server.mount("p").option("request_timeout", "300s")).unwrap();
     mount_errors_are_classified(&server).await;
     let other = OtherClient { auth_url: server.auth_url(), keys: server.keys(), container: server.container() };
@@ -155,7 +156,7 @@ async fn mount_errors_are_classified(server: &Swift) {
 
 async fn check_more_parts_than_one_manifest_holds(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     const PARTS: u32 = 1003;
-    // Parts of 4 bytes, as if a client had uploaded them: the parts of a real write would have 8 GB.
+    // Upload 4-byte parts by hand, because a real write with this many parts would need 8 GB.
     let file_id = FileId([5; 16]);
     let text = |number: u32| format!("{number:04}");
     let upload_id = format!("{file_id}-00000000");
@@ -190,7 +191,7 @@ async fn check_more_parts_than_one_manifest_holds(other: &OtherClient<'_>, store
     store.delete_file(&path("moved")).await.unwrap();
 }
 
-/// Sweeping everything and settling an old write must not damage the published file.
+/// Checks that a completed file survives both the cleanup of abandoned uploads and the crash recovery of an old write.
 async fn check_published_file_is_never_swept(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     let mut staged = store.stage(&path("kept"), FileId([6; 16]), None).await.unwrap();
     staged.write(Bytes::from(vec![6; 9 << 20])).await.unwrap();
@@ -226,7 +227,7 @@ async fn check_foreign_dynamic_large_object(other: &OtherClient<'_>, store: &Arc
 }
 
 /// Another client copies and moves a large object by its manifest alone. Regressions: deleting the copy deleted the
-/// segments of both, and a sweep deleted the segments of the moved object.
+/// shared segments, and the cleanup of abandoned uploads deleted the segments of the moved object.
 async fn check_foreign_copy_keeps_shared_segments(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     let content = vec![8; 9 << 20];
     put(store, "first", content.clone(), 8).await;

@@ -1,9 +1,7 @@
-//! Runs the blocking calls of the client on threads, so that calls that wait cannot keep others from running.
+//! Runs the HTTP API's blocking client calls on threads, so that waiting calls cannot starve the others.
 //!
-//! ```text
-//!  queued ──▶ running ──after a moment──▶ slow ──▶ ended
-//!                └ no room among the slow ones, or the caller has left: it fails when it next waits
-//! ```
+//! A call is queued until an ordinary slot is free. If it runs for long, it moves to a separate pool of slots for slow
+//! calls. If that pool is full, or the HTTP caller has disconnected, the call fails the next time it has to wait.
 
 use citius_client::WaitObserver;
 use std::cell::RefCell;
@@ -12,8 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
-/// Limits for the calls of one role that run at once, counted separately for ordinary and slow calls. Further calls are
-/// queued.
+/// The most concurrent calls per user role, counted separately for ordinary and slow calls. Further calls are queued.
 const RUNNING_MAX: usize = 64;
 pub(super) const SLOW_MAX: usize = 128;
 /// A call that has run for this long is slow.
@@ -26,13 +23,13 @@ thread_local! {
     static MUST_END: RefCell<Arc<AtomicBool>> = RefCell::default();
 }
 
-/// The calls of one role.
+/// The concurrency slots for the calls of one user role.
 pub(super) struct Calls {
     running: Arc<Semaphore>,
     slow: Arc<Semaphore>,
 }
 
-/// Ends the waits of a call when its request is dropped.
+/// A guard that tells a blocking call to stop waiting when its HTTP request is dropped.
 struct EndOnDrop(Arc<AtomicBool>);
 
 impl Drop for EndOnDrop {
@@ -48,7 +45,7 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// Returns the wait observer that makes a client stop waiting when its call must end.
+    /// Returns a callback that the client consults while it waits. It ends the wait if this thread's call is cancelled.
     pub(super) fn observer() -> WaitObserver {
         WaitObserver::new(|_, _| MUST_END.with_borrow(|must_end| !must_end.load(Relaxed)))
     }

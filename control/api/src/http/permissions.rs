@@ -21,11 +21,11 @@ pub(super) fn routes() -> Routes {
 struct PermissionsChange {
     /// The file or directory.
     path: String,
-    /// The new owner. For superusers.
+    /// The new owner. Only superusers may change it.
     owner: Option<String>,
     /// The new group.
     group: Option<String>,
-    /// Octal digits, such as `750`.
+    /// The new mode in octal digits, such as `750`.
     mode: Option<String>,
 }
 
@@ -38,19 +38,19 @@ struct PermissionsChange {
 struct NewAcl {
     /// The file or directory.
     path: String,
-    /// The rights on the path itself.
+    /// The access ACL, which applies to the path itself.
     access: Option<Vec<String>>,
-    /// The rights that new entries of a directory get.
+    /// The default ACL of a directory, which new files and subdirectories inherit.
     default: Option<Vec<String>>,
 }
 
-/// The owner, group, mode and ACLs that are in force at a path.
+/// Returns the effective owner, group, mode and ACLs of a path.
 #[utoipa::path(get, path = "/permissions", tag = "files", params(Target), responses((status = OK, body = Permissions)))]
 async fn permissions(caller: Caller, Params(Target { path }): Params<Target>) -> Reply<Json<Permissions>> {
     caller.query(move |client| Ok(Permissions::new(&path, client.permissions(&path)?))).await
 }
 
-/// Changes the owner, group or mode of a path. For its owner and superusers.
+/// Changes the owner, group or mode of a path. Only the path's owner and superusers may do this.
 #[utoipa::path(patch, path = "/permissions", tag = "files", request_body = PermissionsChange,
     responses((status = NO_CONTENT)))]
 async fn change_permissions(caller: Caller, Body(change): Body<PermissionsChange>) -> Reply<StatusCode> {
@@ -64,7 +64,7 @@ async fn change_permissions(caller: Caller, Body(change): Body<PermissionsChange
         .await
 }
 
-/// Replaces the ACLs of a path. For its owner and superusers.
+/// Replaces the ACLs of a path. Only the path's owner and superusers may do this.
 #[utoipa::path(put, path = "/acl", tag = "files", request_body = NewAcl, responses((status = NO_CONTENT)))]
 async fn set_acl(caller: Caller, Body(NewAcl { path, access, default }): Body<NewAcl>) -> Reply<StatusCode> {
     let change = AclChange { access: replacement(access)?, default: replacement(default)? };
@@ -75,8 +75,8 @@ async fn set_acl(caller: Caller, Body(NewAcl { path, access, default }): Body<Ne
         .await
 }
 
-/// Checks that the newly named users and groups exist. Names that the path already has are skipped, because a form
-/// sends them back even if their users were removed.
+/// Checks that the users and groups in `names` exist. Names that are already in the path's permissions are skipped,
+/// because a web form sends them back unchanged even if those users were removed.
 fn check_new_names(client: &Client, path: &str, mut names: Vec<AclTag>) -> Result<(), Error> {
     let citius_client::Permissions { owner, group, access, default, .. } = client.permissions(path)?;
     let owners = Attributes { owner, group, ..Attributes::default() }.names();

@@ -36,20 +36,20 @@ struct TokenParams {
     id: String,
 }
 
-/// A token to make.
+/// A request to create an access token.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewToken {
-    /// Its user.
+    /// The user whom the token authenticates.
     user: String,
-    /// Its purpose.
+    /// A note on what the token is for.
     #[serde(default)]
     note: String,
-    /// Without it, the token lasts until it is revoked.
+    /// How long the token is valid, in milliseconds. If omitted, the token lasts until it is revoked.
     lifetime_ms: Option<u64>,
 }
 
-/// The user whose rights the caller has.
+/// Returns the user that the caller is authenticated as.
 #[utoipa::path(get, path = "/whoami", tag = "users", responses((status = OK, body = User)))]
 async fn whoami(caller: Caller) -> Reply<Json<User>> {
     caller.query(|client| Ok(client.whoami()?.into())).await
@@ -59,17 +59,17 @@ async fn whoami(caller: Caller) -> Reply<Json<User>> {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct UsageParams {
-    /// The name of a user. Without it, the largest users of each limit.
+    /// The user to report on. If omitted, the heaviest users of each limit are reported.
     user: Option<String>,
 }
 
-/// The use of the limits that all users share. Only administrators see that of others.
+/// Reports per-user usage of the resource limits that all users share. Only administrators see other users' usage.
 #[utoipa::path(get, path = "/usage", tag = "users", params(UsageParams), responses((status = OK, body = [LimitUse])))]
 async fn usage(caller: Caller, Params(UsageParams { user }): Params<UsageParams>) -> Reply<Json<Vec<LimitUse>>> {
     caller.query(move |client| Ok(client.limit_uses(user.as_deref())?.into_iter().map(LimitUse::from).collect())).await
 }
 
-/// All users, by name. For administrators.
+/// Lists all users, sorted by name. For administrators.
 #[utoipa::path(get, path = "/users", tag = "users", responses((status = OK, body = [User])))]
 async fn users(caller: Caller) -> Reply<Json<Vec<User>>> {
     caller.query(|client| Ok(client.users()?.into_iter().map(User::from).collect())).await
@@ -87,13 +87,13 @@ async fn set_user(caller: Caller, Body(user): Body<User>) -> Reply<StatusCode> {
     caller.change(move |client| client.set_user(user.try_into()?)).await
 }
 
-/// Removes a user with all tokens. Files keep the name as their owner. For administrators.
+/// Removes a user and revokes their tokens. Their files keep the removed name as owner. For administrators.
 #[utoipa::path(delete, path = "/users", tag = "users", params(UserParams), responses((status = NO_CONTENT)))]
 async fn remove_user(caller: Caller, Params(UserParams { name }): Params<UserParams>) -> Reply<StatusCode> {
     caller.change(move |client| client.remove_user(&name)).await
 }
 
-/// The valid tokens of the caller, and for an administrator those of all users.
+/// Lists the caller's valid tokens. An administrator gets the tokens of all users.
 #[utoipa::path(get, path = "/tokens", tag = "users", responses((status = OK, body = [TokenInfo])))]
 async fn tokens(caller: Caller) -> Reply<Json<Vec<TokenInfo>>> {
     caller.query(|client| Ok(client.tokens()?.into_iter().map(TokenInfo::from).collect())).await

@@ -9,17 +9,17 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct User {
-    /// The name that files have as their owner.
+    /// The user's name, which is also shown as the owner of their files.
     pub name: String,
     /// `monitor`, `reader`, `writer`, `superuser` or `administrator`.
     pub role: String,
-    /// New files get the first one, or else the name of the user as their group.
+    /// The user's groups. New files get the first group, or the user's name as their group if the list is empty.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// Whether it may act for any user who is no superuser.
+    /// Whether this user may act on behalf of any user who is not a superuser.
     #[serde(default)]
     pub can_impersonate: bool,
-    /// Amounts that replace the fair share, by the names of their limits.
+    /// This user's allowances of shared resources, by limit name. Each overrides the default fair share.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, u64>,
 }
@@ -49,20 +49,20 @@ impl TryFrom<User> for citius_client::User {
     }
 }
 
-/// The use that a user makes of a limit that all users share. Amounts are bytes if its name ends with `-bytes`.
+/// One user's usage of a resource limit that all users share. Amounts are bytes if the limit's name ends with `-bytes`.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct LimitUse {
     /// The name of the user.
     pub user: String,
     /// The name of the limit.
     pub limit: String,
-    /// The things that it counts.
+    /// A description of the resource that the limit counts.
     pub description: &'static str,
-    /// The amount that the user holds.
+    /// The amount that the user currently uses.
     pub used: u64,
-    /// The most that the user may hold now.
+    /// The most that the user may use at present.
     pub allowance: u64,
-    /// The size of the whole limit.
+    /// The total limit for all users together.
     pub size: u64,
 }
 
@@ -79,13 +79,13 @@ impl From<citius_client::LimitUse> for LimitUse {
 /// A valid token, without its secret.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct TokenInfo {
-    /// Its id, as in the audit log.
+    /// The token's id, which also identifies it in the audit log.
     pub id: String,
-    /// Its user.
+    /// The user whom the token authenticates.
     pub user: String,
-    /// Its end in milliseconds since 1970, if it has one.
+    /// The token's expiry time in milliseconds since 1970, if it expires.
     pub expires_ms: Option<u64>,
-    /// Its purpose.
+    /// A note on what the token is for.
     pub note: String,
 }
 
@@ -100,7 +100,7 @@ impl From<citius_client::TokenInfo> for TokenInfo {
 pub struct IssuedToken {
     /// The id by which it is listed and revoked.
     pub id: String,
-    /// The secret, which cannot be asked for again.
+    /// The token's secret. It is returned only once.
     pub token: String,
 }
 
@@ -119,7 +119,7 @@ pub struct Permissions {
     pub owner: Option<String>,
     /// Its group, if it has one.
     pub group: Option<String>,
-    /// The twelve bits of the mode, as a number. Those of the group show the mask, if the ACL has one.
+    /// The twelve mode bits, as a number. If the ACL has a mask, the group bits show that mask.
     pub mode: u32,
     /// The entries of its ACL, such as `user::rwx` and `group:ml:r-x`.
     pub access: Vec<String>,

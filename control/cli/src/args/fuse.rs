@@ -6,7 +6,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Options that are meant for mount(8) or systemd, that always hold, or that mount.fuse3 adds by itself.
+/// Mount options that are accepted and ignored. They are meant for mount(8) or systemd, describe behaviour that is
+/// always on, or are added by mount.fuse3.
 const IGNORED_OPTIONS: [&str; 13] = [
     "rw", "defaults", "_netdev", "nofail", "auto", "noauto", "dev", "nodev", "suid", "nosuid", "exec", "noatime",
     "relatime",
@@ -44,44 +45,44 @@ pub(crate) struct FuseServerArgs {
     /// Directory of the namespace to show.
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) path: String,
-    /// Where a file is when close or fsync returns.
+    /// Where a file's data must be stored before close or fsync returns.
     #[arg(long, value_enum, default_value = "cache-through")]
     pub(crate) write_type: WriteTypeFlag,
-    /// Promise what a local disk does: until fsync, new files, mkdirs and deletes are only in this machine's spool.
-    /// Other hosts still see them at once.
+    /// Give only the durability of a local disk: until fsync, new files, mkdirs and deletes may be stored on this
+    /// machine alone. Other hosts still see them at once.
     #[arg(long, conflicts_with_all = ["write_type", "multi_user"])]
     pub(crate) write_back: bool,
-    /// Upload a file with a temporary name, such as NAME.tmp, only by its rename or after some rest. Until then it is
-    /// async-through.
+    /// Delay the upload of a file with a temporary name, such as NAME.tmp, until it is renamed or has been idle for a
+    /// while. Until then it is only as durable as an async-through file.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(crate) hold_back_temporary: bool,
     #[command(flatten)]
     pub(crate) spool: SpoolFlags,
-    /// Time for which stat may miss a change by another host. An open never does.
+    /// How long attributes are cached, so that stat may miss a change by another host. An open always sees the change.
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     pub(crate) attribute_timeout: Duration,
     /// Let programs read large cached files straight from the memory of the worker. This needs root and Linux 6.9.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(crate) passthrough: bool,
-    /// Share the mount with all users of this machine, each with the rights of the cluster's user of the same name.
-    /// Root has those of the token, which must be allowed to impersonate.
+    /// Share the mount with all users of this machine. Each acts as the Citius user of the same name. Root acts as the
+    /// user of the mount's token, who must be allowed to impersonate.
     #[arg(long)]
     pub(crate) multi_user: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct SpoolFlags {
-    /// Folder for the changes of open files [default: TMPDIR, else /var/tmp].
+    /// Local folder that buffers writes to open files [default: TMPDIR, else /var/tmp].
     #[arg(long, value_name = "DIR")]
     pub(crate) spool_dir: Option<PathBuf>,
-    /// Room for these changes, such as 20GiB. Files that are written in order need it only to outlast a crash [default:
-    /// half of what is free].
+    /// Disk space for buffered writes, such as 20GiB. Sequentially written files need it only to survive a crash of the
+    /// mount [default: half of what is free].
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) spool_size: Option<u64>,
 }
 
 impl SpoolFlags {
-    /// Returns the spool folder. The fallback is /var/tmp, because /tmp is often in memory.
+    /// Returns the folder that buffers writes to open files. The fallback is /var/tmp, because /tmp is often in memory.
     pub(crate) fn dir(&self) -> PathBuf {
         self.spool_dir.clone().or(std::env::var_os("TMPDIR").map(Into::into)).unwrap_or_else(|| "/var/tmp".into())
     }

@@ -4,10 +4,11 @@ use clap::Subcommand;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum HubCommand {
-    /// Print the variables that make huggingface_hub download through Citius.
+    /// Print the environment variables that make huggingface_hub download through Citius.
     ///
-    /// They have the URL of a worker's S3 endpoint, and a token that can only read mounts of the Hub. The token ends
-    /// with your own token, or else with the access key of `citius s3 key`.
+    /// They contain the URL of a worker's S3 endpoint, and a token that can only read mounts of the Hugging Face Hub.
+    /// That token is valid as long as the credential it derives from: your own token, or an access key of `citius s3
+    /// key`.
     #[command(before_help = "Examples:
   citius hub env
   citius hub env --key serving --json")]
@@ -16,9 +17,9 @@ pub(crate) enum HubCommand {
         #[arg(long, value_name = "NAME")]
         key: Option<String>,
     },
-    /// Move branches to their newest commits.
+    /// Update the branches of mounted Hub repositories to their newest commits.
     ///
-    /// Until then each branch stays at the commit of its first use. Files that have not changed stay cached.
+    /// Without an update, a branch stays at the commit that it had when it was first used. Unchanged files stay cached.
     #[command(before_help = "Examples:
   citius hub update /hub/openai/whisper-tiny
   citius hub update /hub")]

@@ -23,16 +23,18 @@ pub(crate) struct S3Flags {
     /// Bucket that everybody may read and list through this S3 endpoint, without a key. Can be repeated.
     #[arg(long, value_name = "BUCKET")]
     pub(crate) s3_public: Vec<String>,
-    /// How long a multipart upload may get no part before it is aborted. The shortest time of all workers holds.
+    /// How long a multipart upload may go without a new part before it is aborted. If workers have different values,
+    /// the shortest applies.
     #[arg(long, env = "CITIUS_S3_UPLOAD_TIMEOUT", value_name = "DURATION", default_value = "168h", value_parser = parse_duration)]
     pub(crate) s3_upload_timeout: Duration,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum S3Command {
-    /// Print the variables that point S3 clients at Citius.
+    /// Print the environment variables that point S3 clients at Citius.
     ///
-    /// They have the URL of an endpoint, and a key with its secret. The key named default is made if it is missing.
+    /// They contain the URL of an S3 endpoint, and an access key with its secret. The key named `default` is created if
+    /// it is missing.
     #[command(before_help = "Examples:
   citius s3 env
   citius s3 env --key trino --json")]
@@ -52,16 +54,16 @@ pub(crate) enum S3Command {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum KeyCommand {
-    /// Make a key, and print its id and secret.
+    /// Create an S3 access key, and print its id and secret.
     ///
-    /// Like the client token, it can read and write all files.
+    /// Like the cluster's shared client token, the key can read and write all files.
     #[command(before_help = "Example:
   citius s3 key add trino")]
     Add {
         /// Name of the new key.
         #[arg(value_name = "NAME")]
         name: String,
-        /// Also let it change the CORS rules of buckets.
+        /// Also let the key change the CORS rules of buckets.
         #[arg(long)]
         administrator: bool,
     },

@@ -15,10 +15,10 @@ pub(crate) struct TlsFlags {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum TlsCommand {
-    /// Print the certificate of the cluster's authority, as PEM.
+    /// Print the cluster's CA certificate, as PEM.
     ///
-    /// Browsers, curl, Prometheus and S3 clients on other machines must trust it. It comes from a master that proves
-    /// your token.
+    /// Browsers, curl, Prometheus and S3 clients on other machines must trust this certificate. It is fetched from a
+    /// master, which authenticates itself by proving that it knows your token.
     #[command(before_help = "Examples:
   citius tls ca > citius-ca.pem
   export AWS_CA_BUNDLE=$PWD/citius-ca.pem")]

@@ -15,7 +15,8 @@ pub(crate) enum UserCommand {
     Add(UserArgs),
     /// Change the role, the groups or the limits of a user.
     ///
-    /// The user `client` stands for the client token, which may use all files until it gets another role.
+    /// The built-in user `client` represents everyone who uses the cluster's shared client token. It may access all
+    /// files unless you give it another role.
     #[command(before_help = "Examples:
   citius user set ada --groups research
   citius user set ada --limit must-cache-bytes=100GiB --limit jobs=fair
@@ -28,10 +29,10 @@ pub(crate) enum UserCommand {
         /// Name of the user.
         name: String,
     },
-    /// Show what a user holds of the limits that all users share.
+    /// Show a user's usage of the resource limits that all users share.
     ///
-    /// An eighth of each limit is reserved for superusers and administrators. A user may hold half of what the others
-    /// leave of the rest, unless `citius user set --limit` says otherwise.
+    /// An eighth of each limit is reserved for superusers and administrators. Of the remainder, a user may take half of
+    /// what other users are not using. `citius user set --limit` overrides this.
     #[command(before_help = "Examples:
   citius user show
   citius user show ada
@@ -57,13 +58,13 @@ pub(crate) struct UserArgs {
     /// administrator also changes mounts and users [default: writer].
     #[arg(long, value_parser = PossibleValuesParser::new(UserRole::ALL.map(UserRole::name)).map(role_named))]
     pub(crate) role: Option<UserRole>,
-    /// Groups, with commas between them; new files get the first. An empty text means none.
+    /// Comma-separated groups of the user. New files get the first group. An empty string means no groups.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) groups: Option<Vec<String>>,
-    /// Let the user, a service, act for others who are no superusers [default: false].
+    /// Let this user, typically a service, act on behalf of any user who is not a superuser [default: false].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) impersonate: Option<bool>,
-    /// Amount that the user may hold of a shared limit, or `fair` for the fair share. Can be repeated.
+    /// The user's allowance of a shared resource limit, or `fair` for the default fair share. Can be repeated.
     #[arg(long = "limit", value_name = "NAME=AMOUNT", value_parser = parse_limit)]
     pub(crate) limits: Vec<(SharedLimit, Option<u64>)>,
 }
@@ -120,7 +121,7 @@ pub(crate) struct SetfaclArgs {
     /// Entries to remove, such as user:ada.
     #[arg(long, short = 'x', value_name = "ENTRIES", value_delimiter = ',', group = "change")]
     pub(crate) remove: Vec<String>,
-    /// Remove all entries that the mode does not show, and the default ACL.
+    /// Remove all extended ACL entries and the default ACL, leaving only the mode.
     #[arg(long, short = 'b', group = "change")]
     pub(crate) remove_all: bool,
     /// Remove the default ACL.

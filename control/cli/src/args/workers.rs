@@ -6,16 +6,16 @@ use clap::Subcommand;
 pub(crate) enum WorkersCommand {
     /// List the workers, with the data that depends on each.
     ///
-    /// "Only here" counts the files of the backlog with a block that no other live worker has; must-cache files enter
-    /// the backlog when their worker drains. "Unsynced" is acknowledged data that has not reached the worker's journal
-    /// yet.
+    /// "Only here" counts the files that await upload and have a block on no other live worker. It includes must-cache
+    /// files only once their worker is draining. "Unsynced" is acknowledged data that has not reached the worker's
+    /// on-disk journal yet.
     #[command(before_help = "Example:
   citius workers ls")]
     Ls,
-    /// Save the files that only one worker holds, hand its cache on, then stop and remove that worker.
+    /// Save the files that only one worker holds, move its cache to others, then stop and remove that worker.
     ///
-    /// The worker gets no new blocks. Its must-cache and pending files are copied to other workers or persisted, and
-    /// open files are waited for, without a time limit. The drain goes on if this command is interrupted.
+    /// The worker gets no new blocks. Its unpersisted files are copied to other workers or persisted. The drain waits
+    /// for open files without a time limit, and continues if this command is interrupted.
     #[command(before_help = "Example:
   citius workers drain node3:7701")]
     Drain {
@@ -23,9 +23,10 @@ pub(crate) enum WorkersCommand {
         #[arg(value_name = "WORKER")]
         worker: String,
     },
-    /// Declare a worker that is down gone for good.
+    /// Permanently remove a worker that is down.
     ///
-    /// Pending files that only removed workers hold are marked as lost, instead of waiting for them.
+    /// Files that await upload and exist only on removed workers are marked as lost. The cluster stops waiting for
+    /// those workers to return.
     #[command(before_help = "Example:
   citius workers rm node3:7701")]
     Rm {

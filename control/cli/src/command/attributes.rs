@@ -7,7 +7,7 @@ use crate::error::CliError;
 use crate::mode::mode_of;
 use citius_client::{AclTag, Attributes, Client, CreateOptions, FileInfo, Operation, Status, Time, Walk};
 
-/// Limit for the changes that are sent in one batch, which shares an entry of the log.
+/// The most changes that are sent in one batch. The master commits a batch as one Raft log entry.
 const BATCH_CHANGES_MAX: usize = 256;
 
 /// Changes modes.
@@ -56,7 +56,8 @@ pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> R
     })
 }
 
-/// Sends the operation that `change` returns for each target, if the cluster knows these users and groups.
+/// Applies the operation that `change` returns to each target path. Fails if the cluster does not know one of the users
+/// and groups in `names`.
 pub(super) fn change_all(
     client: &Client,
     global: &GlobalArgs,

@@ -16,7 +16,7 @@ use std::io::{self, Seek, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Takes a backup, verifies it, and only then gives it its name.
+/// Writes a backup to a temporary file, verifies it, and only then stores it under its final name.
 pub(super) fn take(
     client: &Client,
     global: &GlobalArgs,
@@ -63,7 +63,7 @@ pub(super) fn take(
     Ok(())
 }
 
-/// Makes a home from a backup.
+/// Creates a master's home (its state directory) from a backup.
 pub(super) fn restore(global: &GlobalArgs, location: &BackupLocation, is_dry_run: bool) -> Result<(), CliError> {
     let uri = absolute_uri(&location.file)?;
     let mut file = if let Some(path) = local_path(&uri) {
@@ -89,7 +89,7 @@ pub(super) fn restore(global: &GlobalArgs, location: &BackupLocation, is_dry_run
     install(global, &home, state)
 }
 
-/// Makes the master of a home the only one.
+/// Recovers from the loss of the other masters, by making the master of this state directory the cluster's only one.
 pub(super) fn recover(global: &GlobalArgs, is_dry_run: bool) -> Result<(), CliError> {
     let dir = home_dir(global)?;
     // A missing home is not locked, because locking would create it.
@@ -118,7 +118,7 @@ fn install(global: &GlobalArgs, home: &Home, mut state: RecoveredState) -> Resul
     Ok(())
 }
 
-/// Prints what the state has, and what may be missing.
+/// Prints what the recovered master state contains, and which changes may be missing from it.
 fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
     let coverage = &state.coverage;
     let abandoned = &state.abandoned;
@@ -170,7 +170,7 @@ fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Copies the files in journals to a new folder.
+/// Extracts the unpersisted files from workers' on-disk journals into the new folder `to`.
 pub(super) fn rescue(global: &GlobalArgs, journals: &[PathBuf], to: &Path) -> Result<(), CliError> {
     let rescued = DirBuilder::new().mode(0o700).create(to).and_then(|()| citius_engine::rescue_journals(journals, to));
     let rescued = rescued.map_err(|error| {
@@ -209,7 +209,7 @@ fn local_path(uri: &str) -> Option<&str> {
 fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(work);
-    // Does not wait for a name server or a file system that gives no answer.
+    // Shut down without waiting for threads that are stuck in a DNS lookup or a file system call.
     runtime.shutdown_background();
     result.map_err(to_error)
 }

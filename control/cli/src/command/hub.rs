@@ -1,4 +1,5 @@
-//! `citius hub`: the variables for huggingface_hub, and updates of branches.
+//! `citius hub`: prints the environment variables for huggingface_hub, and updates the branches of mounted
+//! repositories.
 
 use super::s3::{endpoint_and_key, print_exports};
 use crate::args::{GlobalArgs, HubCommand};
@@ -31,8 +32,8 @@ fn print_environment(client: &Client, global: &GlobalArgs, key_name: Option<&str
     }
     let endpoint = format!("{url}{HUB_PATH}");
     let token = hub_token(&key.id, &key.secret);
-    // Xet is disabled because a listing that the client has cached from the Hub itself would make it download from
-    // there, bypassing Citius.
+    // Disable Xet, Hugging Face's own transfer protocol. With it, a client that has cached a listing from the real Hub
+    // would download from the Hub directly, bypassing Citius.
     print_exports(global, vec![("HF_ENDPOINT", &endpoint), ("HF_TOKEN", token.expose()), ("HF_HUB_DISABLE_XET", "1")])
 }
 

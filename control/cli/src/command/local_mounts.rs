@@ -1,5 +1,5 @@
-//! The mounts that show folders of this machine. Only the command can tell whether a local path and a path of the
-//! namespace overlap.
+//! Detects when a Citius path and a local path are the same files, because a folder of this machine is mounted as an
+//! under-store. The servers cannot check this, since they do not see the command's local paths.
 
 use super::copy_path::CopyPath;
 use crate::error::CliError;
@@ -12,12 +12,12 @@ use std::time::UNIX_EPOCH;
 /// How many entries of a mount are compared with a local folder, to find out whether both are the same.
 const COMPARED_ENTRIES_MAX: u64 = 16;
 
-/// A path of the namespace in the folder of its mount.
+/// The location on disk of a Citius path that lies in a local-folder under-store.
 struct Place<'a> {
     mount: &'a MountInfo,
     folder: PathBuf,
     path: PathBuf,
-    /// This path relative to the one that was asked for. It is empty for that path itself.
+    /// The Citius path, relative to the `top` argument of `places`. It is empty for `top` itself.
     below: String,
 }
 
@@ -41,13 +41,13 @@ pub(super) fn is_into_itself(
     is_any_here(client, overlapping)
 }
 
-/// Whether a path of the namespace is a symbolic link in a folder of this machine.
+/// Whether a Citius path is a symbolic link in a local-folder under-store on this machine.
 pub(super) fn is_link(client: &Client, mounts: &[MountInfo], path: &str) -> Result<bool, CliError> {
     let place = places(mounts, path).next().filter(|place| place.below.is_empty() && place.path != place.folder);
     is_any_here(client, place.filter(|place| place.path.is_symlink()))
 }
 
-/// Whether any of these mounted folders is the same folder that this machine has at that path.
+/// Whether any of these under-store folders is accessible on this machine, at the same path as on the servers.
 fn is_any_here<'a>(client: &Client, places: impl IntoIterator<Item = Place<'a>>) -> Result<bool, CliError> {
     for place in places {
         if is_this_machine(&client.master()) || is_shared(client, place.mount, &place.folder)? {
@@ -57,7 +57,8 @@ fn is_any_here<'a>(client: &Client, places: impl IntoIterator<Item = Place<'a>>)
     Ok(false)
 }
 
-/// Returns the local locations of a path and of the mounts below it, skipping mounts that are not folders.
+/// Returns the on-disk locations of the Citius path `top` and of the mounts below it. Only local-folder under-stores
+/// are included.
 fn places<'a>(mounts: &'a [MountInfo], top: &str) -> impl Iterator<Item = Place<'a>> {
     let top = NamespacePath::parse(top).ok();
     let parsed = || mounts.iter().filter_map(|mount| Some((mount, NamespacePath::parse(&mount.path).ok()?)));
@@ -77,7 +78,8 @@ fn is_this_machine(address: &str) -> bool {
     address.to_socket_addrs().is_ok_and(|mut all| all.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok()))
 }
 
-/// Whether the folder of a mount on another machine is also this folder, as on NFS: an entry has the same time in both.
+/// Whether the local `folder` is the same as a mount's folder on another machine, as with NFS. It is assumed to be if
+/// an entry has the same modification time in both.
 fn is_shared(client: &Client, mount: &MountInfo, folder: &Path) -> Result<bool, CliError> {
     let modified_ms =
         |path: PathBuf| Some(path.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis());

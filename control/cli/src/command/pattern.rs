@@ -1,7 +1,7 @@
-//! Expands `*`, `?` and `**` in paths of the namespace.
+//! Expands the wildcards `*`, `?` and `**` in Citius paths.
 //!
-//! Up to the first wildcard that is expanded, a name that exists as it is written stands for itself. So the path of a
-//! file never reaches other files, whatever characters it has.
+//! A path component is taken literally if an entry of exactly that name exists and no earlier component was expanded.
+//! So the path of an existing file never matches other files, even if it contains wildcard characters.
 
 use super::local_mounts::is_link;
 use crate::args::GlobalArgs;
@@ -15,13 +15,13 @@ const WILDCARDS: [char; 2] = ['*', '?'];
 /// The most paths that one pattern may stand for.
 const MATCHES_MAX: usize = 1_000_000;
 
-/// The matches that a command takes.
+/// Selects which matches of a pattern a command receives.
 #[derive(Clone, Copy)]
 pub(super) enum Matches<'a> {
     All,
     /// Only matches that are not below another match. This is for commands that work on whole trees.
     Outermost,
-    /// Only matches among the paths that this function returns, which are those that have some setting.
+    /// Only matches among the paths that this function returns, such as all paths that have a certain setting.
     Among(&'a dyn Fn() -> Result<Vec<String>, Error>),
 }
 
@@ -105,7 +105,7 @@ fn expand_one(client: &Client, global: &GlobalArgs, text: &str, matches: Matches
 }
 
 impl Part {
-    /// A backslash is special only before a wildcard, and brackets never are.
+    /// Parses one path component of a pattern. A backslash escapes only wildcards, and brackets are always literal.
     fn parse(text: &str) -> Self {
         if text == "**" {
             return Self::AnyDepth;

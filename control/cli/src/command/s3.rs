@@ -43,7 +43,7 @@ fn change(client: &Client, change: ObjectChange) -> Result<(), citius_client::Er
     wait(client.as_async().change_objects(change))?
 }
 
-/// The key of this name; the default one is made at its first use.
+/// Returns the S3 access key of this name. The default key is created on first use.
 fn named_key(client: &Client, name: &str) -> Result<AccessKey, CliError> {
     if name == KEY_DEFAULT
         && let Err(error) = change(client, ObjectChange::AddKey(citius_s3::new_key(name.to_owned(), false)?))

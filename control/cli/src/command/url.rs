@@ -1,7 +1,7 @@
-//! `citius://HOST:PORT/PATH` and `citius:///PATH` as arguments.
+//! Handles command-line arguments of the form `citius://HOST:PORT/PATH` and `citius:///PATH`.
 //!
-//! A command works in one cluster. URLs choose it if nothing else does, and every address must be that of one of its
-//! masters.
+//! A command talks to a single cluster. If no other setting selects the cluster, the URLs do. Every address in a URL
+//! must belong to a master of that cluster.
 
 use crate::args::{Command, GlobalArgs, LineageCommand, MountCommand, QuotaCommand, TtlCommand};
 use crate::error::CliError;
@@ -12,8 +12,8 @@ use std::net::{SocketAddr, ToSocketAddrs};
 /// The beginning of a URL.
 pub(super) const SCHEME: &str = "citius://";
 
-/// Removes the addresses from the paths of a command, and returns them. The first becomes the master of `global` if
-/// that has none, and no path relies on the default cluster.
+/// Strips the `HOST:PORT` addresses from a command's URL arguments, and returns them. The first address becomes the
+/// master to connect to, unless `global` already names one or another path refers to the default cluster.
 pub(super) fn take_addresses(command: &mut Command, global: &mut GlobalArgs) -> Result<Vec<String>, CliError> {
     // `cp` and `mv` keep the scheme, because it tells them that a path is not local.
     let prefix = if matches!(command, Command::Cp(_) | Command::Mv(_)) { SCHEME } else { "" };
@@ -74,7 +74,8 @@ fn split(text: &str) -> Result<Option<(&str, &str)>, CliError> {
     }
 }
 
-/// The arguments that may be URLs. In all others a URL is refused, as a path that does not start with a slash.
+/// Returns the arguments of a command that may be URLs. Other path arguments reject URLs, because they must start with
+/// a slash.
 fn paths_of(command: &mut Command) -> &mut [String] {
     use std::slice::from_mut;
     match command {

@@ -23,8 +23,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
         ));
     }
     super::raise_open_files_limit()?;
-    // With transparent huge pages, the allocator keeps twice the memory for volumes that have become idle. Files that
-    // are passed through still use huge pages.
+    // Disable transparent huge pages, with which the allocator retains twice the memory for idle volumes. Reads by FUSE
+    // passthrough still use huge pages.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let config = client_config(global, Config { host_name: args.node.clone(), ..Config::default() });
     let cluster = Cluster::new(crate::endpoint(global)?, config);

@@ -1,4 +1,5 @@
-//! `citius fuse`, which is the supervisor of a mount; its server; and the mount of `citius local --fuse`.
+//! Runs FUSE mounts: the supervisor process `citius fuse`, the FUSE server that it starts, and the mount of `citius
+//! local --fuse`.
 
 use super::{notify_ready, raise_open_files_limit};
 use crate::args::{FuseArgs, FuseServerArgs, GlobalArgs};
@@ -25,7 +26,8 @@ const THREADS_MAX: usize = 8;
 /// The polling interval while a server waits for a master, and while the command waits for its background mount to
 /// appear.
 const START_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a new mount waits until cached files can be passed through. The worker then goes on by itself.
+/// How long a new mount waits for the local worker to prepare its cached files for FUSE passthrough. After that, the
+/// worker finishes in the background.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// If an unmount takes longer than this, the command prints the reason.
 const QUIET_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,8 +78,7 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
     })
 }
 
-/// Mounts the cluster of this process with the default settings. It replaces the mount of a predecessor that was
-/// killed.
+/// Creates the FUSE mount of `citius local`, with default settings. It replaces a stale mount left by a killed process.
 pub(super) async fn start_local(
     global: &GlobalArgs,
     home: &Path,
@@ -184,7 +185,7 @@ async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliErr
     Ok(dir)
 }
 
-/// The canonical path, also of a directory that is missing or a dead mount.
+/// Canonicalizes a path. This works even if the directory is missing, or is a FUSE mount whose server has died.
 fn resolve(dir: &Path) -> io::Result<PathBuf> {
     let dir = std::path::absolute(dir)?;
     match dir.parent().zip(dir.file_name()) {
@@ -207,8 +208,8 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--timeout", global.has_timeout.then(|| time(global.timeout))),
         ("--path", Some(args.path.clone().into())),
         ("--write-type", (!args.write_back).then(|| WriteType::from(args.write_type).name().into())),
-        // This flag is passed only if it differs from the default, because a server of an earlier release may take over
-        // the mount.
+        // Pass this flag only if it differs from the default. A FUSE server of an earlier release, which does not know
+        // the flag, may take over the mount.
         ("--hold-back-temporary", (!args.hold_back_temporary).then(|| "false".into())),
         ("--spool-dir", Some(args.spool.dir().into())),
         ("--spool-size", args.spool.spool_size.map(|bytes| bytes.to_string().into())),

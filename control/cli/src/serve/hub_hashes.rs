@@ -14,7 +14,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often the worker's own cache is looked at. That costs no request.
+/// How often the local worker's cache is polled for files to verify. Polling needs no network request.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause between checks of an incompletely cached file doubles up to this limit.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(120);
@@ -45,7 +45,7 @@ impl HashChecker {
     }
 }
 
-/// Returns the progress of the files that are cached now.
+/// Verifies the cached files whose check is due. Returns the updated verification state of each cached file.
 fn check_due_files(
     cached: &CachedFiles,
     endpoint: &Endpoint,

@@ -1,7 +1,8 @@
-//! Keeps the cache of a worker in step with the pinned files.
+//! Keeps a worker's cache in sync with the pinned paths, whose files must stay cached.
 //!
-//! In each round the worker lists the pins, as an ordinary client. Blocks that the listing lacks lose their pin,
-//! whoever has deleted or replaced their files. Then it loads the missing blocks of the files of which it owns any.
+//! In each round, the worker lists the files under each pinned path, as an ordinary client. It unpins the cached blocks
+//! of files that were deleted or replaced. Then it loads the missing blocks of each file of which it owns at least one
+//! block.
 
 use citius_client::raw::wire::{Place, Ring, WorkerId};
 use citius_client::{
@@ -16,7 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often the worker's own counters are looked at. That costs no request.
+/// How often the local worker's counters are polled to see whether pinned files need loading. This needs no request.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Limit for the files that are loaded at the same time.
 const THREADS_MAX: usize = 8;
@@ -93,7 +94,8 @@ impl Rounds {
         result.and(self.load(&client, view, files))
     }
 
-    /// Tells the cache which files a pin has, and adds those to `files` of which this worker owns a block.
+    /// Lists the files under a pinned path, and reports them to the cache. Adds a file to `files` if this worker owns
+    /// one of its blocks.
     fn list(
         &self,
         client: &Client,

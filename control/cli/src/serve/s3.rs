@@ -11,11 +11,11 @@ use std::time::Duration;
 
 const PORT_DEFAULT: u16 = 7703;
 const UPLOAD_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// How long a request waits for room. It must fail with the reason before its client gives up, which boto3 does after a
-/// minute.
+/// How long an S3 request waits for free capacity in the cluster. It must fail with the reason before its client gives
+/// up, which boto3 does after a minute.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
 
-/// An endpoint whose flags are checked and whose port is taken, before its worker joins the cluster.
+/// An S3 endpoint that has checked its flags and bound its port, but does not serve until its worker has joined.
 pub(super) struct Prepared(TcpListener, Config);
 
 /// Checks the S3 flags and binds the port. `local_listen` is the address of `citius local`, which serves S3 by default.

@@ -1,5 +1,5 @@
-//! The socket on which processes sign in by their uid. It reads nothing: the kernel says who has connected, and the
-//! reply is a token.
+//! The Unix socket on which local processes sign in by their uid. They send nothing: the server gets the peer's uid
+//! from the kernel, and replies with a token.
 
 use crate::error::CliError;
 use citius_client::raw::wire::{Encoder, Failure, SignIn, SignedIn};
@@ -68,7 +68,8 @@ async fn serve(listener: Arc<UnixListener>, client: AsyncClient) {
 
 async fn sign_in(stream: &UnixStream, client: &AsyncClient) -> Result<SignedIn, Failure> {
     let uid = stream.peer_cred().map_err(|error| Failure::new(Status::Internal, error.to_string()))?.uid();
-    // Mounts and folders write an unknown uid as its number. A sign-in proves an identity, so it needs a real account.
+    // The uid must have a system account, because a sign-in establishes an identity. There is no fallback to the
+    // numeric uid, as there is for the owners of files.
     let Ok(Ok(Some(account))) = tokio::task::spawn_blocking(move || nix::unistd::User::from_uid(uid.into())).await
     else {
         return Err(Failure::new(Status::Unauthenticated, format!("the worker finds no account with the uid {uid}")));

@@ -125,8 +125,9 @@ impl Access {
         }
     }
 
-    /// Returns a token for a user whose identity is verified. `note` names the credential that was shown. Sign-ins with
-    /// the same credential share a token while half of `lifetime_ms` is left, so most of them need no log entry.
+    /// Returns a token for a user whose identity is already verified. `note` describes the credential that was
+    /// presented. A token for the same credential is reused while half of `lifetime_ms` is left, so most sign-ins need
+    /// no Raft write.
     pub(crate) async fn sign_in(&self, user: &str, note: &str, lifetime_ms: u64) -> Result<SignedIn, Failure> {
         self.leader.check_read_lease()?;
         let Some(known) = self.leader.state(|state| state.user(user).cloned()).filter(|_| !is_built_in(user)) else {
@@ -161,8 +162,8 @@ impl Access {
             ));
         }
         let mut permissions = self.leader.rights(|rights| rights.permissions(path, is_directory))?;
-        // The edit starts from the file's own mode. The result is written to the file, and must not open up a private
-        // one.
+        // If the file has its own mode in the under-store, base the ACL edit on that mode. The result is written back
+        // to the file, so starting from another mode could make a private file readable.
         let kind = if is_directory { EntryKind::Directory } else { EntryKind::File };
         let shown = |own: u16| {
             self.leader
@@ -180,7 +181,7 @@ impl Access {
         Outcome::Access(Box::new(AccessOutcome::Issued(Secret::from(self.leader.config.token.for_user(id).to_hex()))))
     }
 
-    /// Logs the owner of a TTL that is about to be set. The TTL will delete its path with that user's rights.
+    /// Records in the Raft log which user is setting a TTL. On expiry, the path is deleted with that user's rights.
     pub(crate) async fn log_ttl_owner(
         &self,
         principal: &Principal,
@@ -204,8 +205,8 @@ fn is_built_in(user: &str) -> bool {
     [ADMIN_USER, CLIENT_USER].contains(&user)
 }
 
-/// Checks that the named users and groups exist. Numeric ids are not checked, nor are names in a cluster without users
-/// or with `permissions=folder`, because they belong to other systems.
+/// Checks that the named users and groups exist in Citius. It skips names that belong to other systems: numeric ids,
+/// all names in a cluster without users, and names on a mount that uses OS permissions (`permissions=folder`).
 fn check_names(state: &State, path: &NamespacePath, names: &[AclTag]) -> Result<(), Failure> {
     if state.added_users().next().is_none() || state.mount_of(path).is_some_and(Mount::has_folder_permissions) {
         return Ok(());

@@ -1,4 +1,5 @@
-//! The rights that each operation needs beyond its role, and what its result may show.
+//! Checks the file permissions that each operation needs in addition to the user's role, and removes from results what
+//! the user may not see.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ impl Access {
         self.check_rule(&principal.user, &Rule::of_listing(path))
     }
 
-    /// Checks that a user has the rule's rights on its first path, and can reach its second path.
+    /// Checks an operation's access rule: the user must have `rights` on the first path, and be able to traverse to the
+    /// second.
     fn check_rule(&self, user: &User, Rule { paths, rights, .. }: &Rule<'_>) -> Result<(), Failure> {
         paths
             .iter()
@@ -54,21 +56,21 @@ impl Access {
         Box::pin(self.authorize_further(principal, operation)).await
     }
 
-    /// Checks the token and the rule of an operation again, after it may have waited. The user may have lost a right
-    /// meanwhile, or a rename may have put other files at its paths.
+    /// Rechecks the caller's token and permissions after an operation may have waited. The user may have lost a right
+    /// meanwhile, or a rename may have put other files at the operation's paths.
     pub(crate) async fn authorize_again(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
         self.leader.check_current(principal)?;
         if principal.user.is_superuser() {
             return Ok(());
         }
         let rule = operation.rule();
-        // The attributes are loaded again, because those of a bucket may be evicted after some seconds.
+        // Reload the paths' owners and modes. Those stored in a bucket are only cached, and may have been evicted.
         self.resolver.stored.load(&Vec::from_iter(rule.paths.into_iter().flatten()), Use::Name).await?;
         self.check_rule(&principal.user, &rule)
     }
 
-    /// Checks that the user who began a write is still allowed to write, now that the file is to be published. An owner
-    /// passes even after removing their own permissions, as tar does.
+    /// Checks that the user who began a write may still write, just before the file becomes visible. The file's owner
+    /// passes even after making it read-only, which tar does before the close.
     pub(crate) fn check_publication(&self, file: FileKey) -> Result<(), Failure> {
         self.leader.rights(|rights| {
             let state = rights.state;
@@ -92,9 +94,9 @@ impl Access {
         })
     }
 
-    /// Replaces the [sources](WriteTerms::sources) in the terms of a copy by permissions that exclude the same users as
-    /// the sources do. A new name must already be claimed. In a cluster without users, a replaced file keeps its mode,
-    /// as with cp(1).
+    /// Keeps a copy as private as its source files. Removes the [sources](WriteTerms::sources) from the write's
+    /// settings (`terms`), and adds permissions that exclude the same users. For a new file, `claim_name` must have run
+    /// first. In a cluster without users, a replaced file keeps its mode, as with cp(1).
     pub(crate) fn close_copy(
         &self,
         user: &User,
@@ -255,7 +257,7 @@ impl Access {
         }
     }
 
-    /// Checks that a user may replace a file, and give it the attributes of these terms.
+    /// Checks that a user may overwrite a file, and may set the attributes that the write requests in `terms`.
     pub(crate) fn check_replacement(
         &self,
         user: &User,
@@ -274,7 +276,8 @@ impl Access {
         })
     }
 
-    /// Checks the attributes that come with a close. Any writer may set times. The log refuses a write that has ended.
+    /// Checks that a user may set the attributes sent with a file's close. Any writer may set times. A write that has
+    /// already ended passes here, because the Raft state machine rejects it later.
     pub(crate) fn check_attributes_of_write(
         &self,
         user: &str,
@@ -293,7 +296,8 @@ impl Access {
         })
     }
 
-    /// The user with whose rights an operation changes a folder that has `permissions=folder`; `None` for all rights.
+    /// Returns the user as whom an operation changes a local-folder under-store with `permissions=folder`. `None` means
+    /// that it runs with the server's full rights.
     pub(crate) fn user_to_act_for(&self, principal: &Principal, operation: &Operation) -> Option<String> {
         match operation {
             Operation::Job(job) if let JobOperation::DeleteExpired(path) = &**job => {
@@ -373,8 +377,8 @@ impl Access {
         Ok(outcome)
     }
 
-    /// Checks that a user may read the very file that was opened. A rename may have put it at its path after the first
-    /// check.
+    /// Checks that a user may read the file that was actually opened. A rename may have put a different file at the
+    /// path since the first permission check.
     pub(crate) async fn check_opened(&self, user: &User, opened: &Opened) -> Result<(), Failure> {
         let walks = self.leader.read_folders(&[&opened.info.path]).await?;
         let path = NamespacePath::parse(&opened.info.path)?;
@@ -386,7 +390,8 @@ impl Access {
             let Some(walk) = walks.get(&opened.info.mount) else { return Ok(()) };
             let claims = Claims::check(&opened.capability, state.keys(), 0)?;
             match (walk.get(&claims.path).and_then(|step| step.inode), claims.origin) {
-                // The version token of a folder begins with the inode, and workers serve only that version.
+                // Verify that the checked inode is the opened one. In a local-folder under-store, a file's version
+                // token begins with its inode number, and workers serve only that version.
                 (Some(inode), Origin::UnderStore { token }) if token.starts_with(&inode.to_le_bytes()) => Ok(()),
                 _ => Err(Failure::new(Status::Busy, format!("{path} was replaced while it was opened"))),
             }
@@ -395,7 +400,7 @@ impl Access {
 }
 
 impl Principal {
-    /// Maps the client ids in an operation into this user's range of ids.
+    /// Maps the client ids in an operation into this user's own range, so that a user cannot pose as another's client.
     pub(crate) fn translate(&self, operation: &mut Operation) {
         let id: &mut ClientId = match operation {
             Operation::AbortWrites(client) if !self.user.is_superuser() => client,

@@ -1,10 +1,13 @@
-//! Guards the escaped name of a directory that an object hides: `a→/x` for the key `a/x`, beside an object `a`.
+//! Restricts access to hidden directories. If a bucket has both the keys `a` and `a/x`, the file `a` hides the
+//! directory `a`. Citius then shows the directory under an escaped name that ends with a tab (written `→` here):
+//! `a→/x`.
 //!
-//! Unlike other escaped names, this one is a second path to the same objects, and it disappears when the object `a`
-//! does. Two rules follow:
-//! - The escaped path would bypass the permissions of the usual paths, so it is refused while the log has any for them.
-//! - A new file would become unreachable when the escaped name disappears, so files there can only be read, deleted and
-//!   moved out.
+//! Unlike other escaped names, this one is a second path to the same objects, and it disappears when the object `a` is
+//! deleted. Two rules follow:
+//! - The escaped path is refused while the replicated state has permissions for the unescaped paths, because it would
+//!   bypass them.
+//! - Files below the escaped name can only be read, deleted and moved out. A new file would become unreachable when the
+//!   escaped name disappears.
 
 use citius_wire::UserRole::Writer;
 use citius_wire::{Callers, Failure, JobOperation, NamespacePath, ObjectOperation, Operation, Status};
@@ -70,8 +73,8 @@ impl Access {
         Ok(())
     }
 
-    /// Returns the path of the object that hides `directory`, or `None` if `directory` is not the escaped name of a
-    /// hidden directory.
+    /// If `directory` is the escaped name of a directory that has the same name as an object in its bucket, returns the
+    /// path of that object. Otherwise returns `None`.
     fn hiding_object(&self, directory: &NamespacePath) -> Result<Option<NamespacePath>, Failure> {
         if directory.name().and_then(hiding_name).is_none() {
             return Ok(None);

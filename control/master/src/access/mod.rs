@@ -9,9 +9,9 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `checks` | the rights that each operation needs, and what its result may show |
+//! | `checks` | checks the rights that each operation needs, and filters its result |
 //! | `names` | the rights to create, delete and rename, and the permissions of new names |
-//! | `hidden_directories` | guards the second path of objects that another object hides |
+//! | `hidden_directories` | restricts access to a directory that has the same name as an object |
 //! | `accounts` | the operations on users, tokens and ACLs |
 
 mod accounts;

@@ -1,7 +1,8 @@
-//! The rights to create, delete and rename, and the permissions of new names. The caller holds the locks on the paths.
+//! Checks the rights to create, delete and rename, and assigns permissions to new paths. The caller holds the path
+//! locks.
 //!
-//! Invariant: a new name has its permissions in the log before it exists, so it is never open to more users than it
-//! should be.
+//! Invariant: the permissions of a new path are written to the Raft log before the path exists, so it is never open to
+//! more users than it should be. That log entry is called a *claim*.
 
 use std::sync::Arc;
 
@@ -62,14 +63,15 @@ impl Access {
         if self.needs_claim(user, new.path) { Box::pin(self.log_claims(user, new, batch_cache)).await } else { Ok(()) }
     }
 
-    /// Clears the permissions of parent directories that a user owned and another program has removed. A superuser's
-    /// new tree must not inherit them.
+    /// Clears the recorded permissions of parent directories that a user owned and that were since deleted outside
+    /// Citius. Otherwise the directories that a superuser now creates at those paths would get the old permissions.
     async fn clear_vanished_parents(&self, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
         let mut entry = new.path.clone();
         while let Some(directory) = entry.parent().filter(|directory| *directory != new.mounted.path) {
             if self.leader.state(|state| state.has_user_as_owner(&directory)) {
                 let checked = self.resolver.check_parent(&entry, None, batch_cache).await;
-                // A recently claimed directory keeps its permissions, because its user may be about to create it.
+                // A missing directory keeps permissions that were logged only recently. They are logged before the
+                // directory is created, so its creation may still be in progress.
                 if self.recent_claims.contains(&directory, self.leader.now_ms())
                     || !checked.is_err_and(|failure| failure.status == Status::NotFound)
                 {
@@ -105,8 +107,8 @@ impl Access {
         }
         let directory = top.parent().unwrap_or_else(NamespacePath::root);
         self.leader.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
-        // The path may be missing only according to the cache. If the claim would give the user read access, the store
-        // is asked again, so that another program's new file is not exposed.
+        // The cache may be stale, and another program may have created a file at this path. If logging the user as the
+        // owner would grant new read access, first ask the under-store whether the path is really missing.
         let is_secret = self.leader.rights(|rights| rights.check_rights(user, path, READ)).is_err();
         if is_secret && self.leader.state(|state| state.deferred_at(path.as_str()).is_some()) {
             self.leader.state(|state| state.check_caught_up(path))?;
@@ -138,13 +140,14 @@ impl Access {
             if kind == EntryKind::Directory || !names.is_empty() {
                 self.recent_claims.record(&name, self.leader.now_ms());
             }
-            // With `permissions=folder`, a parent is created as the user and gets its permissions from the folder, so
-            // it needs no claim.
+            // With the mount option `permissions=folder`, a parent directory is created as the user and the local file
+            // system keeps its permissions, so they need not be logged.
             if names.is_empty() || mounted.folder_permissions.is_none() {
                 commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
             }
         }
-        // The owners are checked before the claim is logged, because the claim would remain after a refusal.
+        // Validate the requested owner and group before logging the new path's permissions, which would stay behind if
+        // the request were refused afterwards.
         attributes.iter().try_for_each(|attributes| check_owners(user, path, attributes, above.group.as_deref()))?;
         self.leader.propose_all(&commands).await.into_iter().try_for_each(|result| result.map(drop))
     }
@@ -192,8 +195,8 @@ impl Access {
         {
             return Ok(());
         }
-        // The tree must be listed, because the log knows neither which paths are directories nor the paths that have no
-        // permissions of their own.
+        // The tree must be listed to check it. The replicated state has only the paths with explicit permissions, and
+        // does not know which of them are directories.
         let mut tree = TreeCheck { leader: &self.leader, user, directory: path.clone(), pending: vec![path.clone()] };
         while let Some(directory) = tree.pending.pop() {
             self.check_hidden_directory(directory.as_str(), PathUse::ReadOrRemove)?;
@@ -252,7 +255,7 @@ impl Access {
     }
 }
 
-/// Checks the entries of the directories of a tree that is to be deleted.
+/// Checks, one directory listing at a time, that a user may delete everything in a tree.
 struct TreeCheck<'a> {
     leader: &'a Leader,
     user: &'a User,

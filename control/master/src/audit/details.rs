@@ -49,7 +49,7 @@ fn attributes_of(operation: &Operation) -> Option<&Attributes> {
     }
 }
 
-/// The user, token, key, job or record that an operation is about.
+/// Returns the name or id of the user, token, key, job or lineage record that an operation acts on.
 fn subject_of(operation: &Operation) -> Option<String> {
     match operation {
         Operation::Access(access) => match &**access {

@@ -1,10 +1,11 @@
 //! The files of the audit log.
 //!
 //! ```text
-//!  audit.jsonl, audit.jsonl.1 …      all users, each up to a quarter of a file a day
-//!  audit-overflow/ada.17.jsonl …     the further lines of ada
+//!  audit.jsonl, audit.jsonl.1 …      shared by all users; each may fill a quarter of a file per day
+//!  audit-overflow/ada.17.jsonl …     the lines of the user ada beyond that budget
 //! ```
-//! So no user can turn the shared files over. If the overflow is full, the user with the most files there loses one.
+//! This keeps one user from rotating the lines of others out of the shared files. If the overflow directory is full,
+//! one file of the user with the most overflow files is deleted.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -18,7 +19,8 @@ use super::{Source, notice};
 /// A file is rotated when it has this size, and this many old ones are kept.
 const FILE_BYTES_MAX: u64 = if cfg!(test) { 1000 } else { 64 << 20 };
 const OLD_FILES_MAX: u32 = if cfg!(test) { 2 } else { 15 };
-/// The bytes that one source may add to the shared file in one interval. This is also the size of an overflow file.
+/// The bytes of audit lines that one source (usually a user) may add to the shared audit file per interval. Further
+/// lines go to the source's own overflow files, which also have this size.
 const SOURCE_BYTES_MAX: u64 = FILE_BYTES_MAX / 4;
 const BUDGET_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const OVERFLOW_FILES_MAX: usize = if cfg!(test) { 4 } else { 64 };
@@ -60,7 +62,8 @@ impl Files {
         written
     }
 
-    /// Rotates the shared file if it is full, and renews the budgets when that is due.
+    /// Rotates the shared audit file if it is full. Also resets the per-user byte budgets when their interval has
+    /// ended.
     pub(super) fn tend(&mut self) -> io::Result<()> {
         let is_full = self.shared.metadata()?.len() >= FILE_BYTES_MAX;
         if is_full || self.budgets_since.elapsed() >= BUDGET_INTERVAL {

@@ -1,12 +1,12 @@
 //! The audit log: a line of JSON for each change and each refusal. docs/security.md has its fields.
 //!
 //! Requests never wait for the disk: a thread writes the lines. If it falls far behind, a line says how many were lost.
-//! Every text is a JSON string, so no name can begin a line of its own.
+//! Every text is a JSON string, so a crafted name cannot inject a line.
 //!
 //! | file | content |
 //! |---|---|
-//! | `details` | the subject of an operation, and the rights that it gives |
-//! | `files` | rotation, and the overflow that keeps a user from pushing out the lines of others |
+//! | `details` | formats what an operation acts on, and the rights that it grants |
+//! | `files` | rotates the files, and diverts a user's excess lines to separate files |
 
 mod details;
 mod files;
@@ -23,9 +23,10 @@ use parking_lot::{Condvar, Mutex};
 use crate::callers::{Peer, Principal};
 use files::Files;
 
-/// Limit for the lines that are queued for the disk. One source may take half of the room that the others leave.
+/// Limit for the bytes of audit lines that wait to be written. One source (usually a user) may fill half of the space
+/// that the other sources leave free.
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// The source of unauthenticated callers. No user can have this name.
+/// The user name under which the audit lines of unauthenticated callers are counted. No real user can have this name.
 const ANONYMOUS: &str = "(anonymous)";
 
 /// An open audit log. Dropping it writes the remaining lines.
@@ -50,7 +51,7 @@ struct Pending {
     is_closed: bool,
 }
 
-/// The party whose budget a line is charged to.
+/// The originator of an audit line. Ordinary users each have a byte budget, so that nobody can flood the audit log.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     Trusted,
@@ -58,7 +59,7 @@ enum Source {
     Limited(String),
 }
 
-/// The lines of one request, which still lack their results.
+/// The audit lines of a request in progress. They are written once the results of its operations are known.
 pub(crate) struct AuditDraft<'a> {
     log: &'a AuditLog,
     source: Source,
@@ -92,7 +93,7 @@ impl AuditLog {
         Ok(Self { queue, writer: Some(writer), has_opens })
     }
 
-    /// Begins the lines of a request. `principal` is `None` if its token is not valid.
+    /// Starts the audit lines for a request. `principal` is `None` if the sender's token is not valid.
     pub(crate) fn draft(&self, peer: &Peer, principal: Option<&Principal>) -> AuditDraft<'_> {
         let mut head = head();
         field(&mut head, "user", principal.map(|principal| principal.user.name.as_str()));
@@ -104,8 +105,8 @@ impl AuditLog {
         field(&mut head, "interface", Some(peer.login.interface.as_str()).filter(|name| !name.is_empty()));
         let source = match principal {
             None => Source::Limited(ANONYMOUS.to_owned()),
-            // Superusers have no budget, except for an S3 endpoint in its own name, because that writes the parts of
-            // all users' uploads.
+            // Superusers are exempt from the per-user limit on audit output. An S3 endpoint acting as itself is not
+            // exempt, because it writes the multipart upload parts of all users.
             Some(principal)
                 if principal.user.is_superuser() && (!principal.is_s3_endpoint() || peer.login.key_name.is_some()) =>
             {
@@ -117,7 +118,8 @@ impl AuditLog {
         AuditDraft { log: self, source, head, text: Vec::new(), entries: Vec::new() }
     }
 
-    /// Counts refusals of unknown callers that another server has not reported.
+    /// Adds to the count of lost audit lines. `count` is the number of unauthenticated requests that another server
+    /// refused without reporting them individually.
     pub(crate) fn count_lost(&self, count: u64) {
         *self.queue.pending.lock().lost.entry(Source::Limited(ANONYMOUS.to_owned())).or_default() += count;
         self.queue.changed.notify_one();
@@ -136,8 +138,8 @@ impl AuditDraft<'_> {
         self
     }
 
-    /// Charges the line to the user who has signed in, if any, and adds the role and groups if the sign-in has
-    /// `changed` them.
+    /// Marks this as the audit line of a sign-in. The line counts against the audit byte budget of `user`, if given. If
+    /// the sign-in changed the user's role or groups, pass the updated user as `changed` to log them.
     pub(crate) fn of_sign_in(mut self, user: Option<&str>, changed: Option<&User>) -> Self {
         changed.into_iter().for_each(|user| details::describe_user(&mut self.head, user));
         Self { source: user.map_or(self.source, |name| Source::Limited(name.to_owned())), ..self }
@@ -149,7 +151,7 @@ impl AuditDraft<'_> {
         self.finish(|_| failure);
     }
 
-    /// Adds the operation with this number.
+    /// Adds an audit line for an operation. `number` is the operation's index in its request.
     pub(crate) fn add(&mut self, number: usize, rule: &Rule<'_>, operation: Option<&Operation>) {
         field(&mut self.text, "action", Some(rule.action));
         field(&mut self.text, "path", rule.paths[0]);

@@ -1,4 +1,5 @@
-//! Shows the symbolic links of a folder to POSIX mounts. All other callers see the files that they lead to.
+//! Decides how callers see the symbolic links in a local-folder under-store. POSIX mounts see the links themselves; all
+//! other callers see the links' targets.
 
 use citius_wire::{Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status};
 
@@ -27,15 +28,15 @@ impl Links {
         (!is_hidden).then_some(info)
     }
 
-    /// Removes the file's own attributes unless the caller is a POSIX mount. Other callers do not use them, and they
-    /// are costly to send.
+    /// Removes the attributes that come from the under-store's file (`info.own`) unless the caller is a POSIX mount.
+    /// Other callers do not use them, and they are costly to send.
     pub(crate) fn trim(self, info: &mut FileInfo) {
         if self == Self::Followed {
             info.own = OwnAttributes::default();
         }
     }
 
-    /// Prepares the result of a `stat` or an `open`.
+    /// Adapts the result of a `stat` or an `open` to the way this caller sees symbolic links.
     pub(crate) fn show(self, mut outcome: Outcome) -> Result<Outcome, Failure> {
         match &mut outcome {
             Outcome::Info(info) if self == Self::Followed => {

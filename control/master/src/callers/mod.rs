@@ -1,11 +1,9 @@
-//! The senders of requests, and what may be shown to them.
+//! Identifies the senders of requests, and decides what they may see.
 //!
-//! | file | content |
-//! |---|---|
-//! | `principal` | the user of a connection |
-//! | `links` | shows the symbolic links of a folder to POSIX mounts only |
-//! | `parts` | keeps the parts of multipart uploads from everybody but S3 endpoints |
-//! | `viewer` | the part of warnings and errors that a user may see |
+//! - `principal` identifies the user of a connection.
+//! - `links` shows the symbolic links in local-folder under-stores only to POSIX mounts.
+//! - `parts` hides the parts of multipart uploads from everybody but S3 endpoints.
+//! - `viewer` removes from warnings and errors what a user may not see.
 
 mod links;
 mod parts;
@@ -19,11 +17,11 @@ pub(crate) use viewer::Viewer;
 
 use citius_wire::{Failure, Status, UPLOAD_FILE_PREFIX};
 
-/// The end of the escaped name of a directory that an object hides.
+/// The suffix that is appended to a directory's name when its bucket also has an object of the same name.
 pub(crate) const ESCAPE: char = '\t';
 
-/// Quickly tests whether a path, which need not be normalized, may name an upload part or a hidden directory. Fast
-/// paths leave such requests to the general code, which checks them.
+/// Quickly tests whether a path, normalized or not, may need special access checks: it may name a multipart upload
+/// part, or a directory that shares its name with an object. Fast paths leave such requests to the general code.
 pub(crate) fn may_be_guarded(path: &str) -> bool {
     path.contains(UPLOAD_FILE_PREFIX) || path.contains(ESCAPE)
 }
@@ -32,7 +30,8 @@ pub(crate) fn denied(message: String) -> Failure {
     Failure::new(Status::PermissionDenied, message)
 }
 
-/// The name of the object that hides a directory; `None` if `name` is not that of a hidden directory.
+/// Strips the escape suffix from the name of a directory that is hidden by an object of the same name, which gives the
+/// object's name. Returns `None` for any other name.
 pub(crate) fn hiding_name(name: &str) -> Option<&str> {
     name.strip_suffix(ESCAPE).filter(|name| !matches!(*name, "" | "." | ".."))
 }

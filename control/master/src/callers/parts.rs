@@ -32,7 +32,7 @@ impl Parts {
         self == Self::Hidden && entry.path.starts_with(UPLOAD_FILE_PREFIX) && (is_recent || is_part_name(&entry.path))
     }
 
-    /// Refuses an operation that names a hidden part.
+    /// Refuses an operation on a multipart upload part if this caller may not see such parts.
     pub(crate) fn check(self, operation: &Operation) -> Result<(), Failure> {
         if self == Self::Shown {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The user of a connection. It is looked up for each request, so a revocation or a new role holds at once.
+//! Identifies the user behind a connection. The user is looked up for each request, so a revoked token or a changed
+//! role takes effect at once.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use citius_wire::{
 use super::denied;
 use crate::state::State;
 
-/// The caller of a connection: what its handshake has proven, and what it has claimed.
+/// The other end of a connection: the identity that its handshake authenticated, and what it says about itself.
 pub(crate) struct Peer {
     pub(crate) client: ClientId,
     pub(crate) role: Role,
@@ -68,8 +69,8 @@ fn impersonate(state: &State, actor: &User, name: &str) -> Result<Arc<User>, Fai
         Some(user) if actor.role == UserRole::Administrator || actor.can_impersonate && !user.is_superuser() => {
             Ok(Arc::clone(user))
         }
-        // A worker must be able to claim the job of a removed user, so that the job can fail. The user gets the weakest
-        // role.
+        // An administrator may impersonate a deleted user, who then gets the weakest role. Workers need this to pick up
+        // a deleted user's job, so that the job can fail.
         None if actor.role == UserRole::Administrator => Ok(User::new(name, UserRole::Monitor).into()),
         _ => Err(denied(format!(
             "{} may not act for {name:?}: that needs `citius user set --impersonate`, and a user who exists and is no superuser",
@@ -88,8 +89,8 @@ impl Principal {
         Err(Failure::new(Status::Busy, format!("the user {} has just been changed: try again", self.user.name)))
     }
 
-    /// Maps an id that a client has chosen into its user's range. Ids own open writes, locks and recorded replies, so
-    /// one user must not be able to take the id of another.
+    /// Maps a client-chosen id into the id range of the client's user. Open writes, locks and the replies kept for
+    /// retries belong to a client id, so one user must not be able to use another user's id.
     pub(crate) fn own_client(&self, chosen: ClientId) -> ClientId {
         chosen.in_account(self.client.account())
     }

@@ -12,7 +12,7 @@ pub(crate) struct Viewer<'a>(Option<&'a User>);
 
 impl<'a> Viewer<'a> {
     pub(crate) const SUPERUSER: Self = Self(None);
-    /// Replaces a text that the reader may not see.
+    /// The placeholder for text that the user may not see.
     pub(crate) const HIDDEN: &'static str = "(shown only to superusers)";
 
     pub(crate) fn of(user: &'a User) -> Self {
@@ -23,8 +23,8 @@ impl<'a> Viewer<'a> {
         self.0.is_none()
     }
 
-    /// Whether the reader may see a path. Paths with `permissions=folder` are hidden, because a report does not wait to
-    /// read their permissions.
+    /// Whether a report may show this path to the user. Paths in mounts with `permissions=folder` are hidden, because
+    /// checking their permissions would make the report wait for the file system.
     pub(crate) fn sees(self, state: &State, path: &NamespacePath) -> bool {
         self.0.is_none_or(|user| Rights { state, folders: &|_, _| None }.is_visible_to(user, path.as_str()))
     }

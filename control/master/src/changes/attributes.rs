@@ -9,8 +9,8 @@ use crate::namespace::resolve::PathEntry;
 use crate::state::{BucketChange, Change, RESERVED_ATTRIBUTE_PREFIX, Stamp, Stamped};
 
 impl Settings {
-    /// Prepares a change of attributes. The path must exist or be written right now: Spark sets the mode of its event
-    /// log before it closes the file.
+    /// Validates a change of attributes before it is logged. The path must exist or be open for writing: Spark, for
+    /// example, sets the mode of its event log before it closes the file.
     pub(crate) async fn prepare_set_attributes(
         &self,
         path: &NamespacePath,
@@ -36,8 +36,8 @@ impl Settings {
         Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms })
     }
 
-    /// Clears the stamp and the content-related attributes of a path if another program has replaced its object. A
-    /// symbolic link would otherwise stay marked as one.
+    /// Clears the recorded modification time and the content-related attributes of a path if another program has
+    /// replaced its object. Otherwise a regular file that replaced a symbolic link would still appear as a link.
     async fn forget_replaced_content(&self, mount: MountId, store_path: &str, file: &FoundFile) -> Result<(), Failure> {
         let is_other =
             |stamp: &Stamp| matches!(&stamp.subject, Stamped::Version(token) if token != file.token.as_bytes());

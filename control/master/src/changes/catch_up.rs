@@ -1,9 +1,10 @@
-//! Applies deferred changes to their buckets. The module `deferred` of the state has the rules.
+//! Applies deferred changes to object stores in the background. A deferred change is a mkdir, rename or delete that was
+//! logged and acknowledged before the bucket was updated; see the `deferred` module of `citius_state`.
 //!
-//! Each change begins with a stat, which takes no lock, so an unreachable store blocks no program. An object that
+//! Each change begins with a stat, which takes no lock, so an unreachable store blocks no client. An object that
 //! another program wrote before the stat is left alone, even in stores without conditional requests.
 //!
-//! Budget: the stat, plus the cost of the change's intent.
+//! Budget: one stat more than the same change costs when it is not deferred.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,16 +23,17 @@ use crate::namespace::resolve::Likely;
 use crate::path_locks::{LockRequest, LockScope};
 use crate::state::{Change, Deferred, DeferredChange, Lack, Reply, State};
 
-/// How long a file or a change waits before it goes to its store. Many are renamed or undone by then.
+/// How long a new file or a deferred change waits before it is sent to the under-store. The delay saves requests,
+/// because many are renamed or undone within this time.
 pub(crate) const REST_MS: u64 = 250;
-/// How long a removal waits while a file is being written at its path. That file will probably make the removal
-/// unnecessary.
+/// How long a deferred delete waits while a new file is being written at its path. The new file will probably overwrite
+/// the object, which makes the delete unnecessary.
 const REST_WITH_WRITER_MS: u64 = 10_000;
 /// The tolerance for comparing a store's times. Stores report both their clock and the times of objects in whole
 /// seconds.
 const STORE_CLOCK_ERROR_MS: u64 = 3_000;
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Limits for the changes of one mount: in one round, and in flight at the same time.
+/// Limits for the deferred changes of one mount: how many one round applies, and how many run concurrently.
 const ROUND_CHANGES_MAX: usize = 1024;
 const CONCURRENT_MAX: usize = 32;
 /// A failed change is retried after a quarter of its age, but after this long at the latest.
@@ -42,7 +44,7 @@ const PAUSE_MS_MAX: u64 = 10_000;
 pub(crate) struct CatchUpFailures(Mutex<HashMap<NamespacePath, (Failure, u64)>>);
 
 impl CatchUpFailures {
-    /// Returns the last failure at a path. The caller must not hold the lock on the state.
+    /// Returns the last error from applying the deferred change at `path`. The caller must not hold the state lock.
     pub(crate) fn of(&self, path: &NamespacePath) -> Option<Failure> {
         self.0.lock().get(path).map(|(failure, _)| failure.clone())
     }
@@ -135,8 +137,8 @@ impl Intents {
             }
             (Lack::Directory, _) | (Lack::RemovalOfDirectory, Found::Directory { .. }) => true,
             (Lack::RemovalOfFile(token), Found::File(file)) => {
-                // An object that was rewritten with the same bytes may have the same token, so its time is compared
-                // too.
+                // An object that was rewritten with the same bytes may keep its version token (ETag), so its
+                // modification time is compared too.
                 let age_ms = self.leader.now_ms().saturating_sub(deferred.since_ms);
                 let is_newer = |now_ms: u64| file.modified_ms + age_ms > now_ms + STORE_CLOCK_ERROR_MS;
                 file.token.as_bytes() == token && !mounted.store()?.traffic().server_now_ms().is_some_and(is_newer)

@@ -1,6 +1,7 @@
-//! Swaps two paths by three renames, under one lock. `exchanges` in the state has the steps.
+//! Exchanges (swaps) two paths by three renames through a temporary name, while both paths stay locked. The `exchanges`
+//! module of `citius_state` defines the steps.
 //!
-//! Budget: one log entry, and all that three renames cost.
+//! Budget: one log entry, plus the cost of three renames.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,8 @@ impl Intents {
         Ok(Change::Exchange(Box::new(ExchangeChange::Begin(paths.map(String::clone)))))
     }
 
-    /// Carries out an exchange that was just logged. If it must wait, it goes on in the background, with the locks.
+    /// Carries out an exchange of two paths that was just logged. If one of its renames must wait, the exchange
+    /// continues in a background task, which keeps the path locks.
     pub(crate) async fn execute_exchange(
         self: &Arc<Self>,
         id: IntentId,
@@ -51,7 +53,8 @@ impl Intents {
         self.leader.state(|state| state.answer(caller)?.cloned().unwrap_or_else(|| Err(interrupted())).map(drop))
     }
 
-    /// Resumes the exchanges of the previous leader. Call it before any request can take their locks.
+    /// Resumes the path exchanges that the previous leader left unfinished. Call this before any request can lock their
+    /// paths.
     pub(crate) fn resume_exchanges(self: &Arc<Self>) {
         for Exchange { id, paths, .. } in self.leader.state(|state| state.exchanges().cloned().collect::<Vec<_>>()) {
             let paths = paths.iter().flat_map(|path| NamespacePath::parse(path));
@@ -74,7 +77,7 @@ impl Intents {
         }
     }
 
-    /// Makes the remaining renames. Fails if one must wait.
+    /// Performs the remaining renames of an exchange. Returns an error if a rename has to be retried later.
     async fn advance_exchange(
         self: &Arc<Self>,
         id: IntentId,
@@ -94,8 +97,8 @@ impl Intents {
             };
             match renamed {
                 Ok(()) => {}
-                // The exchange waits for a retry only if it cannot be undone, because a publication that blocks it may
-                // need one of its locks to finish.
+                // After a retryable error, keep retrying only if the exchange cannot be rolled back. Waiting risks a
+                // deadlock: the write that blocks the rename may need one of the exchange's path locks to finish.
                 Err(failure) if !is_due() || (failure.status.is_retryable() && !exchange.can_be_undone()) => {
                     return Err(failure);
                 }
@@ -110,8 +113,8 @@ impl Intents {
     async fn rename_next(self: &Arc<Self>, exchange: &Exchange, guard: &Arc<LockGuard>) -> Result<(), Failure> {
         let [from, to] = exchange.next_rename().map(NamespacePath::parse);
         let [from, to] = [from?, to?];
-        // The temporary name is locked because the backlog may be persisting the file there. The lock skips the queue,
-        // since changes that wait for the directory also wait for this exchange.
+        // Lock the temporary name, because a background upload may be persisting the file under that name. This lock
+        // request skips the queue: changes queued for the parent directory are themselves waiting for this exchange.
         let aside = [LockRequest { path: NamespacePath::parse(&exchange.aside)?, scope: LockScope::Rename }];
         let _aside = self.resolver.wait_for_locks(&from, self.resolver.locks.lock_ahead(&aside)).await?;
         self.resolver.stored.load(&[from.as_str(), to.as_str()], Use::Contents).await?;

@@ -1,5 +1,6 @@
-//! The versions in an under-store that unpersisted files hide. A change of such a file replaces or removes only that
-//! version. `conditions` in the state has the rules.
+//! Handles hidden versions. When a file is overwritten in Citius but not yet persisted, the under-store still has the
+//! old version, which the new file *hides*. A change to the new file may replace or remove only that version, never a
+//! later write by another program. The `conditions` module of `citius_state` has the rules.
 
 use std::sync::Arc;
 
@@ -14,9 +15,9 @@ use crate::state::{Action, Change, ConditionChange, Intent, PersistCondition};
 use crate::stores::table::Mounted;
 
 impl Intents {
-    /// Returns the token of the stored version that a change of this path replaces or removes. For an unpersisted file,
-    /// this is only ever the version that the file hides, because no client has seen what other programs wrote there
-    /// since.
+    /// Returns the version token of the under-store file that a change of this path may replace or remove. If the path
+    /// has an unpersisted file, this is the version that the file overwrote. Later writes by other programs must
+    /// survive, because no client has seen them.
     pub(crate) async fn version_to_replace(
         &self,
         resolved: &ResolvedPath,
@@ -24,7 +25,8 @@ impl Intents {
         reliance: Reliance,
     ) -> Result<Option<Vec<u8>>, Failure> {
         match &resolved.entry {
-            // The store is not asked. If the hidden version is gone, that is detected when the file is persisted.
+            // Skip the request to the under-store. If the overwritten version is no longer in the store, that is
+            // detected when the new file is persisted.
             PathEntry::MemoryFile(_)
                 if reliance == Reliance::Cached
                     && is_listed_object_store(&resolved.mounted)
@@ -39,10 +41,11 @@ impl Intents {
         }
     }
 
-    /// The token of the version that the unpersisted file at a path hides, if the under-store still has it.
+    /// Returns the token of the old version that the unpersisted file at `path` will overwrite, if the under-store
+    /// still has that version.
     async fn hidden_version(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Option<Vec<u8>>, Failure> {
-        // The condition is looked up by path, because a close takes no lock and may have replaced the file. The new
-        // file has the same condition.
+        // Look up the precondition for persisting by path rather than by file. A close takes no path lock and may have
+        // replaced the file meanwhile, and the new file inherits the same precondition.
         let condition = self.leader.state(|state| state.condition_at(path).cloned());
         let Some(condition) = condition.filter(|condition| *condition != PersistCondition::Absent) else {
             return Ok(None);
@@ -76,8 +79,9 @@ impl Intents {
         Ok(())
     }
 
-    /// Drops the conditions that no longer hold below a directory that its store is about to rename, so that
-    /// [`Self::follow_hidden_versions`] cannot adopt another program's file.
+    /// Drops the outdated persist conditions (the stored versions that unpersisted files expect to overwrite) below a
+    /// directory that is about to be renamed. Otherwise [`Self::follow_hidden_versions`] could mistake another
+    /// program's file for the expected version.
     pub(super) async fn drop_outdated_conditions(
         &self,
         mounted: &Arc<Mounted>,
@@ -91,8 +95,9 @@ impl Intents {
         Ok(())
     }
 
-    /// Updates the conditions below a directory that the under-store has just renamed: a store that copies gives the
-    /// hidden versions new tokens. If this fails, a file is taken to be in conflict, which loses nothing.
+    /// After a directory rename, updates the version tokens that the unpersisted files below it expect to overwrite. A
+    /// store that renames by copying gives every object a new token. If the update fails, a file is treated as a write
+    /// conflict and persisted under another name, so no data is lost.
     pub(super) async fn follow_hidden_versions(&self, mounted: &Arc<Mounted>, intent: &Intent) {
         let (Action::Rename { from, to, .. }, false) = (&intent.action, intent.moves_overlay_file) else { return };
         let Ok(directory) = NamespacePath::parse(from) else { return };
@@ -119,7 +124,8 @@ pub(crate) fn check_replaceable(capabilities: &Capabilities, path: &NamespacePat
     Err(Failure::new(Status::Unsupported, message))
 }
 
-/// The number of bytes by which a path can grow, in the namespace and in its under-store.
+/// Returns how many bytes longer a path could be without exceeding the length limit of the namespace or the
+/// under-store.
 pub(crate) fn path_room(mounted: &Mounted, path: &NamespacePath) -> Result<usize, Failure> {
     let in_store =
         mounted.store()?.capabilities().path_bytes_max.saturating_sub(relative_to_mount(mounted, path).len());

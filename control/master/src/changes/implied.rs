@@ -19,15 +19,15 @@ use crate::state::{Change, Command};
 use crate::stores::table::Mounted;
 
 impl Intents {
-    /// Records the directories that a request has created. If it came from an S3 endpoint, they are marked as implied,
-    /// except for buckets.
+    /// Records the directories that a request has created. For a request from an S3 endpoint, all except buckets are
+    /// marked as implied, which means that they vanish with their last object.
     pub(crate) async fn note_new_directories(
         &self,
         principal: &Principal,
         mut directories: Vec<NamespacePath>,
     ) -> Result<(), Failure> {
         if !principal.is_s3_endpoint() {
-            // The mark is cleared, because it may be left over from an implied directory of the same name that another
+            // Clear the implied flag. It may be left over from an earlier directory of the same name that another
             // program has deleted.
             return self.set_implied(&directories, false).await;
         }
@@ -42,8 +42,9 @@ impl Intents {
         Ok(())
     }
 
-    /// Marks the parent of `entry` as implied if it is only a key prefix. Call this before an endpoint deletes `entry`,
-    /// because the store then adds a directory marker, and the prefix looks like an explicit directory.
+    /// Marks the parent of `entry` as implied (it vanishes with its last object) if it is only a key prefix in the
+    /// bucket. Call this before an S3 endpoint deletes `entry`: the delete adds a directory marker, after which the
+    /// prefix looks like an explicitly created directory.
     pub(super) async fn note_prefix(
         &self,
         principal: &Principal,
@@ -63,8 +64,8 @@ impl Intents {
         }
     }
 
-    /// Records that a user has explicitly asked for a directory, and with `parents` for its ancestors, so that they are
-    /// not implied. Call this before checking whether the directory exists.
+    /// Records that a user has explicitly created a directory, so that it stays when its last object is deleted. If
+    /// `parents` is set, the same applies to its ancestors. Call this before checking whether the directory exists.
     pub(super) async fn keep_directory(&self, path: &NamespacePath, parents: bool) -> Result<(), Failure> {
         let next = |directory: &NamespacePath| directory.parent().filter(|_| parents);
         let directories: Vec<_> = successors(Some(path.clone()), next).collect();

@@ -1,4 +1,5 @@
-//! mkdir, link, delete and rename: logged as intents, carried out in the under-store, then logged as done.
+//! Executes mkdir, link, delete and rename. Each is first logged as an *intent* (a write-ahead record), then carried
+//! out in the under-store, then logged as done.
 //!
 //! ```text
 //!  lock ▶ resolve ▶ IntentBegin ▶ under-store ▶ IntentDone ▶ unlock
@@ -9,7 +10,7 @@
 //! seen the failure and the paths may have new files by then.
 //!
 //! An intent runs in a [`Fence`], so it stops with the lease of this master. Its paths stay locked until none of its
-//! requests can take effect any more, and a successor assumes such requests for each intent that it finds.
+//! requests can take effect any more, and a new leader assumes that each unfinished intent has requests in flight.
 //!
 //! `prepare.rs` has the checks before an intent is logged, and `store_change.rs` its requests to the under-store.
 
@@ -36,17 +37,18 @@ use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId};
 use crate::stores::table::Mounted;
 
-/// Limit for the intents of one group that run in under-stores at the same time.
+/// Limit for the under-store changes (intents) that one group of batched operations runs concurrently.
 const CONCURRENT_MAX: usize = 32;
-/// Limit for the copied files that one command records.
+/// Limit for the files whose modification times one log command records after a rename by copying.
 const COPIED_FILES_MAX: usize = 1000;
 /// The pauses before a store that did not answer is asked again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
-/// An intent is abandoned after this many failures of a reachable store that reports itself unavailable, because its
-/// paths stay locked until it ends. The limit allows some minutes of retries: an outage can affect writes only.
+/// An under-store change (intent) is abandoned after this many "unavailable" errors from a store that is otherwise
+/// reachable. A limit is needed because the intent's paths stay locked meanwhile. It allows some minutes of retries,
+/// since a real outage may affect only writes.
 const FAILURES_MAX: u32 = 24;
-/// An internal error of the store counts as this many failures. It can be transient too, so it gets some seconds of
-/// retries.
+/// An internal error of the under-store counts as this many failures towards `FAILURES_MAX`. Such an error can be
+/// transient too, so it gets some seconds of retries.
 const STORE_ERROR_WEIGHT: u32 = 3;
 
 /// Whether an intent has been attempted before.
@@ -134,14 +136,15 @@ impl Intents {
         };
         let paths = intent.action.paths().filter_map(|path| NamespacePath::parse(path).ok());
         let requests: Vec<LockRequest> = paths.map(|path| LockRequest { path, scope }).collect();
-        // No locks are taken for the rename of an exchange, because the exchange already holds them.
+        // If this rename is a step in swapping two paths, take no locks: the exchange already holds them.
         let is_locked = self.leader.state(|state| state.exchanges().any(|exchange| exchange.is_next(&intent.action)));
         let guard = self.resolver.locks.lock(if is_locked { &[] } else { &requests[..] }).await;
         self.settle(id, Progress::Inherited, &self.leader.fence()).await;
         drop(guard);
     }
 
-    /// Whether an intent applies a deferred change. If it fails, the next catch-up round begins a new one.
+    /// Whether an intent carries out a deferred change, which the client has already seen succeed. If such an intent
+    /// fails, the background task in `catch_up` retries the change with a new intent.
     fn will_be_repeated(&self, id: IntentId) -> bool {
         self.leader.state(|state| {
             let intent = state.intent(id).filter(|intent| intent.caller.is_none());
@@ -149,7 +152,8 @@ impl Intents {
         })
     }
 
-    /// Waits until the store tells what became of an interrupted intent, and logs that. The caller holds its locks.
+    /// Queries the under-store until it is known whether an interrupted intent took effect, and logs the result. The
+    /// caller holds the locks on the intent's paths.
     async fn settle(&self, id: IntentId, progress: Progress, fence: &Fence) {
         let mut backoff = RETRY_BACKOFF;
         while !self.leader.has_ended() {
@@ -173,8 +177,8 @@ impl Intents {
         }
     }
 
-    /// Creates a directory that was found missing, and its parents, without an intent: a crash leaves at most empty
-    /// directories. Returns the directories that it has made.
+    /// Creates a missing directory and its parents in the under-store, and returns the directories created. No intent
+    /// is logged first, because a crash leaves at most empty directories.
     pub(crate) async fn make_missing_directory(
         &self,
         store: &dyn UnderStore,
@@ -185,8 +189,8 @@ impl Intents {
         made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
     }
 
-    /// Makes a fence wait until the previous leader's requests can no longer arrive. That leader sent none after this
-    /// term began.
+    /// Tells `fence` how long the previous leader's requests may still reach the under-store. That leader sent none
+    /// after this term began, so the bound is the term's start plus the store's request lifetime.
     fn expect_inherited_requests(&self, fence: &Fence, store: &dyn UnderStore) {
         // This is needed even after the crash of a lone master: the store may still be executing its requests, although
         // their connections were reset.
@@ -225,8 +229,8 @@ impl Intents {
         {
             return Attempt::Finished(Err(failure));
         }
-        // The source of a rename can be missing in the store, if the directory exists only because the state has files
-        // below it.
+        // The source directory of a rename can be missing in the under-store if its contents exist only in the
+        // replicated state, as unpersisted files do.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
         let is_catch_up =
             self.leader.state(|state| intent.action.paths().any(|path| state.deferred_at(path).is_some()));
@@ -307,8 +311,8 @@ impl Intents {
             .then(|| self.resolver.cache.begin_new_directory(mounted.id, store_path, mounted.interval))?
     }
 
-    /// Whether the first path of an intent is known to be empty after it succeeds. This is not certain, because
-    /// removing an object can uncover a directory of the same name.
+    /// Whether the first path of an intent is known not to exist once the intent succeeds. A delete does not guarantee
+    /// this, because removing an object can uncover a directory of the same name.
     fn leaves_nothing(&self, mounted: &Mounted, intent: &Intent) -> bool {
         let hidden = format!("{}{ESCAPE}", intent.store_path);
         let is_fresh = |at_ms| mounted.interval.is_fresh(at_ms, self.leader.now_ms());
@@ -323,8 +327,8 @@ impl Intents {
         NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|state| has_entries(state, &path)))
     }
 
-    /// Records that the result of an intent is unknown, with the reason for clients that wait for its paths. `failures`
-    /// is its [`failure_weight`].
+    /// Records that an intent must be retried, and keeps `failure` as the explanation for clients that wait for the
+    /// intent's paths. `failures` is the [`failure_weight`] of the error.
     fn retry_later(&self, intent: &Intent, failure: &Failure, failures: u32) -> Attempt {
         self.resolver.pending_intents.record_failure(intent, failure.clone(), failures);
         Attempt::Retry(unknown_result(failure))
@@ -359,15 +363,15 @@ fn copied_file(intent: &Intent, MovedFile { suffix, source, source_mtime_ms, cop
     }
 }
 
-/// The commands that keep the times of the files which a rename has copied. They are logged after the rename's
-/// `IntentDone`.
+/// Builds the log commands that preserve the modification times of files that a rename has copied. They are logged
+/// after the rename's `IntentDone`.
 fn stamp_commands(attempt: &Attempt) -> Vec<Command> {
     let Attempt::Copied(mount, files) = attempt else { return Vec::new() };
     let change = |files: &[CopiedFile]| Change::Bucket(*mount, Box::new(BucketChange::Copied(files.to_vec())));
     files.chunks(COPIED_FILES_MAX).map(|files| Command { caller: None, change: change(files) }).collect()
 }
 
-/// How many of [`FAILURES_MAX`] an error counts for; 0 while the store is unreachable.
+/// Returns how much an error counts towards the retry limit [`FAILURES_MAX`]. Errors of an unreachable store count 0.
 async fn failure_weight(store: &dyn UnderStore, error: &StoreError) -> u32 {
     let count = match error {
         _ if error.status() == Status::UnderStore => STORE_ERROR_WEIGHT,
@@ -427,8 +431,8 @@ mod tests {
 
     use super::*;
 
-    /// A store that cannot copy one object reports the same error as a store that is down. The copy was once retried
-    /// for ever.
+    /// Regression test: a store that cannot copy one object reports the same error as a store that is down, so the copy
+    /// used to be retried forever.
     #[tokio::test]
     async fn only_an_unreachable_store_is_retried_without_limit() {
         let unreachable = StoreError::Unreachable { endpoint: "e".into(), reason: "HTTP 500".into(), advice: "" };

@@ -1,19 +1,17 @@
-//! Changes of the namespace: creating, deleting and renaming paths, and setting their attributes, pins, quotas and
-//! TTLs.
+//! Changes the namespace: creates, deletes and renames paths, and sets their attributes, pins, quotas and TTLs.
 //!
-//! | file | content |
-//! |---|---|
-//! | `prepare`, `intents`, `store_change` | checks mkdir, link, delete and rename; logs them as intents; carries them out |
-//! | `catch_up` | gives buckets the changes that were acknowledged early |
-//! | `exchanges` | swaps two paths by three renames |
-//! | `hidden_versions` | the versions in an under-store that unpersisted files hide |
-//! | `objects` | conditional deletes, properties, uploads and keys |
-//! | `implied` | marks the directories that puts through S3 have made |
-//! | `attributes` | owner, mode, times and extended attributes |
-//! | `on_files` | sets attributes on the files of a folder |
-//! | `cache_rules` | pins and quotas |
-//! | `ttls` | ends the TTLs of paths that have vanished |
-//! | `settings` | refuses changes that would replace or drop a pin, a quota or a TTL |
+//! - `prepare` validates a mkdir, link, delete or rename, `intents` logs it ahead of execution, and `store_change`
+//!   carries it out in the under-store.
+//! - `catch_up` applies already acknowledged changes to buckets in the background.
+//! - `exchanges` swaps two paths by three renames.
+//! - `hidden_versions` tracks the stored versions that unpersisted files will overwrite.
+//! - `objects` handles S3-style operations, such as conditional deletes, tags and multipart uploads.
+//! - `implied` marks the directories that S3 puts create implicitly.
+//! - `attributes` changes owner, mode, times and extended attributes.
+//! - `on_files` applies these attributes to the files in under-stores that support them.
+//! - `cache_rules` sets and lists pins and quotas.
+//! - `ttls` removes the TTLs of paths that have vanished.
+//! - `settings` refuses changes that would replace or drop a pin, a quota or a TTL.
 
 mod attributes;
 mod cache_rules;

@@ -1,9 +1,8 @@
-//! Defers the rename of files and directories that are already in a bucket. The module `moves` of the state has the
-//! rules.
+//! Defers the rename of files and directories in a bucket: the rename is logged and acknowledged at once, and the
+//! objects are copied later. The `moves` module of `citius_state` has the rules.
 //!
-//! Budget: for a tree, a listing of the attribute objects, and of each directory that was not listed within the sync
-//! interval. Later each object costs the
-//! requests of a copy and of a deferred removal.
+//! Budget: renaming a tree lists the hidden objects that store its attributes, and each directory that was not listed
+//! within the sync interval. Later, each object costs a copy and a deferred delete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +30,8 @@ const PATH_BYTES_MAX: usize = 512 << 10;
 /// upload each file.
 const SENT_BYTES_MAX: u64 = 256 << 20;
 
-/// How long the rename of a directory waits for a fresh listing of the attribute objects. After that it uses the cached
-/// attributes, as the rename of a file does.
+/// How long a directory rename waits for a fresh listing of the hidden objects that store file attributes in the
+/// bucket. After this timeout it uses the cached attributes, as a file rename does.
 const AFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The objects and directories at and below a path.
@@ -49,7 +48,8 @@ impl Tree {
 }
 
 impl Intents {
-    /// The deferred form of a prepared rename; `None` if it must wait for its bucket.
+    /// Converts a validated rename into a deferred one, which is acknowledged before the bucket is changed. Returns
+    /// `None` if the rename must be done in the bucket right away.
     pub(crate) async fn prepare_move(
         &self,
         rename: Change,
@@ -64,8 +64,8 @@ impl Intents {
             return Ok(None);
         }
         if change.versions.source.is_none() {
-            // The attributes are listed afresh, or the rename would lose those that another cluster has stored since
-            // the last listing.
+            // List the attributes stored in the bucket again. Otherwise the rename would lose any that another cluster
+            // has stored since the last listing.
             drop(tokio::time::timeout(AFRESH_TIMEOUT, Box::pin(self.resolver.stored.list_afresh(&from))).await);
             Box::pin(self.resolver.stored.load_tree(&from)).await?;
         }
@@ -95,7 +95,7 @@ impl Intents {
         Ok(can_move.then(|| Change::Deferred(Box::new(DeferredChange::Move(change)))))
     }
 
-    /// Undoes the rename of a moved file if its copy has failed permanently.
+    /// Undoes the deferred rename of a file if copying its object to the new key has failed permanently.
     pub(crate) async fn check_failed_copy(&self, file: FileKey, failure: &Failure) -> Result<(), Failure> {
         let find = || self.leader.state(|state| Some((state.file(file)?.mount, state.source_of(file)?.clone())));
         let Some((mount, Source { path, token })) = find() else { return Ok(()) };
@@ -175,13 +175,15 @@ impl Intents {
         Ok(None)
     }
 
-    /// Whether the backlog has room for a tree, and its bucket will take it under the new name.
+    /// Whether the backlog of files to persist has room for this tree, and the bucket accepts all of the tree's new
+    /// paths.
     fn can_copy(&self, mounted: &Mounted, tree: &Tree, (from, to): (&NamespacePath, &str)) -> Result<bool, Failure> {
         let store = mounted.store()?;
         let is_valid = |path: &NamespacePath| {
             let moved = NamespacePath::parse(&format!("{to}{}", &path.as_str()[from.as_str().len()..]));
             let moved = moved.ok().filter(|moved| moved.is_under(&mounted.path));
-            // Escaped names cannot be moved, because they are valid only at the place where a listing showed them.
+            // Reject escaped names, which stand for keys that are not valid paths. Such a name is valid only in the
+            // directory whose listing returned it.
             moved.is_some_and(|moved| {
                 !moved.as_str().contains(ESCAPE) && is_valid_name(&**store, relative_to_mount(mounted, &moved))
             }) && !path.as_str().contains(ESCAPE)

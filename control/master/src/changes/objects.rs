@@ -1,4 +1,5 @@
-//! Operations on objects: their checks against the under-store, and their queries.
+//! Handles S3-style object operations, such as conditional deletes and tags: validates changes against the under-store,
+//! and answers queries.
 
 use citius_understore::{Error as StoreError, StorePath, VersionToken};
 use citius_wire::{
@@ -70,8 +71,8 @@ impl Intents {
         Ok(delete)
     }
 
-    /// Checks a queued delete that arrives after its client's write lease has ended. It is refused unless the path
-    /// still has the version or directory that the client has `seen`.
+    /// Validates a delete that a write-back client had queued, and that arrives after the client's write lease has
+    /// ended. The delete is refused unless the path still has the file version or directory given in `seen`.
     pub(crate) async fn check_queued_delete(
         &self,
         principal: &Principal,
@@ -113,8 +114,8 @@ impl Intents {
         Ok(())
     }
 
-    /// Checks that a path has `version` and that its properties may be changed. The root of a read-only mount is
-    /// allowed, because its properties are the settings of its bucket.
+    /// Checks that a path has the given version and that its properties (user metadata and tags) may be changed. The
+    /// root of a read-only mount is allowed, because its properties hold the S3 bucket settings.
     async fn check_subject(&self, path: &NamespacePath, version: Option<FileKey>) -> Result<ResolvedPath, Failure> {
         let resolved = self.resolver.resolve_uncached(path).await?;
         if version_of(&resolved.entry, path)? != version {

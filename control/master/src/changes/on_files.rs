@@ -1,5 +1,5 @@
-//! Sets attributes on the files of a folder, or of HDFS and SFTP, right after they are logged. `entries/on_files` in
-//! the state has the rules.
+//! Applies attribute changes to the files of a local-folder, HDFS or SFTP under-store, right after the changes are
+//! logged. The `entries/on_files` module of `citius_state` has the rules.
 //!
 //! Budget: one call to the store, and a second log entry.
 
@@ -28,13 +28,13 @@ fn has_new_acls(operation: &Operation) -> bool {
     matches!(operation, Operation::Access(access) if matches!(**access, AccessOperation::ChangeAcl(..)))
 }
 
-/// Whether links are created as real links in the under-store. The log's permissions are attached to paths, so a real
-/// link would let users bypass them.
+/// Whether links are created as native links in the under-store. This is not always safe: the permissions that Citius
+/// records are attached to paths, so a native link would let users bypass them.
 pub(crate) fn makes_real_links(state: &State, kept: KeptAttributes) -> bool {
     kept == KeptAttributes::All || kept == KeptAttributes::AllButOwners && !state.has_added_users()
 }
 
-/// The part of a change that a store keeps.
+/// Reduces an attribute change to the attributes that the under-store can set on its files.
 pub(crate) fn keep_settable(mut change: AttributeChange, kept: KeptAttributes) -> AttributeChange {
     match kept {
         KeptAttributes::Nothing => AttributeChange::default(),
@@ -129,7 +129,8 @@ impl Settings {
         keep_settable(change, kept)
     }
 
-    /// The modification time of a stored file, if it has properties.
+    /// Returns the modification time of the under-store file at `path`, or `None` if the replicated state has no
+    /// properties (user metadata or tags) for that file.
     async fn time_of_properties(&self, path: &NamespacePath) -> Result<Option<u64>, Failure> {
         let PathEntry::StoredFile(file) = self.resolver.resolve(path, self.leader.now_ms()).await?.entry else {
             return Ok(None);

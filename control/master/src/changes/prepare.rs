@@ -35,13 +35,14 @@ impl Intents {
     ) -> Result<Option<Change>, Failure> {
         let user = &*principal.user;
         attributes.iter().try_for_each(|attributes| attributes.check())?;
-        // A mkdir from an S3 endpoint does not make the directory explicit. The endpoint sets a property afterwards if
-        // its client has put that very key.
+        // Mark the directory as explicitly created, so that it stays when it becomes empty. An S3 endpoint is exempt:
+        // it sets a property afterwards if its client has put the directory's own key.
         if !principal.is_s3_endpoint() {
             self.keep_directory(path, parents).await?;
         }
-        // The path is assumed to be free only if that is verified later, by a conditional write or by the catch-up of a
-        // deferred mkdir. Otherwise the directory marker could replace another program's object.
+        // Trust the cache that the path is free only if this is verified later, by a conditional write or when a
+        // deferred mkdir is applied to the bucket. Otherwise the directory marker could replace another program's
+        // object.
         let assumed = match reliance == Reliance::Cached || self.checks_new_directories(path) {
             true => self.resolver.assume_new(path, reliance, batch_cache).await,
             false => None,
@@ -53,8 +54,8 @@ impl Intents {
         };
         match resolved.entry {
             PathEntry::Missing => {}
-            // No intent is logged, because it would recreate the directory without a permission check if that has
-            // vanished meanwhile.
+            // The directory exists, so do nothing. If it vanished meanwhile, a mkdir in the under-store would recreate
+            // it without a permission check.
             PathEntry::Directory { is_mount, .. } if parents && (is_mount || !user.is_superuser()) => return Ok(None),
             PathEntry::Directory { .. } if parents => {}
             PathEntry::Directory { .. } | PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
@@ -95,8 +96,8 @@ impl Intents {
         mounted.as_ref().and_then(|mounted| mounted.open()?.bucket()).is_some_and(Bucket::checks_new_directories)
     }
 
-    /// Prepares a hard link. It fails with `Unsupported` unless the file is stored in a folder and is not being
-    /// written.
+    /// Validates a hard link before it is logged. Fails with `Unsupported` unless the file is persisted in a
+    /// local-folder under-store and is not being written.
     pub(crate) async fn prepare_link(&self, from: &str, to: &str, batch_cache: &BatchCache) -> Result<Change, Failure> {
         let [from, to] = [NamespacePath::parse(from)?, NamespacePath::parse(to)?];
         let source = self.resolver.resolve_uncached(&from).await?;
@@ -220,8 +221,8 @@ impl Intents {
         };
         if target.mounted.id == source.mounted.id {
             if is_directory {
-                // The attributes are listed afresh, or the rename would lose those that another cluster has stored
-                // since the last listing.
+                // List the attributes stored in the bucket again. Otherwise the rename would lose any that another
+                // cluster has stored since the last listing.
                 if !is_deferrable && !self.leader.state(is_in_log) {
                     Box::pin(self.resolver.stored.list_afresh(from)).await?;
                 }
@@ -231,7 +232,8 @@ impl Intents {
                 if !is_deferrable {
                     self.drop_outdated_conditions(&source.mounted, from).await?;
                 }
-                // A renamed directory is no longer implied, because a user has chosen its name.
+                // A user has chosen the directory's new name, so it now counts as explicitly created and stays when it
+                // becomes empty.
                 self.set_implied(std::slice::from_ref(from), false).await?;
             } else if matches!(source.entry, PathEntry::MemoryFile(_)) && versions.target.is_some() {
                 check_replaceable(&target.mounted.store()?.capabilities(), to)?;
@@ -245,8 +247,8 @@ impl Intents {
         Ok(begin_intent(source.mounted.id, Action::Rename { from, to, overwrite }, versions))
     }
 
-    /// Turns an intent into a deferred change if it need not wait for its bucket: either the bucket has nothing to do,
-    /// or `may_leave_work` lets it catch up later.
+    /// Turns an intent into a deferred change, which is acknowledged without waiting for the bucket. This is possible
+    /// if the bucket needs no update, or if `may_leave_work` allows updating it in the background.
     pub(crate) fn defer_if_possible(&self, change: Change, may_leave_work: bool) -> Change {
         let Change::IntentBegin { mount, action, versions } = change else { return change };
         let can_defer = self.leader.stores.get(mount).is_some_and(|mounted| {
@@ -323,7 +325,8 @@ impl Intents {
         let stamp = self.begin_new_directory(&resolved.mounted, store_path.as_str());
         let existing = store_path.parent().filter(|_| has_parent);
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
-        // In an object store the new directory is cached at once. It has no time there, so a stat would add nothing.
+        // In an object store, cache the new directory right away. Such directories have no modification time, so a stat
+        // would add nothing.
         let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
         match is_known {
             true => self.resolver.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),

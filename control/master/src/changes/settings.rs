@@ -1,6 +1,6 @@
-//! Refuses changes that would replace or drop a pin, a quota or a TTL that was set for something else.
+//! Refuses changes that would replace or drop an existing pin, quota or TTL as a side effect.
 //!
-//! The state cannot check this: it must still apply such changes in logs from before this check.
+//! The check cannot be in the replicated state machine, which must still replay such changes from older logs.
 
 use citius_wire::{CacheRule, Failure, JobSpec, NamespacePath, Status, TtlAction};
 use hashbrown::HashSet;
@@ -31,7 +31,7 @@ impl Settings {
         })
     }
 
-    /// Refuses a rename if the settings that move with it would replace others at the new paths.
+    /// Refuses a rename if the pins, quotas or TTLs that move with it would replace existing ones at the new paths.
     pub(crate) fn check_rename_keeps_settings(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         self.leader.state(|state| {
             let is_one_mount =
@@ -62,7 +62,7 @@ impl Settings {
         })
     }
 
-    /// Refuses a mount that would hide a path with a setting, which would end that setting.
+    /// Refuses a new mount that would cover a path with a pin, quota or TTL, because that setting would be lost.
     pub(crate) fn check_mount_keeps_settings(&self, path: &NamespacePath) -> Result<(), Failure> {
         let hidden = self.leader.state(|state| {
             let rule = rules_below(state, path).find_map(|(at, rule)| Some((at, setting_of(&rule)?)));
@@ -76,7 +76,7 @@ impl Settings {
     }
 }
 
-/// The paths that get the TTL of a job.
+/// Returns the paths on which a job will set its TTL.
 pub(crate) fn ttl_paths(spec: &JobSpec) -> &[String] {
     if spec.targets.is_empty() { &spec.paths } else { &spec.targets }
 }
@@ -102,7 +102,7 @@ fn rules_below(state: &State, top: &NamespacePath) -> impl Iterator<Item = (Name
     })
 }
 
-/// The name of a setting in a rule, and the command that removes it.
+/// Returns the name of the setting (pin or quota) in a cache rule, and the CLI command that removes it.
 fn setting_of(rule: &CacheRule) -> Option<(&'static str, &'static str)> {
     rule.is_pinned.then_some(("pin", "unpin")).or(rule.quota_bytes.map(|_| ("quota", "quota rm")))
 }

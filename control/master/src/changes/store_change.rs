@@ -1,4 +1,5 @@
-//! The requests of an intent to its under-store, and how to find out what they have done after an interruption.
+//! Carries out an intent (a logged mkdir, link, delete or rename) in its under-store, and finds out after an
+//! interruption whether it took effect.
 
 use citius_understore::{
     Condition, Depth, Error as StoreError, Kind, MovedFile, Seen, Stat, StorePath, UnderStore, VersionToken,
@@ -21,7 +22,7 @@ pub(super) enum ChangedScope {
 
 pub(super) type StoreResult = citius_understore::Result<ChangedScope>;
 
-/// An intent with its store.
+/// An intent (a logged mkdir, link, delete or rename), with the under-store in which to carry it out.
 #[derive(Clone, Copy)]
 pub(super) struct StoreChange<'a> {
     pub(super) store: &'a dyn UnderStore,
@@ -116,8 +117,8 @@ impl StoreChange<'_> {
                 let may_be_left = prior.source.is_some() && source.is_some();
                 return Ok(if may_be_left { ChangedScope::Nothing } else { ChangedScope::Name });
             }
-            // Another version may be a new file, or a wrong answer of a store that has trouble. Only an empty path
-            // proves a deletion.
+            // Only a missing path proves that the delete happened. A different version at the path may be a new file,
+            // but may also be a wrong answer from a failing store.
             Action::Delete { .. } => {
                 return Ok(if source.is_some() { ChangedScope::Nothing } else { ChangedScope::Tree });
             }
@@ -141,7 +142,8 @@ impl StoreChange<'_> {
                 Ok(if is_same_content { ChangedScope::Name } else { ChangedScope::Unknown })
             }
             (_, false) => Ok(ChangedScope::Nothing),
-            // As for a deletion, another version at the source proves nothing.
+            // The source still exists, with a different version. That may be a wrong answer from a failing store, so it
+            // does not prove that the rename happened.
             (false, true) if source.is_some() => Ok(ChangedScope::Nothing),
             (false, true) => Ok(ChangedScope::Tree),
             (true, true) if !store.capabilities().native_rename => {
@@ -155,7 +157,8 @@ impl StoreChange<'_> {
             }
             // The same file is still at the source, so another program has written the target.
             (true, true) if prior.source.is_some() => Ok(ChangedScope::Nothing),
-            // The target of a directory did not exist before. So it has moved, and the source was made anew.
+            // The source is a directory, whose target did not exist before. So the rename has happened, and the source
+            // was recreated afterwards.
             (true, true) => Ok(ChangedScope::Tree),
         }
     }
@@ -171,7 +174,8 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
     match store.stat(path).await {
         Ok(stat) => Ok(Some(stat)),
         Err(error) if is_missing(&error) => Ok(None),
-        // An escaped name is valid only while its object exists.
+        // An escaped name (an alias for a key that is not a valid path) becomes invalid when its object is gone, so
+        // this error means "not found".
         Err(StoreError::InvalidName { .. }) => Ok(None),
         Err(error) => Err(error),
     }
@@ -220,8 +224,8 @@ async fn is_directory(store: &dyn UnderStore, path: &StorePath) -> citius_unders
     }
 }
 
-/// Deletes the version that a file in memory hides, which must not reappear. Anything else at the path is another
-/// program's.
+/// Deletes the old stored version of a file that was overwritten but not yet persisted, so that the old content does
+/// not reappear. Any other version at the path was written by another program, and is kept.
 async fn delete_hidden(store: &dyn UnderStore, path: &StorePath, hidden: Option<&[u8]>) -> StoreResult {
     if let Some(hidden) = hidden
         && find(store, path).await?.is_some_and(|stat| stat.is_file() && stat.token.as_bytes() == hidden)
@@ -302,7 +306,8 @@ mod tests {
         );
     }
 
-    /// `rm -r` and `mv` of a directory with pending files once took the file that another program had put at its path.
+    /// Regression test: `rm -r` and `mv` of a directory with unpersisted files used to delete or move a file that
+    /// another program had put at the directory's path.
     #[tokio::test]
     async fn change_of_a_directory_spares_a_file_in_its_place() {
         for action in [Action::Delete { path: "/from".into(), recursive: true }, rename_action()] {
@@ -319,8 +324,8 @@ mod tests {
         }
     }
 
-    /// With `overwrite`, which fsspec always sets, a directory was once copied over what others had just put at its
-    /// target.
+    /// Regression test: a directory renamed with `overwrite`, which fsspec always sets, used to replace what other
+    /// programs had just put at the target.
     #[tokio::test]
     async fn rename_of_a_directory_replaces_nothing() {
         let bucket = Bucket::default();
@@ -341,7 +346,8 @@ mod tests {
         assert_eq!(["from/f", "to/f"].map(|key| bucket.object(key).unwrap()), ["ours", "theirs"]);
     }
 
-    /// A delete that failed once was reported as done, because the store then named another version of the same file.
+    /// Regression test: a failed delete used to be reported as done when the store then returned a different version
+    /// for the same file.
     #[tokio::test]
     async fn interrupted_delete_is_done_only_if_nothing_is_there() {
         let bucket = Bucket::default();
@@ -355,7 +361,8 @@ mod tests {
         assert_eq!(conclude(&*store, &intent).await, ChangedScope::Tree);
     }
 
-    /// A rename onto the same content once counted as not done, so that the client's retry reported a missing source.
+    /// Regression test: an interrupted rename onto a file with identical content used to count as not done, so the
+    /// client's retry reported a missing source.
     #[tokio::test]
     async fn interrupted_rename_may_leave_the_version_of_its_target_unchanged() {
         let bucket = Bucket::default();

@@ -52,8 +52,8 @@ impl Settings {
         }
     }
 
-    /// Looks at the paths of all TTLs in turn, for ever. The sync interval of a mount limits the requests to its
-    /// under-store.
+    /// The background task that cycles through all paths with a TTL, and removes the TTL if the path has vanished.
+    /// Lookups use the metadata cache, so each mount's sync interval limits the requests to its under-store.
     pub(crate) async fn watch_ttls(self: Arc<Self>) {
         let mut after = None;
         loop {

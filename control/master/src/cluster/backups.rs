@@ -1,5 +1,5 @@
-//! Backups that administrators are reading. Each is a snapshot in a file without a name, so that it takes no memory,
-//! and nothing is left of it after a crash.
+//! Serves metadata backups to administrators. Each backup is a snapshot in an unlinked temporary file, so it takes no
+//! memory and leaves nothing behind after a crash.
 
 use std::io;
 use std::io::{Read, Seek, SeekFrom};

@@ -1,5 +1,5 @@
-//! Wall clocks. Nothing expires by them: they only give the time of day that files and jobs show, and their differences
-//! are a warning. Durations are measured by the clock of the log.
+//! Compares the wall clocks in the cluster, and warns if they differ. Wall clocks only provide the timestamps of files
+//! and jobs. Durations and expiry use the Raft log's own clock, which counts only measured time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::state::Change;
 
 /// The time of day in the log is corrected when it is off by more than this.
 const TIME_OF_DAY_ERROR_MS_MAX: u64 = 1000;
-/// How long a new leader waits for another master's clock, and how often it looks.
+/// How long a new leader waits for a clock reading from another master, and how often it checks for one.
 const READINGS_TIMEOUT: Duration = Duration::from_secs(2);
 const READINGS_INTERVAL: Duration = Duration::from_millis(20);
 /// A machine whose clock is off by more than this causes a warning.
@@ -50,9 +50,9 @@ impl MedianClock {
 }
 
 impl Masters {
-    /// Corrects the time of day before a new leader serves requests. The log's clock stands still while no master runs,
-    /// and a stamp that is too early makes its object look replaced. The leader waits for the other masters' clocks
-    /// only if it finds such a gap.
+    /// Corrects the cluster's time of day before a new leader serves requests. The Raft log's clock stops while no
+    /// master runs, so it is behind after an outage. Objects written then would be newer than their recorded times, and
+    /// seem replaced by another program. The leader waits for the other masters' clocks only if it finds such a gap.
     pub(crate) async fn catch_up_time_of_day(&self) {
         let is_behind = wall_ms() > self.leader.time_of_day_ms() + TIME_OF_DAY_ERROR_MS_MAX;
         let readings = async {
@@ -147,8 +147,8 @@ mod tests {
         assert_eq!([vec![0, 9_000_000, 2], vec![-9_000_000, 0, 2], vec![7], vec![]].map(median), [2, 0, 7, 0]);
     }
 
-    /// A new leader served with a time of day that lacked the whole outage, until it had heard from every master. Files
-    /// that were written then lost the times that their programs had set.
+    /// Regression test: after an outage, a new leader's time of day stayed behind until it had heard from every master.
+    /// Files written meanwhile lost the modification times that their programs had set.
     #[test]
     fn two_clocks_of_three_move_the_time_of_day_but_only_forward() {
         assert!(MedianClock::of(&[Some(0), None, None]).is_none());

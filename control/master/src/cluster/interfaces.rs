@@ -17,7 +17,8 @@ pub(crate) struct Interfaces {
     totals: [InterfaceTraffic; Interface::ALL.len()],
     /// The URLs being served, each with its last report and the time of that report.
     urls: BTreeMap<String, (InterfaceTraffic, u64)>,
-    /// The last reported use of each holder of a spool, and its time.
+    /// The last reported disk usage of spools (the local files in which POSIX mounts buffer writes), per holder of that
+    /// space, with the time of the report.
     spools: LruCache<String, (LimitUse, u64)>,
 }
 
@@ -59,7 +60,8 @@ impl Interfaces {
         totals
     }
 
-    /// The recent uses of the spools of all mounts.
+    /// Returns the disk space that POSIX mounts have recently reported for their spools, the local files that buffer
+    /// writes.
     pub(crate) fn spool_uses(&self, now_ms: u64) -> Vec<LimitUse> {
         let recent = self
             .spools

@@ -17,7 +17,7 @@ use crate::stores::table::HOME_ROOT;
 const SILENT_MS_MAX: u64 = 3000;
 
 impl Masters {
-    /// Executes an operation on the masters, as their leader.
+    /// Executes an operation on the group of masters, such as adding or removing one, on the leader.
     pub(crate) async fn execute_masters_operation(&self, operation: &MastersOperation) -> Result<Outcome, Failure> {
         match operation {
             MastersOperation::Backup { id, offset } => return self.read_backup(*id, *offset).await,
@@ -28,7 +28,7 @@ impl Masters {
     }
 }
 
-/// Executes an operation on the masters.
+/// Executes an operation on the group of masters, such as listing, adding or removing them.
 pub(crate) async fn execute(
     raft: &Raft<StateMachine>,
     config: &ServiceConfig,
@@ -55,7 +55,7 @@ pub(crate) async fn execute(
                 "only followers probe, and only the leader takes backups",
             ));
         }
-        // The service has logged the end of the recovery.
+        // Nothing is left to do here: for `FinishRecovery`, the caller has already logged the end of the recovery.
         MastersOperation::List | MastersOperation::FinishRecovery => Ok(()),
     };
     changed.map_err(|error| failure::of_log(&error))?;
@@ -134,7 +134,8 @@ fn check_join(raft: &Raft<StateMachine>, id: u64, address: &str, cluster: Option
     } else if let Some(twin) =
         known.iter().find(|twin| twin.address != address && !twin.is_leader && twin.is_reachable == Some(true))
     {
-        // Two processes with one id would vote twice. A master that has only moved is silent at its old address soon.
+        // Refuse a second running master with the same id, because that id would vote twice. A master that has merely
+        // changed its address soon stops answering at the old one.
         let message =
             format!("a master with this home still answers at {}: never start the copy of a home", twin.address);
         return Err(Failure::new(Status::Busy, message));

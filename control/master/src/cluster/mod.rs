@@ -1,14 +1,13 @@
-//! The processes of the cluster: masters and workers.
+//! Manages the masters and workers of the cluster.
 //!
-//! | file | content |
-//! |---|---|
-//! | `masters`, `backups`, `recovery` | operations on the masters; backups; the time after a restore or a recovery |
-//! | `clocks` | the time of day, and warnings about wall clocks |
-//! | `workers` | registration and heartbeats |
-//! | `twins` | refuses a second worker with the same id |
-//! | `suspects` | the under-stores and workers from which this leader may be cut off |
-//! | `interfaces` | the traffic of S3 endpoints and POSIX mounts |
-//! | `report` | cluster and mount information for clients, HTTP and metrics |
+//! - `masters` lists, adds and removes masters.
+//! - `backups` serves metadata backups, and `recovery` protects data after a restore or a disaster recovery.
+//! - `clocks` maintains the cluster's time of day, and warns about clock skew.
+//! - `workers` handles registration and heartbeats.
+//! - `twins` refuses a second worker with the same id.
+//! - `suspects` selects the under-stores and workers that the leader probes for reachability.
+//! - `interfaces` collects traffic reports from S3 endpoints and POSIX mounts.
+//! - `report` provides cluster and mount information for clients, HTTP and metrics.
 
 mod backups;
 mod clocks;

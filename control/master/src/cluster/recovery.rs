@@ -1,4 +1,5 @@
-//! Protects data after a restore or a recovery, while workers and under-stores may be ahead of the state.
+//! Protects data after a restore from backup or a disaster recovery, when workers and under-stores may have newer files
+//! than the recovered metadata knows.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,10 +16,10 @@ use crate::state::{Change, ExchangeChange};
 /// Limit for the outdated files that are looked up in their under-stores at the same time.
 const LOOKUPS_MAX: usize = 16;
 
-/// The facts about recoveries that the leader has learned from workers in this term.
+/// The information about disaster recovery that the leader has collected from worker heartbeats in this term.
 #[derive(Default)]
 pub(crate) struct Recovering {
-    /// For each worker, the number of unknown files in its last heartbeat.
+    /// For each worker, the number of files in its last heartbeat that the recovered metadata does not know.
     unknown_files: Mutex<HashMap<WorkerId, usize>>,
     is_superseded: AtomicBool,
 }
@@ -29,20 +30,22 @@ impl Masters {
         self.recovering.is_superseded.load(Relaxed)
     }
 
-    /// Refuses a worker that has seen a recovery of the cluster which this master has not: its files are unknown here.
+    /// Refuses a worker that has seen a later disaster recovery than this master has. This master is then outdated, and
+    /// does not know the worker's files.
     pub(super) fn check_not_superseded(&self, heartbeat: &Heartbeat) -> Result<(), Failure> {
         if !self.leader.state(|state| state.is_superseded_by(heartbeat.view_version)) {
             return Ok(());
         }
-        // Only a known worker can retire this master, because an unknown one may belong to another cluster.
+        // Only a registered worker can make this master stop serving, because an unknown worker may belong to another
+        // cluster.
         let is_own = self.leader.state(|state| state.workers().any(|worker| worker.member.worker == heartbeat.worker));
         self.recovering.is_superseded.fetch_or(is_own, Relaxed);
         let message = "this master has no part in the recovery that the worker has seen: stop this master";
         Err(Failure::new(Status::Unavailable, message))
     }
 
-    /// Refuses a change of names while a request of the former masters may still arrive. The recovered state lacks
-    /// their intents, so any path of the mount may be affected.
+    /// Refuses a namespace change while requests from the masters before a disaster recovery may still reach the
+    /// under-store. The recovered state has no record of those requests, so they may affect any path of the mount.
     pub(crate) fn check_no_former_requests(&self, change: &Change) -> Result<(), Failure> {
         let mount = match change {
             Change::Create(create) if self.began_recovering => create.mount,
@@ -68,8 +71,8 @@ impl Masters {
         Err(Failure::new(Status::Busy, message))
     }
 
-    /// Removes from `work` the tasks that would drop unknown files from before the recovery, as long as the recovery is
-    /// unfinished.
+    /// While a disaster recovery is unfinished, keeps a worker from deleting older files that the recovered metadata
+    /// does not know, by removing those tasks from `work`.
     pub(super) fn spare_unknown_files(&self, worker: WorkerId, work: &mut Vec<Work>) {
         if self.leader.state(|state| state.is_recovering()) {
             let prefix = self.leader.key_prefix();
@@ -89,8 +92,9 @@ impl Masters {
         })
     }
 
-    /// Removes outdated files that hide a file of the under-store. The others stay, marked as lost. `checked` holds the
-    /// files that were looked up in this term.
+    /// Cleans up the unpersisted files that a disaster recovery has left outdated. If the under-store has a file at the
+    /// same path, the outdated one is removed so that the stored one shows; otherwise it stays, marked as lost.
+    /// `checked` holds the files that were already looked up in this term.
     pub(crate) async fn forget_outdated_files(&self, checked: &mut hashbrown::HashSet<FileKey>) {
         let outdated: Vec<_> = self.leader.state(|state| {
             let files = state.is_recovering().then(|| state.backlog().iter()).into_iter().flatten();

@@ -16,8 +16,8 @@ use crate::state::{Presence, State};
 use crate::stores::table::Mounted;
 use crate::writes::backlog::BacklogScope;
 
-/// Limit for the files that a status request searches for a lost one, because the state is locked meanwhile. A sample
-/// is enough, since every worker holds part of any large set.
+/// Limit for the files that a status request checks for data loss, because the state is locked during the check. A
+/// sample is enough: any large set of files has blocks on every worker.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
 /// Limit for the mounts or keys that one warning names.
 const NAMED_MAX: usize = 8;
@@ -178,7 +178,8 @@ impl Cluster {
         warnings
     }
 
-    /// Says where writers wait, for the backlog of a mount or for the memory of a worker.
+    /// Returns warnings about writers that are blocked, either by a mount's backlog of unpersisted files or by a
+    /// worker's lack of memory.
     fn writer_warnings(&self, workers: &[WorkerInfo]) -> Vec<String> {
         let mut warnings: Vec<_> = self.leader.state(|state| {
             let full = state.mounts().filter_map(|mount| self.writes.full_backlog(state, mount));
@@ -198,7 +199,7 @@ impl Cluster {
         warnings
     }
 
-    /// The capacity of all tiers, and the bytes that the pins of each account take of it.
+    /// Returns the total capacity of all cache tiers, and the bytes that each user has pinned in them.
     pub(crate) fn pinned_bytes(&self) -> (u64, Usage) {
         let registry = &self.leader.registry;
         let used = registry.bytes_by_rule(&self.leader.current_ring());

@@ -9,7 +9,7 @@ use citius_wire::ProbeTarget;
 use super::Cluster;
 use crate::state::Worker;
 
-/// Missed heartbeats after which a worker is a suspect.
+/// The number of missed heartbeats after which the leader probes whether it can reach a worker.
 const HEARTBEATS_MISSED_MIN: u32 = 2;
 /// How long a worker that has left the ring is still probed. It may have left only because this leader could not hear
 /// it.
@@ -25,7 +25,8 @@ impl Cluster {
         mounts.chain(self.worker_targets(|_| true)).collect()
     }
 
-    /// The silent workers, and the mounts that were used since the last call, are not open, or have been `failing`.
+    /// Returns the targets that the leader should probe: workers that have missed heartbeats, and mounts that were used
+    /// since the last call, are not open, or are in `failing`.
     pub(crate) fn suspects(&self, failing: &Targets) -> Targets {
         let mounts = self.leader.stores.all().into_iter().filter_map(|mounted| {
             let target = ProbeTarget::Mount(mounted.id);

@@ -1,7 +1,8 @@
-//! Tells the restart of a worker from a twin: a second process with the same id, started from a copy of the home.
+//! Distinguishes a restarted worker from a *twin*: a second process with the same worker id, started from a copy of the
+//! worker's home (state) directory.
 //!
-//! A home is locked, so a later run in the same home on the same machine proves that the earlier one has ended. Any
-//! other run may have the id only after the earlier one has left the ring.
+//! A worker locks its home, so a new process in the same home on the same machine proves that the earlier one has
+//! ended. Any other process may use the id only after the earlier one has left the hash ring.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -10,11 +11,12 @@ use citius_wire::{ClientId, Failure, Member, Status};
 
 use super::Cluster;
 
-/// How many heartbeat intervals a possible twin waits while the other worker is watched. The first interval is ignored,
-/// because a heartbeat may arrive after its sender has died.
+/// When a worker registers with an id that is in use, the master watches this many heartbeat intervals to see whether
+/// the existing worker is alive. The first interval is ignored, because a heartbeat may arrive after its sender has
+/// died.
 const INTERVALS_WATCHED: u32 = 3;
 
-/// A run of a worker, and the address from which it has connected, if this master knows it.
+/// A worker process, and the address from which it has connected, if this master knows it.
 type Run<'a> = (&'a Member, Option<IpAddr>);
 
 impl Cluster {
@@ -54,7 +56,8 @@ impl Cluster {
     }
 }
 
-/// Whether `new` is the same run as `old`, or a later run in the same home. Homes are compared by their socket paths.
+/// Whether `new` is the same worker process as `old`, or a restart in the same home directory. Home directories are
+/// compared by the workers' socket paths.
 fn is_same_home((old, old_source): Run<'_>, (new, new_source): Run<'_>) -> bool {
     let host_of = |member: &Member| member.data_address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let is_same_machine = old.host == new.host

@@ -1,5 +1,5 @@
-//! The headers that the server reads before it knows the sender. A fuzz target includes this file, so it uses nothing
-//! else of the crate.
+//! Parses the HTTP headers that the server reads before it has authenticated the sender. A fuzz target includes this
+//! file, so it must not depend on the rest of the crate.
 
 use std::net::{IpAddr, Ipv6Addr};
 

@@ -1,10 +1,8 @@
-//! Jobs and lineage: work that the master hands to workers.
+//! Manages the long-running work that the master hands to workers.
 //!
-//! | file | content |
-//! |---|---|
-//! | `requests`, `task_board` | requests about jobs; which worker takes which task |
-//! | `checks` | checks that keep jobs from losing data |
-//! | `lineage` | lineage records, recoveries and checkpoints |
+//! - `requests` answers requests about jobs, and `task_board` assigns their tasks to workers.
+//! - `checks` keeps jobs from losing data.
+//! - `lineage` records the commands that produced files, recomputes lost outputs, and persists outputs as checkpoints.
 
 mod checks;
 mod lineage;

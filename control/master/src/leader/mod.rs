@@ -1,11 +1,9 @@
-//! This master as the leader of one term: its log, and the tables that follow the effects of the log.
+//! This master as the leader of one Raft term: proposes log entries, and updates in-memory tables as they are applied.
 //!
-//! | file | content |
-//! |---|---|
-//! | `rights` | the user of a connection, and the permissions that are in force at a path |
-//! | `leases` | lets clients cache metadata, and recalls it before a change |
-//! | `scratch` | the second leader, whose state has the scratch directories and is not logged |
-//! | `registry` | the workers that send heartbeats, with their task queues |
+//! - `rights` looks up the user of a connection and the effective permissions of a path.
+//! - `leases` lets clients cache metadata, and recalls their leases before a change.
+//! - `scratch` serves scratch directories (mounts without an under-store) from unreplicated state.
+//! - `registry` tracks the workers that send heartbeats, and their task queues.
 
 pub(crate) mod leases;
 pub(crate) mod registry;
@@ -42,14 +40,14 @@ const COMMAND_BYTES_EXPECTED: usize = 256;
 /// The version of this release.
 pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// The first bytes of the keys of all files that a cluster writes. They show which temporary files in an under-store
-/// belong to it: others may belong to another cluster that uses the same folder.
+/// The prefix of the ids (file keys) of all files that a cluster writes. It identifies the cluster's own temporary
+/// files in an under-store that another cluster may be using too.
 pub(crate) type KeyPrefix = [u8; 4];
 
 /// The part of [`crate::MasterConfig`] that the service uses.
 #[derive(Clone)]
 pub(crate) struct ServiceConfig {
-    /// The cluster's token, from which those of users are derived.
+    /// The cluster's secret token, from which user tokens are derived.
     pub(crate) token: citius_wire::Token,
     pub(crate) lease_ms: u32,
     pub(crate) heartbeat_ms: u32,
@@ -57,9 +55,9 @@ pub(crate) struct ServiceConfig {
     pub(crate) capability_ms: u64,
     pub(crate) backlog_bytes_max: u64,
     pub(crate) cache_bytes_max: usize,
-    /// The slots of the connections of the metadata RPC.
+    /// Limits the number of open metadata RPC connections.
     pub(crate) connections: SharedPool,
-    /// The slots of the calls of the HTTP API, once the HTTP server has started.
+    /// Limits the number of concurrent HTTP API calls. Set when the HTTP server starts.
     pub(crate) http_calls: Arc<OnceLock<SharedPool>>,
     /// The URI of the folder that `HOME_ROOT` stands for.
     pub(crate) home_root: String,
@@ -74,7 +72,7 @@ pub(crate) struct Addresses {
     pub(crate) http: String,
 }
 
-/// The state that a [`Leader`] reads and changes.
+/// Selects the state that a [`Leader`] works on: the replicated state, or the in-memory state of scratch directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Logged,
@@ -93,7 +91,8 @@ pub(crate) struct Leader {
     pub(crate) registry: Arc<WorkerRegistry>,
     pub(crate) scope: Scope,
     pub(crate) scratch: Arc<Scratch>,
-    /// Notified when an under-store has a publication to settle or an aborted write to clean up.
+    /// Notified when the outcome of an interrupted file commit must be looked up in an under-store, or an aborted write
+    /// must be cleaned up.
     pub(crate) recovery_needed: Notify,
     /// Notified when a task may be due, or a job may have ended.
     pub(crate) jobs_changed: Notify,
@@ -118,7 +117,7 @@ impl Leader {
         }
     }
 
-    /// The time of the log in milliseconds. Use it for durations, and never compare it with a wall clock.
+    /// Reads the Raft log's own clock, in milliseconds. Use it for durations, and never compare it with a wall clock.
     pub(crate) fn now_ms(&self) -> u64 {
         self.raft.now_ms()
     }
@@ -139,7 +138,7 @@ impl Leader {
         self.raft.read_lease().map_err(|error| failure::of_log(&error))
     }
 
-    /// Whether the term is over. Its successor takes up all unfinished work.
+    /// Whether this leader's term is over. The next leader resumes all unfinished work.
     pub(crate) fn has_ended(&self) -> bool {
         *self.raft.leadership().borrow() != Some(self.term)
     }
@@ -235,7 +234,8 @@ impl Leader {
     ) -> Result<Reply, Failure> {
         let applied = self.append(Some(caller), change).await?;
         if let Reply::Mount(id) = applied.reply {
-            // Install the store before the effects are applied: they would open a second one.
+            // Put the open store into the mount table first. Otherwise applying the command's effects would open the
+            // store a second time.
             self.update_mounts(Some(&(id, store)));
         }
         self.apply_effects(Ok(applied))
@@ -257,7 +257,7 @@ impl Leader {
             Effect::OrphanedUpload(_) => self.recovery_needed.notify_one(),
             Effect::Jobs => self.jobs_changed.notify_waiters(),
             Effect::View => self.update_mounts(None),
-            // The writer learns this from the failure of its next request.
+            // The writer learns that its write was aborted when its next request fails.
             Effect::Aborted { .. } => {}
         }
     }
@@ -290,7 +290,7 @@ impl Leader {
         drop(tokio::time::timeout(MOUNT_OPEN_TIMEOUT, futures::future::join_all(tasks.collect::<Vec<_>>())).await);
     }
 
-    /// The first bytes of the keys of the files that this cluster writes.
+    /// Returns the common prefix of the ids (file keys) of all files that this cluster writes.
     pub(crate) fn key_prefix(&self) -> KeyPrefix {
         self.raft.with_state(|machine| machine.state.key_prefix())
     }

@@ -1,5 +1,5 @@
-//! The user of a connection, and the permissions that are in force: those in the log, joined with those that files have
-//! in mounted folders.
+//! Looks up the user of a connection and the effective permissions of paths. These combine the permissions in the
+//! replicated state with those of the files in local-folder under-stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ impl Leader {
         })
     }
 
-    /// Whether a request for this path must wait for [`Self::read_folders`].
+    /// Whether a permission check on this path must first load permissions from a local-folder under-store with
+    /// [`Self::read_folders`].
     #[inline]
     pub(crate) fn needs_folders(&self, state: &State, path: &str) -> bool {
         self.stores.has_folder_permissions()
@@ -86,7 +87,8 @@ impl Leader {
         self.state(|state| principal.check_current(state, now_ms))
     }
 
-    /// Checks the rights of a user on a path, as it came from a client.
+    /// Checks that a user has the `wanted` rights on a path, which is given as an unparsed string from a client's
+    /// request.
     pub(crate) fn check_rights(&self, user: &User, path: &str, wanted: u8) -> Result<(), Failure> {
         if user.is_superuser() {
             return Ok(());

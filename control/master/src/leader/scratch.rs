@@ -1,9 +1,9 @@
-//! The scratch directories of one term.
+//! Serves scratch directories: mounts without an under-store, whose files exist only in the cache.
 //!
-//! A second [`Leader`] serves them. It has the [`ScratchState`] in place of the log, so its changes take effect at once
-//! and end with the term.
+//! A second [`Leader`] instance serves them. It uses the in-memory [`ScratchState`] instead of the Raft log, so its
+//! changes take effect at once and are lost when the term ends.
 //!
-//! Budget: no log entry for a file, and at most one a second for the upper directories of a mount.
+//! Budget: files cost no log entries. Saving the top directory levels of a mount costs at most one entry per second.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -16,7 +16,8 @@ use crate::state::{CatalogChange, Effect, ScratchState, State};
 use crate::stores::directories::Directories;
 use citius_wire::MountId;
 
-/// The scratch state, which is shared by the `Leader` of the log and the `Leader` of the scratch directories.
+/// The in-memory state of scratch directories (mounts without an under-store). The main `Leader` shares it with the
+/// second `Leader` instance that serves those directories.
 pub(crate) struct Scratch {
     /// Lock order: this is locked after the logged state and before `directories`.
     pub(crate) files: RwLock<ScratchState>,
@@ -33,7 +34,8 @@ impl Default for Scratch {
 }
 
 impl Leader {
-    /// The leader of the scratch directories in the same term.
+    /// Creates the second `Leader` instance of this term, which serves scratch directories (mounts without an
+    /// under-store).
     pub(crate) fn for_scratch(&self) -> Self {
         Self {
             scope: Scope::Scratch,
@@ -49,7 +51,8 @@ impl Leader {
         effects.into_iter().for_each(|effect| self.apply_effect(effect));
     }
 
-    /// Brings the leader of the scratch directories up to date with the log. Returns whether files are left to remove.
+    /// Brings the in-memory state of scratch directories up to date with the replicated state. Returns whether scratch
+    /// files remain to be removed.
     pub(crate) fn follow_log(&self) -> bool {
         assert_eq!(self.scope, Scope::Scratch);
         self.raft.with_state(|machine| {

@@ -19,9 +19,9 @@ use crate::cluster::masters;
 use crate::cluster::suspects::Targets;
 use crate::service::Service;
 
-/// The pause between two rounds. A mount that was not used meanwhile is not probed.
+/// The pause between two rounds of reachability probes. A mount that was not used since the last round is not probed.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a follower waits for a target.
+/// How long a follower waits for a probed under-store or worker to answer.
 pub(crate) const FOLLOWER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_PROBE_TIMEOUT: Duration = FOLLOWER_PROBE_TIMEOUT.saturating_mul(2);
 /// How long a follower may take to probe all targets.
@@ -43,8 +43,8 @@ impl Member {
         }
     }
 
-    /// Hands over if that helps. Returns a warning if this master stays although another reaches one of the `failing`
-    /// targets.
+    /// Transfers leadership if another master has strictly better connectivity. Returns a warning if this master stays
+    /// the leader although another one reaches an under-store or worker in `failing`.
     async fn look_for_successor(
         &self,
         service: &Service,
@@ -88,7 +88,8 @@ impl Member {
         None
     }
 
-    /// The masters that answer, each with the targets that it does not reach.
+    /// Asks other masters to probe `targets`. Returns each master that answered, with the targets that it could not
+    /// reach.
     async fn ask_all(&self, masters: Vec<MasterInfo>, targets: &Targets) -> Vec<(MasterInfo, Targets)> {
         let probe = MastersOperation::Probe(targets.iter().cloned().collect::<Vec<ProbeTarget>>());
         let batch = &Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(probe))] };

@@ -19,13 +19,14 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the reason for waiting is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// The question that a master asks before it founds a cluster, and the answer of a master without a log, which cannot
-/// take part in the usual handshake.
+/// Before founding a cluster, a master sends the first of these messages to its peers. A peer that has no Raft log yet,
+/// and so cannot do the usual handshake, replies with the second.
 const ARE_YOU_NEW: [u8; 16] = *b"citius: are new?";
 const I_AM_NEW: [u8; 16] = *b"citius: am new.\n";
 const QUESTIONS_MAX: usize = 64;
 
-/// Asks a cluster for the URI of its root, if that is a folder in the home of its first master.
+/// Asks a cluster for the URI of its root mount. Returns `None` unless the root is a folder in the first master's home
+/// directory.
 pub(crate) async fn home_root_of(masters: &str, token: &Token) -> Result<Option<String>, Failure> {
     Ok(list(&mut KnownMasters::new(masters), token).await?.1)
 }

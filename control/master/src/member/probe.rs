@@ -19,8 +19,8 @@ use crate::stores::table::{open as open_unchecked, resolve_home_root, store_spec
 /// Limit for the targets that are probed at the same time.
 const PROBES_MAX: usize = 64;
 
-/// The stores of earlier probes, by mount and generation. Reusing them limits how many calls can be stuck in a folder
-/// that hangs.
+/// The under-store clients that earlier probes have opened, by mount id and generation. Reusing them limits how many
+/// calls can be stuck on a hung file system.
 #[derive(Default)]
 pub(super) struct ProbeStores(Mutex<HashMap<(MountId, u64), Arc<dyn UnderStore>>>);
 

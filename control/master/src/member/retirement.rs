@@ -15,13 +15,14 @@ use tokio::time::{sleep, timeout};
 use super::{Member, transport};
 
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval between notices while another server is listening at a former master's address.
+/// The interval between retirement notices (orders to stop serving) to a former master, while some other server is
+/// listening at its address.
 const OCCUPIED_INTERVAL: Duration = Duration::from_secs(30);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Member {
-    /// Sends retirement notices while this master leads. It returns if all former masters have confirmed, or there are
-    /// none.
+    /// While this master leads, tells the masters from before a disaster recovery to stop serving. Returns when all
+    /// have confirmed, or if there are none.
     pub(crate) async fn retire_former_masters(&self) {
         let mut services = self.watch_service();
         drop(services.wait_for(Option::is_some).await);
@@ -49,7 +50,8 @@ impl Member {
         }
     }
 
-    /// Handles a retirement notice. This master retires if the notice names its id.
+    /// Handles a retirement notice, which says that the cluster was recovered without the named master. If the notice
+    /// names this master, it stops serving.
     pub(crate) fn on_notice(&self, master: u64) -> Result<(), Failure> {
         if master != self.raft.id() {
             return Err(Failure::new(Status::Protocol, "the notice is for another master"));

@@ -28,12 +28,13 @@ use crate::state_machine::StateMachine;
 const IDLE_MAX: usize = 8;
 /// A connection on which nothing arrives for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time between two reports that a request is arriving: well below the timeout of the log.
+/// How often the receiver of a large request tells the sender that bytes are still arriving. It is well below Raft's
+/// call timeout.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 type Stream = BufReader<citius_rpc::Stream<TcpStream>>;
 
-/// Sends the messages of the log. The log limits the time of each call.
+/// Sends Raft messages over TCP. The Raft layer applies the timeout for each call.
 #[derive(Clone)]
 pub(crate) struct TcpTransport {
     token: Token,
@@ -76,8 +77,8 @@ impl Transport for TcpTransport {
         let address = address.to_owned();
         Box::pin(async move {
             let idle = this.idle.lock().get_mut(&address).and_then(Vec::pop);
-            // If an idle connection fails, the call is repeated on a new one. The peer may have restarted, which must
-            // not cost an election, and the log tolerates duplicates.
+            // If a pooled connection fails, repeat the call on a new one. The peer may just have restarted, which must
+            // not trigger an election, and Raft tolerates duplicate messages.
             if let Some(stream) = idle
                 && let Ok(reply) = this.call_on(&address, stream, &request, &progress).await
             {
@@ -143,7 +144,7 @@ fn dialer(token: &Token) -> Dialer {
     Dialer::new(&Tokio, token.clone(), ClientId([0; 16]))
 }
 
-/// Connects to a master for anything but the log, whether it leads or not.
+/// Opens a connection for non-Raft requests to a specific master, whether it is the leader or not.
 pub(crate) async fn connect(address: &str, token: &Token, target: Target) -> Result<Channel, Failure> {
     // No deadline is needed, because the dialer has its own timeouts.
     let tcp = Address::Tcp(address.to_owned());

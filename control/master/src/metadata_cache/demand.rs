@@ -21,20 +21,20 @@ const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).expect("it is not 
 const IDLE_TIMEOUT_MS: u64 = 120_000;
 /// A tree walk is detected when this many sibling directories are listed in ascending order.
 const WALK_DIRECTORIES: u32 = 3;
-/// A walk earns one credit for each listing that the cache answers. Fetching a page costs `WALK_PAGE_COST` credits, and
-/// a walk can save up `WALK_CREDIT_MAX`.
+/// Credits limit the prefetching for a tree walk. The walk earns one credit for each listing served from the cache,
+/// pays `WALK_PAGE_COST` for each prefetched page, and can save up to `WALK_CREDIT_MAX`.
 const WALK_PAGE_COST: i32 = 2;
 const WALK_CREDIT_MAX: i32 = 8;
-/// A walk in any order, such as that of a POSIX mount, is detected after this many sibling directories. Then, and each
-/// time that number doubles, the whole tree is listed if that takes at most `SHUFFLED_PAGES_PER_MISS` pages for each
-/// sibling listed so far.
+/// An unordered tree walk, as through a POSIX mount, is detected once this many sibling directories were listed. At
+/// that count, and each time it doubles, the whole tree's listing is prefetched if that takes at most
+/// `SHUFFLED_PAGES_PER_MISS` pages per sibling listed so far.
 const SHUFFLED_DIRECTORIES: u32 = 6;
 const SHUFFLED_PAGES_PER_MISS: u32 = 4;
-/// A walk in any order is also detected after this many listings deeper in the tree, because source trees are deep and
-/// have few siblings. Their size is hard to estimate, so such a walk may spend only as many requests as these listings
-/// have cost, plus those that it saves later.
+/// An unordered tree walk is also detected after this many listings of deeper directories, because source code trees
+/// are deep and have few siblings. The size of such a tree is hard to estimate, so prefetching may spend only as many
+/// requests as those listings have cost, plus the requests that it saves later.
 const DEEPER_DIRECTORIES: u32 = 8;
-/// Limit for the pages that one listing waits for during a walk in any order.
+/// Limit for the prefetched pages that one directory listing waits for during an unordered tree walk.
 const SHUFFLED_PAGES_MAX: usize = 32;
 /// The name after which the listing of a whole tree starts. It sorts before the first subdirectory, because SeaweedFS
 /// 4.48 omits the contents of a directory whose name is given as the start.
@@ -67,7 +67,8 @@ impl Default for Readers {
 }
 
 impl Readers {
-    /// Counts the use of a name. Returns an id if the caller must start a task.
+    /// Counts a read of the file `name` in `directory`. Returns a task id if the caller must now start listing the
+    /// directory in the background.
     pub(crate) fn on_use(&mut self, directory: &str, name: &str, now_ms: u64) -> Option<RevalidationId> {
         let usage = self.directories.get_or_insert_mut_ref(directory, Usage::default);
         if now_ms > usage.used_ms + IDLE_TIMEOUT_MS {
@@ -83,14 +84,16 @@ impl Readers {
         })
     }
 
-    /// Forgets the lookup of a name that is now being created, unless the directory already has a revalidation task.
+    /// Stops counting the lookup of `name` as a read, because it only preceded a create. Does nothing if the directory
+    /// is already being listed in the background.
     pub(crate) fn on_create(&mut self, directory: &str, name: &str) {
         if let Some(usage) = self.directories.peek_mut(directory).filter(|usage| usage.task.is_none()) {
             usage.name_hashes.remove(&(self.hasher.hash_one(name) as u32));
         }
     }
 
-    /// The pages that a task may list in each round; `None` if it must end.
+    /// Returns how many pages a background task may list per pass over `directory`, based on how many of its files were
+    /// read. `None` means that the task must stop.
     pub(crate) fn pages_earned(&self, directory: &str, task: RevalidationId, now_ms: u64) -> Option<usize> {
         let usage = self.directories.peek(directory).filter(|usage| usage.task == Some(task))?;
         (now_ms <= usage.used_ms + IDLE_TIMEOUT_MS).then_some(usage.name_hashes.len() / FILES_PER_PAGE)
@@ -105,7 +108,8 @@ impl Readers {
     }
 }
 
-/// The directories whose subdirectories are listed one after another. `T` is the listing of such a tree.
+/// Detects tree walks, in which a program lists the subdirectories of a directory one after another. `T` is the
+/// recursive listing that prefetches such a tree.
 pub(crate) struct Walks<T>(LruCache<String, Walk<T>>);
 
 #[derive(Default)]
@@ -175,8 +179,8 @@ fn ancestors(path: &str) -> impl DoubleEndedIterator<Item = &str> {
 }
 
 impl<T: Clone + Default> Walks<T> {
-    /// Counts the listing of a directory that is not cached. Returns the walk whose next page may contain the
-    /// directory. A new walk lasts for `period_ms`.
+    /// Records a cache miss for a directory listing. If the miss is part of a tree walk, returns the recursive listing
+    /// whose next page may contain the directory. A newly detected walk lasts for `period_ms`.
     pub(crate) fn on_miss<'a>(
         &mut self,
         directory: &'a str,
@@ -228,7 +232,8 @@ impl<T: Clone + Default> Walks<T> {
         }
     }
 
-    /// Charges a walk for one more page. Returns false if it has no credit left.
+    /// Deducts the cost of one listing page from the prefetch credit of the tree walk below `top`. Returns false if no
+    /// credit is left.
     pub(crate) fn take_page(&mut self, top: &str) -> bool {
         self.0.peek_mut(top).filter(|walk| walk.credit > 0).map(|walk| walk.credit -= WALK_PAGE_COST).is_some()
     }

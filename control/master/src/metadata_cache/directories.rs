@@ -1,5 +1,5 @@
-//! The names of listed directories, and when the gaps between them were seen to be empty. This module does no I/O, and
-//! takes the time as an argument.
+//! Caches the sorted entry names of listed directories. For each *gap* between two neighboring names, it records when a
+//! listing last showed the gap to be empty. This module does no I/O, and takes the time as an argument.
 //!
 //! ```text
 //!  ""  ─ empty at 12:00 ─  "a"  ─ empty at 12:00 ─  "c"  ─ unknown ─  "x"  ─ empty at 12:01 ─▶
@@ -39,12 +39,12 @@ pub(crate) struct ListingStamp {
 /// A mount, and a path in its store.
 type DirectoryKey = (MountId, String);
 
-/// The directories that were listed last.
+/// The cached entry names of the most recently listed directories.
 pub(super) struct Directories {
     by_path: LruCache<DirectoryKey, Directory>,
     bytes: usize,
     bytes_max: usize,
-    /// Orders changes and the beginnings of listings.
+    /// A counter that tells whether a change happened before or after a listing began.
     serial: u64,
     trees: VecDeque<Tree>,
 }
@@ -67,7 +67,8 @@ pub(super) struct Directory {
     names: BTreeMap<Box<str>, Name>,
     /// The memory that this directory takes.
     bytes: usize,
-    /// Listings with a lower serial are ignored, because the changes since they began are no longer all known.
+    /// Listings that began before this serial number are ignored, because the changes made since then are no longer all
+    /// known.
     serial_min: u64,
     /// The start time of a listing whose first page may still arrive.
     begun_ms: Option<u64>,
@@ -75,7 +76,7 @@ pub(super) struct Directory {
     pub(super) has_missed_file: bool,
     /// When the directory was last listed for readers.
     pub(super) read_ms: Option<u64>,
-    /// Until this time, the directory is not listed again on behalf of a change.
+    /// Until this time, namespace changes do not trigger another listing of this directory.
     pub(super) claimed_until_ms: u64,
 }
 
@@ -139,8 +140,8 @@ impl Directories {
         stamp
     }
 
-    /// Returns the stamp for caching a directory that a tree listing has shown, or `None` if the cache has newer
-    /// information.
+    /// Returns the `ListingStamp` with which to cache one directory from the recursive listing `tree`, or `None` if the
+    /// cache has newer information about that directory.
     pub(super) fn stamp_in_tree(&mut self, tree: &ListingStamp, path: &str) -> Option<ListingStamp> {
         let directory = (tree.directory.0, path.to_owned());
         self.trees.iter().find(|running| running.stamp.serial == tree.serial && !running.outdated.contains(path))?;
@@ -210,7 +211,8 @@ impl Directories {
 }
 
 impl Directory {
-    /// Returns the last known name up to `name`, and when the gap after that name was seen to be empty.
+    /// Returns the last known name that sorts at or before `name`, and when a listing last showed no entries between
+    /// that name and the next known one.
     pub(super) fn gap_at(&self, name: &str) -> (&str, Option<u64>) {
         let last = self.names.range::<str, _>((Unbounded, Included(name))).next_back();
         last.map(|(name, entry)| (&**name, entry.gap_ms)).expect("the empty name is the first")
@@ -241,9 +243,9 @@ impl Directory {
         self.names.get(name).is_some_and(|entry| entry.changed_serial > stamp.serial)
     }
 
-    /// Records that the store had exactly the `listed` names from `after` up to the last of them, or none behind
-    /// `after` if there are none. If the listing lacks a name that `is_known_to_exist`, all gaps become unknown,
-    /// because the listings of some stores lag.
+    /// Records a listing page: between `after` and the last name in `listed`, the store had exactly those names. An
+    /// empty page means that nothing follows `after`. The listings of some stores lag, so if the page lacks a name for
+    /// which `is_known_to_exist` returns true, no name in the directory counts as known to be missing any more.
     pub(super) fn replace(
         &mut self,
         stamp: &ListingStamp,
@@ -285,7 +287,7 @@ impl Directory {
         })
     }
 
-    /// Makes all gaps unknown.
+    /// Forgets which ranges of names are known to be empty.
     pub(super) fn forget_gaps(&mut self) {
         self.names.values_mut().for_each(|entry| entry.gap_ms = None);
     }

@@ -6,9 +6,9 @@
 //! | file | content |
 //! |---|---|
 //! | `cache` | the metadata of single paths |
-//! | `directories` | the names that listings have shown, and the gaps between them |
+//! | `directories` | remembers the names that listings have shown, and the name ranges known to be empty |
 //! | `pages` | stores listings in `cache` and `directories`, and serves listings from them |
-//! | `demand` | which directories are worth listing before anybody asks |
+//! | `demand` | decides which directory listings to prefetch |
 
 mod cache;
 mod demand;

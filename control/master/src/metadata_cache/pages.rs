@@ -24,8 +24,8 @@ pub(crate) enum Trust {
     Replaces,
     /// The listing only confirms cached entries. A difference is left for the next stat to resolve.
     Confirms,
-    /// Like `Confirms`, but only changes may use the listing. Readers have not asked for it, so they would not expect
-    /// answers of its age.
+    /// Like `Confirms`, but the listing is used only to validate namespace changes. Readers did not ask for it, and
+    /// would not expect answers as old as it may become.
     Assumes,
 }
 
@@ -33,7 +33,7 @@ fn join(directory: &str, name: &str) -> String {
     if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
-/// Converts the entries of a directory in a store.
+/// Converts the entries of an under-store listing into metadata cache entries.
 pub(crate) fn found_entries(mount: MountId, directory: &str, entries: Vec<Entry>) -> Vec<(String, Found)> {
     let convert = |Entry { name, stat }| {
         let found = Found::of_stat(mount, &join(directory, &name), &stat, None);
@@ -48,8 +48,8 @@ impl MetadataCache {
         self.directories.lock().begin_tree((mount, top.to_owned()), now_ms)
     }
 
-    /// Caches all entries of a directory, unless it has changed since. Returns whether they have replaced other
-    /// answers.
+    /// Caches all entries of one directory from a recursive listing, unless the directory has changed since that
+    /// listing began. Returns whether the entries replaced different cached metadata.
     pub(crate) fn keep_directory(
         &self,
         tree: &ListingStamp,
@@ -63,8 +63,9 @@ impl MetadataCache {
         keep("", entries) | entries.last().is_some_and(|(last, _)| keep(last, &[]))
     }
 
-    /// Estimates how many pages a listing of a whole tree takes, from the cached listings of its top and of some
-    /// subdirectories. Returns `None` unless that would save half of the requests for the remaining subdirectories.
+    /// Estimates how many pages a recursive listing of a tree takes, from the cached listings of its root and of some
+    /// subdirectories. Returns `None` unless it would save half of the requests needed to list the remaining
+    /// subdirectories one by one.
     pub(crate) fn tree_pages(
         &self,
         (mount, top): (MountId, &str),
@@ -97,8 +98,8 @@ impl MetadataCache {
         self.directories.lock().begin_listing((mount, path.to_owned()), interval, now_ms)
     }
 
-    /// Caches a page that follows the name `after`. `after` is `None` if the store has names that pages cannot show.
-    /// Returns the names for which the page has replaced another answer.
+    /// Caches the listing page that follows the name `after`. `after` is `None` if the directory has names that Citius
+    /// cannot represent. Returns the names for which the page replaced different cached metadata.
     pub(crate) fn keep_page<'a>(
         &self,
         stamp: &ListingStamp,
@@ -226,7 +227,7 @@ impl MetadataCache {
         own.map(|(_, at_ms)| at_ms).max(self.listed_around_ms(mount, path))
     }
 
-    /// Whether a directory was listed for readers within the sync interval.
+    /// Whether a directory was listed within the sync interval to serve reads, rather than only to validate a change.
     pub(crate) fn is_listed_for_readers(
         &self,
         (mount, path): (MountId, &str),
@@ -340,8 +341,8 @@ mod tests {
         assert_eq!(cache.listing_age_ms(MOUNT, "d", MINUTE, 5_000), 4_000);
     }
 
-    /// A listing of many pages reported at its end what the directory had held at its start. It replaced newer metadata
-    /// of a file, which then stayed wrong for the rest of its interval.
+    /// Regression test: the last pages of a slow listing showed the directory as it was when the listing began. They
+    /// replaced a file's newer metadata, which then stayed wrong for the rest of the sync interval.
     #[test]
     fn a_slow_listing_does_not_replace_newer_entries() {
         let cache = MetadataCache::new(1 << 20);
@@ -397,7 +398,8 @@ mod tests {
     }
 
     proptest! {
-        /// Listings begin anywhere, and their pages arrive at any later time, also in a cache that overflows.
+        /// Checks the cache against the store when listings start at arbitrary names, their pages arrive arbitrarily
+        /// late, and the cache overflows.
         #[test]
         fn answers_agree_with_a_store_that_only_this_master_changes(
             bytes_max in prop::sample::select(&[4000, 1 << 20]),

@@ -1,11 +1,12 @@
-//! Which workers can use the under-store of each mount, and whether this master has the folder that its workers have.
+//! Tracks which workers can use each mount's under-store, and whether this master and its workers see the same
+//! directory behind a local-folder mount.
 //!
-//! A worker with a fault publishes no file of that mount while another worker can. Each worker's folder is compared
-//! with the master's. If the workers that have stopped matching, although their own folders are unchanged, are at least
-//! as many as those that still match, then the master's folder must have changed. The mount is then *disputed*, and
-//! degraded until they agree again.
+//! A worker that cannot use an under-store is given no files to write to it, as long as another worker can. Each
+//! worker's folder is compared with the master's. Some workers may stop matching although their own folders are
+//! unchanged. If they are at least as many as those that still match, the master's folder must have changed. The mount
+//! is then *disputed*, and degraded until they agree again.
 //!
-//! All of it is in memory only: workers repeat their reports and comparisons.
+//! This information is kept only in memory, because workers repeat their reports and comparisons.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +23,8 @@ use crate::callers::Viewer;
 use crate::state::WorkerIncarnation;
 use crate::stores::table::{HOME_ROOT, Mounted};
 
-/// How long after its start a leader delays changes, until most workers have compared their folders with its own.
+/// How long a new leader delays changes at most, while it waits for most workers to confirm that they see the same
+/// local-folder under-stores as it does.
 const FIRST_COMPARISONS_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_COMPARISONS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How many placements are tried for a new file, per worker of the ring.
@@ -30,7 +32,7 @@ const PLACES_PER_WORKER_MAX: u64 = 32;
 /// Limit for the workers that one warning names.
 const NAMED_MAX: usize = 5;
 
-/// The result of comparing a worker's folder with the master's.
+/// Whether a worker and the master see the same directory behind a local-folder mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Same,
@@ -80,7 +82,7 @@ impl Table {
     }
 }
 
-/// The access of workers to mounts. Its mutex is taken before the state's lock.
+/// Tracks which workers can use each mount's under-store. Lock order: its mutex is taken before the state lock.
 pub(crate) struct StoreAccess {
     table: Mutex<Table>,
     /// Whether the term began with workers on other hosts. Only those can reveal that this host lacks a shared folder.
@@ -158,8 +160,8 @@ impl Mounts {
         }
     }
 
-    /// Delays the first changes of a term until workers have compared their folders with this master's. A leader that
-    /// lacks a shared folder would otherwise write to its own disk.
+    /// Delays the first changes of a term until workers have checked that they see the same local-folder under-stores
+    /// as this master. A leader on which a shared file system is not mounted would otherwise write to its own disk.
     pub(crate) async fn wait_for_first_comparisons(&self, operations: &[Operation]) {
         let is_early =
             || self.store_access.has_remote_workers && self.leader.started.elapsed() < FIRST_COMPARISONS_TIMEOUT;
@@ -177,8 +179,8 @@ impl Mounts {
         }
     }
 
-    /// Chooses the placement of a new file. If the write goes through to the under-store, the placement avoids a
-    /// publishing worker that cannot use the store.
+    /// Chooses the placement value of a new file, which determines the workers that own its blocks. For a write-through
+    /// file, it avoids giving the upload to a worker that cannot use the under-store.
     pub(crate) fn place_of_new_file(&self, mount: MountId, store_path: &str, write_type: WriteType) -> Place {
         let place = Place::of_path(mount, store_path);
         let faulty = self.store_access.faulty_workers(mount);
@@ -188,8 +190,8 @@ impl Mounts {
         place_avoiding(&self.leader.current_ring(), place, &faulty)
     }
 
-    /// The workers that must not persist files of each mount. If no worker can use a mount, all try, so that the
-    /// backlog shows why.
+    /// Returns, for each mount, the workers that must not persist its files because they cannot use its under-store. If
+    /// no worker can, none is excluded, so that the failed attempts show the reason in the backlog.
     pub(crate) fn excluded_from_persisting(&self) -> Excluded {
         let ring = self.leader.state(|state| state.persisting_ring());
         let excluded = self.leader.stores.all().into_iter().filter_map(|mounted| {
@@ -202,7 +204,7 @@ impl Mounts {
         excluded.collect()
     }
 
-    /// Names the workers that cannot use a mount, with the reason of the first.
+    /// Describes which workers cannot use a mount, and gives the first worker's error.
     pub(crate) fn describe_faults(&self, mounted: &Mounted, viewer: Viewer<'_>) -> Option<String> {
         let ring = self.leader.current_ring();
         let table = self.store_access.table.lock();
@@ -222,13 +224,15 @@ impl Mounts {
         ))
     }
 
-    /// Whether a mount is the default root, which only the master's host is expected to have.
+    /// Whether a mount is the default root: a folder in the master's home directory, which other hosts are not expected
+    /// to have.
     pub(crate) fn is_in_home(&self, mounted: &Mounted) -> bool {
         self.leader.state(|state| state.mount(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT))
     }
 }
 
-/// The first place from `place` on whose first block belongs to none of the `faulty` workers; `place` if none is found.
+/// Tries placement values, starting at `place`, until a file's first block hashes to a worker that is not in `faulty`.
+/// Returns `place` if none is found.
 fn place_avoiding(ring: &Ring, place: Place, faulty: &[WorkerId]) -> Place {
     let is_able = |member: &Member| faulty.binary_search(&member.worker).is_err();
     let count = if ring.members.iter().any(is_able) { PLACES_PER_WORKER_MAX * ring.members.len() as u64 } else { 0 };

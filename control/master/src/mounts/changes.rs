@@ -16,7 +16,7 @@ use crate::state::{Caller, Change, MountOptions, Overlay, Reply, SCRATCH_FORMAT}
 use crate::stored_attributes::Use;
 use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, store_spec};
 
-/// How long the removal of a mount waits for its attributes to be stored.
+/// How long an unmount waits for the mount's file attributes to be written to its bucket.
 const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default mode of a mount that uses personal credentials.
 const CLOSED_MODE: u32 = 0o700;
@@ -26,8 +26,8 @@ impl Mounts {
     pub(crate) async fn change_mounts(&self, caller: Caller, operation: Operation) -> Result<Reply, Failure> {
         let (path, scope) = match &operation {
             Operation::MountAdd { path, .. } | Operation::MountRemove { path } => (path, LockScope::Tree),
-            // Only the name is locked, because operations inside the mount hold locks too and may be waiting for the
-            // new credentials.
+            // Lock only the mount point, not its subtree. Operations inside the mount hold locks too, and may be
+            // waiting for the credentials that this change sets.
             Operation::MountSet { path, .. } => (path, LockScope::Name),
             other => unreachable!("{other:?} is not about mounts"),
         };
@@ -112,7 +112,8 @@ impl Mounts {
         directories.collect::<Result<_, _>>().map(Outcome::Updated)
     }
 
-    /// Refuses to add personal credentials to a mount without a mode, because all users could then use them.
+    /// Refuses to add personal credentials to a mount that has no permission mode set, because all users could then use
+    /// them.
     fn check_has_mode(&self, path: &NamespacePath) -> Result<(), Failure> {
         if !self.leader.state(|state| state.mount_of(path).is_some_and(|mount| state.is_without_mode(mount))) {
             return Ok(());
@@ -131,9 +132,10 @@ impl Mounts {
         }
     }
 
-    /// Refuses a change of mounts that would redirect a job. No job is submitted while the result is held.
+    /// Refuses to mount or unmount at a path on which a job is working. No job can be submitted while the returned
+    /// guard is held.
     ///
-    /// The state cannot check this: it must still apply such changes in logs from before this check.
+    /// The check cannot be in the replicated state machine, which must still replay such changes from older logs.
     async fn check_no_job(&self, path: &NamespacePath, verb: &str) -> Result<RwLockWriteGuard<'_, ()>, Failure> {
         let guard = self.changing.write().await;
         let Some(id) = self.leader.state(|state| state.job_across(path).map(|job| job.id)) else { return Ok(guard) };

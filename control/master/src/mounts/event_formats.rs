@@ -1,6 +1,6 @@
-//! Finds the changed keys in the messages of object stores.
+//! Extracts the changed object keys from the event notifications of object stores.
 //!
-//! | sender | source |
+//! | sender | where its format is documented |
 //! |---|---|
 //! | Amazon S3, MinIO, Ceph; also through SNS | S3 User Guide, "Event message structure" |
 //! | Amazon EventBridge | S3 User Guide, "EventBridge event message structure" |
@@ -24,7 +24,7 @@ pub(super) struct Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EventKind {
     Written,
-    /// Possibly a deletion, with which directories may have vanished.
+    /// Any other event. It may be a deletion, so the key's parent directories may have vanished too.
     Other,
     /// All keys below this key have changed too.
     Tree,

@@ -1,8 +1,8 @@
-//! The change events of object stores, from a webhook or a queue.
+//! Receives change notifications from object stores, through a webhook or a message queue.
 //!
-//! An event only drops cached metadata, and recalls the leases on it. So one that is repeated, late or forged costs a
-//! request, and one that is lost leaves the sync interval as the bound. A new leader has an empty cache, and misses
-//! nothing.
+//! An event only invalidates cached metadata and recalls the leases on it. So a repeated, late or forged event costs
+//! just one extra request, and after a lost event the metadata is stale for at most the sync interval. A new leader
+//! starts with an empty cache, so it does not need earlier events.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,10 @@
-//! Mounts: their changes, and the health of their under-stores.
+//! Manages mounts, and monitors their under-stores.
 //!
-//! | file | content |
-//! |---|---|
-//! | `changes` | adding, changing and removing mounts |
-//! | `access` | which workers can use each under-store; whether they have the same folders as this master |
-//! | `checkup` | diagnosis of an under-store |
-//! | `events`, `event_formats` | the messages in which object stores tell of their changes |
+//! - `changes` adds, reconfigures and removes mounts.
+//! - `access` tracks which workers can use each under-store, and whether they see the same local folders as this
+//!   master.
+//! - `checkup` diagnoses an under-store.
+//! - `events` receives change notifications from object stores, and `event_formats` parses them.
 
 pub(crate) mod access;
 mod changes;

@@ -1,11 +1,11 @@
-//! Lets changes in a bucket rely on the metadata cache, instead of sending a request for each name.
+//! Validates namespace changes in a bucket against the metadata cache, which saves a stat request for each path.
 //!
-//! The cache can only allow a change. Before a change is refused, the store is asked. If another program has changed
-//! the name meanwhile, that counts as having happened just after the change began, and the conditional request
-//! preserves that program's object.
+//! The cache can only allow a change: the store is always asked before a change is refused. If the cache has missed
+//! another program's write, that write is treated as if it came just after the change began, and the change's
+//! conditional request preserves the other program's object.
 //!
 //! Budget: no request in a directory that was just created or listed. Otherwise one listing, which is refreshed before
-//! it expires for as long as the directory gets new names.
+//! it expires for as long as the directory gets new entries.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ const LISTING_INTERVAL_MS: u64 = 1_000;
 /// A CLI command that has sent this many requests is taken to be a bulk operation, which may rely on the cache.
 const COMMAND_REQUESTS_MAX: Serial = Serial(32);
 
-/// How far a change relies on the cache.
+/// How old the cached metadata may be that is used to validate a namespace change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reliance {
     Never,
@@ -52,8 +52,8 @@ impl Reliance {
         }
     }
 
-    /// Returns the reliance for checking that a directory exists. Older metadata is good enough there, because no
-    /// content depends on it.
+    /// Returns how far to trust the cache when only checking that a directory exists. Older metadata is good enough for
+    /// that check, because no file content depends on it.
     pub(crate) fn for_directory(self) -> Self {
         if self == Self::Never { self } else { Self::Cached }
     }
@@ -68,7 +68,8 @@ impl Reliance {
 }
 
 impl Resolver {
-    /// The cached entry at a path that is about to be created. Lists its directory if that is likely to pay off.
+    /// Looks up a path that is about to be created in the metadata cache. Lists its parent directory first if that is
+    /// likely to save requests.
     pub(crate) async fn assume_new(
         &self,
         path: &NamespacePath,
@@ -130,14 +131,15 @@ impl Resolver {
         seen_ms.is_some_and(|seen_ms| mounted.interval.is_fresh(seen_ms, self.leader.now_ms()))
     }
 
-    /// Whether the directory of a path was listed for readers within the sync interval.
+    /// Whether the parent directory of a path was listed within the sync interval to serve reads, rather than only to
+    /// validate a change.
     pub(crate) fn is_in_read_directory(&self, path: &NamespacePath) -> bool {
         self.bucket_deciding(path, Reliance::Cached).is_some_and(|mounted| self.is_read_beside(&mounted, path))
     }
 
-    /// Whether a cached listing may tell this reader that a path is missing. A POSIX mount looks up each name before it
-    /// creates it, so its lookups may use the listings that its changes rely on. After a pause, one new listing serves
-    /// the lookup, the create and the following files.
+    /// Whether this reader may be told from a cached listing that a path is missing. A POSIX mount looks up each name
+    /// before creating it, so its lookups may use the listings that were fetched to validate its changes. If that
+    /// listing has expired, one new listing serves the lookup, the create and the following files.
     pub(super) async fn is_missing_for(
         &self,
         reader: &Principal,
@@ -162,7 +164,8 @@ impl Resolver {
         self.cache.is_listed_for_readers(directory, mounted.interval, self.leader.now_ms())
     }
 
-    /// Whether the cache has all entries of a directory, and the log has removed each of them.
+    /// Whether a directory is known to be empty without asking the store: its whole listing is cached, and each listed
+    /// entry has a deferred removal in the replicated state.
     pub(crate) fn is_cached_as_empty(&self, mounted: &Mounted, path: &NamespacePath, reliance: Reliance) -> bool {
         let directory = (mounted.id, relative_to_mount(mounted, path));
         let age_max = reliance.for_directory().age_max(mounted);
@@ -177,8 +180,8 @@ impl Resolver {
         false
     }
 
-    /// Whether each of these names has a deferred change. The directory must be empty in the log, so these changes are
-    /// removals.
+    /// Whether each of these names has a deferred change, one that is logged but not yet applied to the bucket. The
+    /// directory must have no entries in the replicated state, so that all such changes are removals.
     pub(crate) fn are_removed<'a>(&self, directory: &NamespacePath, mut names: impl Iterator<Item = &'a str>) -> bool {
         let directory = directory.as_str().trim_end_matches('/');
         self.leader.state(|state| names.all(|name| state.deferred_at(&format!("{directory}/{name}")).is_some()))

@@ -17,7 +17,8 @@ use crate::stores::table::Mounted;
 impl Reader {
     /// Returns the extended attributes of a path, merging those in the log with those on the file in the under-store.
     pub(crate) async fn extended_attributes(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
-        // The log is read first. An attribute leaves the log only after the file has it, so this order misses none.
+        // Read the replicated state before the file. An attribute is removed from the state only after it was set on
+        // the file, so this order misses none.
         let (mount, in_log) = self.leader.state(|state| {
             let found = state.resolve(path)?;
             Ok::<_, Failure>((found.mount.id, state.extended_attributes(found.mount.id, found.store_path).to_vec()))
@@ -35,7 +36,7 @@ impl Reader {
         Ok(Outcome::ExtendedAttributes(all.into_iter().collect()))
     }
 
-    /// Adds their attributes to the entries of a directory.
+    /// Fills in the owner, mode and times of each entry in a directory listing.
     pub(super) async fn add_listed_attributes(
         &self,
         mounted: &Mounted,
@@ -49,8 +50,8 @@ impl Reader {
         // The attributes are loaded again, because they may have been evicted during a long listing.
         self.resolver.stored.load_directory(directory).await?;
         let directory = relative_to_mount(mounted, directory);
-        // Errors count only in this mount's own folder. A missing folder that is mounted below must not fail the
-        // listing.
+        // An error from reading permissions counts only for this mount's own local folder. A nested mount whose folder
+        // is missing must not fail the listing.
         if mounted.folder_permissions.is_some()
             && let Some(walk) = walks?.get(&mounted.id)
         {
@@ -72,7 +73,8 @@ impl Reader {
                     let store_path = if info.is_mount { String::new() } else { join(directory, &info.path) };
                     self.add_attributes(state, &store_path, info);
                 } else {
-                    // The log has no entries for this mount, so any path gives the same result.
+                    // The replicated state has no per-path attributes for this mount, so the path argument does not
+                    // matter.
                     state.show_own_mode("", info);
                 }
                 links.trim(info);
@@ -81,7 +83,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Adds the attributes of a path to its metadata, and gives it its true time.
+    /// Adds the recorded attributes of a path to `info`. A modification time that Citius has recorded replaces the
+    /// under-store's.
     #[inline]
     pub(super) fn add_attributes(&self, state: &State, store_path: &str, info: &mut FileInfo) {
         let is_undated = info.kind == EntryKind::Directory && info.modified_ms == 0;
@@ -94,14 +97,14 @@ impl Reader {
         }
     }
 
-    /// Gives a time to a directory that has none in its under-store.
+    /// Fills in a modification time for a directory that has none in its under-store.
     fn date_directory(&self, state: &State, store_path: &str, info: &mut FileInfo) {
         let times = &self.resolver.directory_times;
         let is_set = info.attributes.as_ref().is_some_and(|attributes| attributes.modified.is_some());
         let dated_ms = state.directory_dated_ms(info.mount, store_path).filter(|_| is_set || info.modified_ms > 0);
         let changed_ms = match dated_ms {
-            // In a folder, `dated_ms` is 0 for a time that a user has set. It cannot be compared with later changes, so
-            // the user's time stays.
+            // In a local-folder under-store, `dated_ms` is 0 if a user has set the directory's time. It is then unknown
+            // which changes came later, so the user's time stays.
             Some(dated_ms) => times.changed_ms(info.mount, store_path).filter(|ms| *ms > dated_ms && dated_ms > 0),
             None => {
                 Some(times.changed_or_first_seen_ms(info.mount, store_path, state.time_of_day_ms(self.leader.now_ms())))
@@ -120,7 +123,8 @@ impl Reader {
 }
 
 impl Resolver {
-    /// Reads the permissions of these paths and of the directories above them, from buckets and from folders.
+    /// Loads the permissions of these paths and their ancestors from the under-stores that keep them: buckets and local
+    /// folders.
     pub(crate) async fn read_permissions(&self, paths: &[impl AsRef<str> + Sync], purpose: Use) -> Result<(), Failure> {
         self.leader.read_folders(paths).await?;
         self.stored.load(paths, purpose).await
@@ -148,15 +152,15 @@ impl Resolver {
         newest_ms.into_iter().for_each(|time_ms| self.directory_times.note_change(mount, directory, time_ms));
     }
 
-    /// Advances the time of the parent directory after a path was created or removed, in cases where no stamp records
-    /// that.
+    /// Advances the in-memory modification time of the parent directory after a path was created or removed. This is
+    /// for changes that record no such time in the replicated state.
     pub(crate) fn note_changed_entry(&self, mount: MountId, store_path: &str) {
         self.directory_times.note_change(mount, split(store_path).0, self.leader.time_of_day_ms());
     }
 }
 
-/// Whether Citius itself made an entry, so that the directory's time already reflects it. A file in the log counts too,
-/// because a store lists an upload before the log has stamped it.
+/// Whether a listed entry was created through Citius, so that its directory's modification time already reflects it. A
+/// file that the replicated state still tracks counts too, because a store lists an upload before its time is logged.
 fn is_own_entry(state: &State, mounted: &Mounted, store_path: &str) -> bool {
     let is_in_log = |path| state.resolve(&path).is_ok_and(|found| found.overlay != Overlay::None || found.is_changing);
     state.stamp(mounted.id, store_path).is_some() || mounted.namespace_path(store_path).is_ok_and(is_in_log)

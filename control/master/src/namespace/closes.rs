@@ -1,7 +1,7 @@
-//! The files that programs may have closed on a mount, and whose content is still on its way.
+//! Tracks files that a program may have closed on a POSIX mount, but whose content is still being uploaded.
 //!
-//! The kernel releases a memory-mapped file asynchronously, so a program may have exited before its file is published.
-//! The mount announces such a file, and other clients cannot open it meanwhile. Announcements are not logged: they last
+//! The kernel releases a memory-mapped file asynchronously, so a program may exit before its data is visible. The mount
+//! *announces* such a close, and other clients cannot open the file meanwhile. Announcements are not logged: they last
 //! for seconds, and the mount repeats them.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,8 @@ use parking_lot::RwLock;
 
 use super::Reader;
 
-/// Limit for the paths with an announced close. Further announcements are refused.
+/// Limit for the files that POSIX mounts have announced as closed but still uploading. Further announcements are
+/// refused.
 const CLOSING_FILES_MAX: usize = 16 << 10;
 
 /// For each path, the clients that have announced a close, and when each announcement expires.
@@ -19,7 +20,7 @@ const CLOSING_FILES_MAX: usize = 16 << 10;
 pub(crate) struct ClosingFiles(RwLock<BTreeMap<String, BTreeMap<ClientId, u64>>>);
 
 impl ClosingFiles {
-    /// The clients whose announcements for a path still hold.
+    /// Returns the clients that have announced that they are closing `path`, and whose announcements have not expired.
     pub(crate) fn closers(&self, path: &NamespacePath, now_ms: u64) -> Vec<ClientId> {
         let files = self.0.read();
         let announcements = files.get(path.as_str()).into_iter().flatten();
@@ -73,8 +74,8 @@ impl Reader {
         self.closing.set(path, client, until_ms, now_ms).map(|()| Outcome::Done)
     }
 
-    /// Refuses an open that must wait for the close of another client. Clients that close or write the file themselves
-    /// pass, because that close may be waiting for them.
+    /// Refuses an open while another client is still uploading the data of its close. A client that is itself closing
+    /// or writing the file is let through, because the other close may be waiting for it.
     pub(super) fn check_not_closing(&self, client: ClientId, path: &NamespacePath) -> Result<(), Failure> {
         let closers = self.closing.closers(path, self.leader.now_ms());
         let writer = || self.leader.state(|state| Some(state.write_of(state.resolve(path).ok()?.writer?)?.client));

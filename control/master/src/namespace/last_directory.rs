@@ -12,7 +12,7 @@ use crate::state::State;
 #[derive(Default)]
 pub(crate) struct LastDirectory(Option<Directory>);
 
-/// A directory that the user can pass through.
+/// The cached checks for a directory that the user has permission to traverse.
 pub(super) struct Directory {
     /// The directory's normalized path, with a trailing slash.
     prefix: String,
@@ -28,7 +28,8 @@ pub(super) struct Directory {
 }
 
 impl LastDirectory {
-    /// The directory of a normalized path; `None` if the user cannot pass through it.
+    /// Returns the cached checks for the parent directory of a normalized path, or `None` if the user may not traverse
+    /// that directory.
     pub(super) fn enter(&mut self, leader: &Leader, state: &State, user: &User, path: &str) -> Option<&mut Directory> {
         if !self.0.as_ref().is_some_and(|last| last.applied_commands == state.applied_commands() && last.has(path)) {
             let parsed = NamespacePath::parse(path).ok().filter(|parsed| parsed.as_str() == path)?;
@@ -69,7 +70,8 @@ impl LastDirectory {
 }
 
 impl Directory {
-    /// Whether a file of this directory has no entry in the log, and so inherits all its permissions.
+    /// Whether a file in this directory has no attributes of its own in the replicated state, and so inherits all its
+    /// permissions.
     #[inline]
     pub(super) fn inherits_all(&self, state: &State, path: &str) -> bool {
         self.entries.is_none_or(|(mount, start)| !state.has_entry(mount, &path[start..]))

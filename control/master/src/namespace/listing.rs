@@ -40,7 +40,7 @@ struct StateEntry {
     entry: PathEntry,
 }
 
-/// The state's side of the merge.
+/// A listing's position in the names from the replicated state, which are merged with those from the under-store.
 struct StateCursor {
     chunk: VecDeque<StateEntry>,
     /// The last name of the last chunk.
@@ -48,7 +48,7 @@ struct StateCursor {
     is_finished: bool,
 }
 
-/// The under-store's side of the merge.
+/// A listing's position in the names from the under-store, which are merged with those from the replicated state.
 struct StoreCursor {
     /// `None` if the under-store has no such directory, or has no more pages.
     listing: Option<StoreListing>,
@@ -103,7 +103,8 @@ impl Reader {
                 let rest = List { after: state_cursor.after.clone(), ..list.clone() };
                 let unnameable = store_cursor.unnameable;
                 self.refill_from_state(&path, &mut state_cursor);
-                // A file that was persisted since the store's page was read is in neither of them.
+                // Restart the under-store listing. A file that was persisted after the store's page was read would be
+                // missing from both that page and the new chunk from the state.
                 store_cursor = self.open_store_cursor(&mounted, &path, &rest, true).await?;
                 store_cursor.unnameable = store_cursor.unnameable.max(unnameable);
             }
@@ -111,7 +112,7 @@ impl Reader {
                 store_cursor.refill(&self.resolver).await?;
             }
             let Some(info) = self.next_entry(&mounted, &path, &mut state_cursor, &mut store_cursor)? else { break };
-            // There is no entry for a name that the state hides.
+            // `info` is `None` for a name that may still be in the under-store, but that the replicated state hides.
             let Some(info) = info.filter(|info| !parts.hides(info, wall_clock_ms)) else { continue };
             let Some(info) = links.listed(info) else {
                 hidden_links += 1;
@@ -130,9 +131,9 @@ impl Reader {
         Ok(page)
     }
 
-    /// Waits for the renames of files into or out of a directory that the under-store may have begun. Another reader
-    /// may have seen one of their names changed already, so this one must not see the other unchanged. Directories may
-    /// take hours, and are listed as far as they have got, unless they are exchanged.
+    /// Waits for running renames of files into or out of a directory, so that they appear atomic: another reader may
+    /// already have seen one of the two names change. Directory renames may take hours, so a listing shows their
+    /// partial progress instead of waiting, unless they are part of an exchange of two paths.
     async fn wait_for_renamed_files(&self, directory: &NamespacePath) -> Result<(), Failure> {
         for (path, ended) in self.resolver.locks.renames_in(directory) {
             let moves_it = |intent: &Intent| {
@@ -159,7 +160,8 @@ impl Reader {
         if self.leader.state(|state| state.is_deferred_directory(path)) {
             return Ok(StoreCursor { listing: None, entries: VecDeque::new(), unnameable: 0 });
         }
-        // During a change, the store may have shown another reader what the cache does not have yet.
+        // Bypass the cache while a change is in progress, because another reader may already have seen its result in
+        // the under-store.
         let may_be_cached = list.may_be_cached
             && mounted.interval != SyncInterval::Zero
             && !self.leader.state(|state| is_unsettled(state, path));
@@ -185,8 +187,8 @@ impl Reader {
         }
     }
 
-    /// The next entry in name order; the state wins if both sides have the name. `None` at the end, `Some(None)` for a
-    /// name that the state hides.
+    /// Returns the next entry in name order. If both the replicated state and the under-store have a name, the state
+    /// wins. Returns `None` at the end, and `Some(None)` for a name that the state hides.
     fn next_entry(
         &self,
         mounted: &Mounted,

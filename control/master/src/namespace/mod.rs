@@ -6,23 +6,23 @@
 //! | file | content |
 //! |---|---|
 //! | `resolve` | path resolution: state first, then the under-store through the metadata cache |
-//! | `store_listing` | the pages of an under-store, through the metadata cache |
+//! | `store_listing` | lists an under-store directory through the metadata cache |
 //! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
 //! | `revalidation` | lists busy directories in the background, in place of many stats |
 //! | `assumptions` | lets changes in a bucket rely on the cache |
-//! | `staging` | saves requests in the staging directories of jobs |
+//! | `staging` | saves requests in the staging directories of Hadoop and Spark jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
-//! | `batch_cache` | parent directories and file keys that the operations of a group share |
-//! | `waits`, `pending_intents` | why an operation takes long; intents that wait for their under-store |
+//! | `batch_cache` | shares parent directory lookups and new file ids among batched operations |
+//! | `waits`, `pending_intents` | track slow operations and stalled under-store changes, to explain delays |
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
-//! | `recent_mkdirs` | the directories that a request may still be making |
+//! | `recent_mkdirs` | remembers the directories whose creation may still be in progress |
 //! | `last_directory` | caches a connection's permission checks for its last directory |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | adds owner, mode and times to these replies |
-//! | `directory_times` | times for the directories that have none |
+//! | `directory_times` | supplies modification times for directories that have none in their under-store |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
-//! | `closes` | holds back the opens of a file whose close a mount has announced |
+//! | `closes` | delays opens of a closed file while a POSIX mount is still uploading its data |
 //! | `outputs` | notices the readers of files that lineage can recompute |
 
 pub(crate) mod assumptions;
@@ -61,7 +61,8 @@ use revalidation::Revalidations;
 use waits::{LockWaits, RunningIntents};
 use walks::SharedWalks;
 
-/// Finds what a path names. It has the metadata cache, the attributes in buckets, and the locks on paths.
+/// Resolves paths to files and directories. It owns the metadata cache, the attributes loaded from buckets, and the
+/// path locks.
 pub(crate) struct Resolver {
     leader: Arc<Leader>,
     /// A reference to this resolver, for the background tasks that requests start.

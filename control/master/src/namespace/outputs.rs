@@ -10,7 +10,8 @@ use super::Reader;
 use super::resolve::MemoryFile;
 use crate::state::Presence;
 
-/// Tracks the opens of lineage outputs. They are not logged: a waiting reader asks the next master again.
+/// Tracks the opens of files that can be recomputed from their lineage. This is not replicated, because a waiting
+/// reader repeats its open at the next leader.
 #[derive(Default)]
 pub(crate) struct OutputReaders {
     pub(crate) opens: Mutex<BTreeMap<FileKey, u32>>,

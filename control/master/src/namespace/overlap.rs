@@ -1,9 +1,9 @@
-//! Refuses to copy or move a tree into itself, or a file onto itself, when several paths of the namespace lead to the
-//! same data.
+//! Refuses to copy or move a tree into itself, or a file onto itself, when several namespace paths lead to the same
+//! data.
 //!
-//! Folders are compared by their inodes. Other under-stores have no id, and many addresses, schemes and options lead to
-//! the same one. So if the paths in two of them overlap, the master looks whether both show the same version of some
-//! file.
+//! Local folders are compared by inode. Other under-stores have no unique id, and many addresses, schemes and options
+//! can lead to the same store. So if the paths within two such stores overlap, the master checks whether both show the
+//! same version of some file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ static FOLDER_THREADS: Semaphore = Semaphore::const_new(8);
 /// The results of [`is_same_store`] for the mounts of one job.
 type KnownStores = HashMap<(MountId, MountId), Option<bool>>;
 
-/// A path of the namespace, with its under-store.
+/// One of the two paths that are checked for overlap, with its under-store.
 struct Side<'a> {
     path: &'a NamespacePath,
     mounted: Arc<Mounted>,
@@ -83,8 +83,8 @@ impl Resolver {
         Ok(())
     }
 
-    /// Refuses to merge a tree into a directory above it, if a part of it would land in the tree itself: `m/m` into `m`
-    /// takes `m/m/m` to `m/m`.
+    /// Refuses to merge a tree into one of its ancestors if part of it would land inside the source. For example,
+    /// merging `m/m` into `m` would move `m/m/m` to `m/m`.
     async fn check_target_spares_source(
         &self,
         kind: JobKind,
@@ -101,8 +101,8 @@ impl Resolver {
         Err(Failure::new(Status::InvalidArgument, text))
     }
 
-    /// Refuses to rename a link over the file that it leads to, which would leave only the link. In a folder, a version
-    /// contains the inode.
+    /// Refuses to rename a symbolic link over its own target, which would destroy the file and leave only the link.
+    /// Comparing version tokens detects this, because in a local-folder under-store they contain the inode number.
     pub(crate) fn check_rename_of_link(
         &self,
         from: &NamespacePath,
@@ -143,8 +143,8 @@ impl Resolver {
         let outer = self.side(top)?;
         match (folder_of_store(&*inner.store), folder_of_store(&*outer.store)) {
             (Some(inner_folder), Some(outer_folder)) => {
-                // The stores are asked first, because they time out on a file system that hangs, and name it in their
-                // error.
+                // Stat both paths through their under-stores first. If a file system hangs, these calls time out with
+                // an error that names it.
                 self.is_directory(path).await?;
                 self.is_directory(top).await?;
                 let from = outer.below(&outer_folder);
@@ -195,8 +195,8 @@ impl Side<'_> {
         root.components().chain(Path::new(relative_to_mount(&self.mounted, self.path)).components()).collect()
     }
 
-    /// Returns the path within the whole bucket or server. The escaped and the plain name of a hidden directory give
-    /// the same result.
+    /// Returns the path within the whole bucket or server. If a directory's name is escaped because an object has the
+    /// same name, the escape is removed.
     fn key(&self) -> PathBuf {
         let names = relative_to_mount(&self.mounted, self.path).split('/');
         self.root().join(names.map(|name| hiding_name(name).unwrap_or(name)).collect::<PathBuf>())

@@ -1,7 +1,8 @@
-//! Stats that arrive together, each in a frame of its own. They share one check of the lease and one read lock.
-//! While it is held the state cannot change, so files below one directory also share their walk from the root.
+//! A fast path for pipelined `stat` requests that arrive together. They share one check of the leader's read lease and
+//! one read lock on the state. The state cannot change under that lock, so files below one directory also share the
+//! path walk from the root.
 //!
-//! A batch cannot replace this shortcut, because these stats are separate requests, each of which needs its own reply.
+//! A batch cannot replace this fast path, because these stats are separate requests, each of which needs its own reply.
 
 use citius_wire::{
     Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,
@@ -15,7 +16,8 @@ use crate::callers::may_be_guarded;
 use crate::metadata_cache::SyncInterval;
 use crate::state::{Overlay, Resolution};
 
-/// Limit for the stats that are answered under one read lock, because the lock blocks the log.
+/// Limit for the stats that are answered under one read lock on the state, because the lock keeps log entries from
+/// being applied.
 const STATS_PER_LOCK_MAX: u64 = 512;
 
 /// A directory of which the state knows nothing, so only the under-store decides what is below it.

@@ -22,7 +22,8 @@ use crate::metadata_cache::{Found, FoundFile, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State};
 use crate::stores::table::Mounted;
 
-/// The user in every capability for reading. Workers do not know users: the master has checked the rights.
+/// The placeholder user name in every read capability. Workers do not need the real user, because the master has
+/// checked the rights.
 pub(crate) const CAPABILITY_USER: &str = "owner";
 /// Largest batch that is answered on the RPC thread: each operation may be a system call, and other connections wait
 /// meanwhile.
@@ -239,7 +240,7 @@ impl Reader {
         })
     }
 
-    /// Returns the [`stored_source`] of an entry that is a moved file.
+    /// For a file whose rename has not been applied to the bucket yet, returns its old object; see [`stored_source`].
     pub(crate) fn source_of(&self, entry: &PathEntry) -> Option<(String, Vec<u8>)> {
         let PathEntry::MemoryFile(file) = entry else { return None };
         self.leader.state(|state| stored_source(state, file.key))
@@ -325,8 +326,8 @@ impl Reader {
     }
 }
 
-/// Reads the mode of a directory from its local folder. The state answers for a directory while it has unpersisted
-/// files, and the mode that users see must not change during that time.
+/// Reads the mode of a directory from its local-folder under-store. While a directory has unpersisted files, stats of
+/// it are answered from the replicated state, and they must still show the same mode.
 fn mode_of_implied_directory(mounted: &Mounted, path: &NamespacePath) -> Option<u16> {
     match mounted.open()?.local()?.stat_local(&parse_store_path(mounted, path).ok()?) {
         Ok(LocalStat::Found(stat)) if !stat.is_file() => stat.own.mode,
@@ -409,7 +410,8 @@ pub(crate) fn unpersisted_origin(write_type: WriteType, epoch: Epoch) -> Origin 
     if write_type == WriteType::AsyncThrough { Origin::Backlog { epoch } } else { Origin::Memory { epoch } }
 }
 
-/// Returns the path in the bucket and the version token of the object that holds a moved file's content.
+/// For a file whose rename has not been applied to the bucket yet, returns the path and version token of the old
+/// object, which still holds the content.
 pub(crate) fn stored_source(state: &State, file: FileKey) -> Option<(String, Vec<u8>)> {
     let source = state.source_of(file)?;
     let path = NamespacePath::parse(&source.path).ok()?;

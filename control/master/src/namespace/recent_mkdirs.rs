@@ -1,4 +1,4 @@
-//! The directories that a request may still be making.
+//! Remembers the directories whose creation may still be in progress.
 
 use std::num::NonZeroUsize;
 
@@ -10,8 +10,9 @@ const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is no
 /// How long after its start a mkdir is assumed to be racing with puts into the same directory.
 const MKDIR_RACE_MS_MAX: u64 = 60_000;
 
-/// When each directory was last asked for by a mkdir. A put does not lock the directories that it makes, and an object
-/// store accepts a marker twice, so a put and a mkdir can both believe that they have made the same directory.
+/// The time of the last mkdir request for each directory, used to detect races with S3 puts. A put does not lock the
+/// parents that it creates, and writing a directory marker twice succeeds, so both may believe that they created the
+/// directory.
 pub(crate) struct RecentMkdirs(Mutex<LruCache<NamespacePath, u64>>);
 
 impl Default for RecentMkdirs {

@@ -1,12 +1,12 @@
-//! Keeps the cached blocks and the open readers of files that are renamed. In a folder, it also keeps the readers and
-//! writers of files that have a new version only because their names or attributes have changed.
+//! Lets renamed files keep their cached blocks and their open readers. In a local-folder under-store, it also keeps
+//! readers and writers working when a file's version changes only because of a new name or new attributes.
 //!
-//! The key and the place of blocks follow from a path. Instead of moving them, the master gives readers of the new path
-//! capabilities with the old key and place. This mapping is kept only in memory. If it is lost, the file is simply
-//! fetched again.
+//! The cache key of a file's blocks and their placement on workers are derived from its path. Instead of moving the
+//! blocks, the master gives readers of the new path capabilities with the old key and placement. This mapping is kept
+//! only in memory. If it is lost, the file is simply fetched again.
 //!
-//! Blocks are shared only if the store has confirmed that the new file is a copy. Where a version is just a time and a
-//! length, the next file at the old path could have the same key but other content. Pinned files do not share blocks
+//! Blocks are reused only if the store has confirmed that the new file is a copy. Where a version is just a time and a
+//! length, the next file at the old path could have the same key but other content. Pinned files do not reuse blocks
 //! either, because workers find pinned blocks by path.
 
 use std::num::NonZeroUsize;
@@ -38,16 +38,19 @@ const BRANCHES_MAX: usize = 8;
 type Location = (FileKey, NamespacePath);
 
 pub(super) struct RenamedFiles {
-    /// The versions whose cached blocks have another key or placement than their path implies.
+    /// The file versions whose blocks are cached under a different key or placement than the one derived from their
+    /// current path.
     blocks: RwLock<LruCache<FileKey, Blocks>>,
-    /// Where each renamed version went, the latest last. Empty if its readers must not follow.
+    /// The new locations of each renamed file version, oldest first. An empty list means that open readers must not
+    /// follow the rename.
     successors: Mutex<LruCache<FileKey, Vec<Location>>>,
-    /// Maps a version of a file in a folder to the latest version that was opened at the same path and has the same
-    /// content.
+    /// For local-folder under-stores: maps a file version to the latest version that was opened at the same path and
+    /// has the same content.
     same_content: Mutex<LruCache<FileKey, FileKey>>,
 }
 
-/// The start of a rename. The metadata of its copies is cached as of this moment.
+/// The moment at which a rename began. The cached metadata of the objects that it copies counts as fetched at this
+/// moment.
 #[derive(Clone, Copy)]
 pub(crate) struct RenameStart {
     pub(crate) at_ms: u64,
@@ -81,11 +84,12 @@ impl Default for RenamedFiles {
 impl RenamedFiles {
     fn add_successor(&self, mounted: &Mounted, old: FileKey, (new, store_path): (FileKey, &str)) {
         let (mut successors, Ok(path)) = (self.successors.lock(), mounted.namespace_path(store_path)) else { return };
-        // A file that returns to a path may get its old version back, which must then no longer point elsewhere.
+        // A file that is renamed back to an earlier path may get its old version id again, so remove any redirect for
+        // that id.
         successors.pop(&new);
         let Some(branches) = successors.get_mut(&old) else { return drop(successors.put(old, vec![(new, path)])) };
-        // Another file with this key has left the path before. Only in an object store does that prove the same
-        // content.
+        // Another file with the same version id was renamed from this path before. Only in an object store do equal ids
+        // prove equal content.
         if mounted.open().is_some_and(|store| store.key_prefix().is_some()) {
             branches.retain(|(key, _)| *key != new);
             branches.push((new, path));
@@ -95,7 +99,8 @@ impl RenamedFiles {
         }
     }
 
-    /// Where a version may be now, the latest first; `None` if it is not known to have moved.
+    /// Returns the locations to which a file version may have been renamed, newest first, or `None` if no rename is
+    /// known.
     fn last_successors(&self, version: FileKey) -> Option<Vec<Location>> {
         let successors = self.successors.lock();
         let mut open = Vec::from_iter(successors.peek(&version)?);
@@ -112,7 +117,7 @@ impl RenamedFiles {
 }
 
 impl Reader {
-    /// The blocks of a version in an under-store.
+    /// Returns the cache key and placement under which workers keep the blocks of a persisted file version.
     pub(super) fn blocks_of(&self, mount: MountId, store_path: &str, version: FileKey) -> Blocks {
         let blocks = &self.renamed.blocks;
         let by_path = Blocks::by_path(mount, store_path, version);
@@ -120,8 +125,8 @@ impl Reader {
         if !self.is_pinned(mount, store_path) {
             return kept;
         }
-        // The old blocks are dropped, because the pin loads the file again under its new path and nothing would refer
-        // to them.
+        // Drop the blocks cached under the old path's key. The file is pinned, so it is loaded again under its new path
+        // and nothing would use them.
         if blocks.write().pop(&version).is_some() && kept.key != version {
             self.leader.registry.assign(&self.leader.current_ring(), &Work::Drop { file: kept.key });
         }
@@ -188,13 +193,13 @@ impl Reader {
         for earlier in versions.iter().take_while(|token| **token != file.token) {
             same_content.put(FileKey::of_version(mounted.id, store_path, earlier.as_bytes()), file.version);
         }
-        // Within one tick of the clock a file can get an earlier version back, so the current version must not map to
-        // another.
+        // Versions are derived from file times, so within one clock tick a file can get an earlier version again. Make
+        // sure that the current version is not redirected.
         same_content.pop(&file.version);
     }
 
-    /// Records the version of a written file. Its blocks get that key, but keep the place of the path that it was
-    /// created at.
+    /// Records the version that a written file got in its under-store. The version becomes the cache key of its blocks,
+    /// but their placement on workers still follows the path at which the file was created.
     pub(crate) fn note_published_file(&self, file: WrittenFile, store_path: &str, version: FileKey) {
         let renamed = &self.renamed;
         if let Some((from, token)) = self.leader.state(|state| stored_source(state, file.key))
@@ -214,7 +219,8 @@ impl Reader {
         } else if let Some(mounted) = self.leader.stores.get(file.mount) {
             renamed.blocks.write().put(version, blocks);
             renamed.add_successor(&mounted, file.key, (version, store_path));
-            // Both keys are announced, because a worker may or may not have re-keyed the blocks yet.
+            // Tell the workers of the new path under both the write's key and the persisted version's key, because a
+            // worker may or may not have re-keyed the blocks yet.
             [file.key, version].into_iter().for_each(|key| self.announce_rename(key, file.mount, store_path));
         }
     }
@@ -263,7 +269,8 @@ impl Reader {
         Err(Failure::new(Status::Busy, format!("{opened_at} is renamed again and again")))
     }
 
-    /// The key that the content of a file has now, after it was recomputed or persisted, or its attributes were set.
+    /// Returns the current id (file key) of a file's content. The id can change when the file is recomputed or
+    /// persisted, or its attributes are set.
     pub(crate) fn latest_key(&self, file: FileKey) -> Option<FileKey> {
         let next = |key: &FileKey| match self.leader.state(|state| state.write_outcome(*key))? {
             WriteOutcome::Persisted(next) | WriteOutcome::Recomputed(next) => Some(next),

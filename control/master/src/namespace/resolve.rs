@@ -55,7 +55,7 @@ pub(crate) struct MemoryFile {
     pub(crate) presence: Presence,
 }
 
-/// The answer of the state for a path.
+/// The result of looking up a path in the replicated state, before the under-store is consulted.
 pub(crate) enum StateAnswer {
     /// The state decides what is there, whatever the under-store holds.
     Entry(PathEntry),
@@ -79,7 +79,7 @@ impl MemoryFile {
 }
 
 impl PathEntry {
-    /// A directory of which nothing else is known.
+    /// Returns a directory entry without a known time or attributes.
     pub(crate) fn directory(is_mount: bool) -> Self {
         Self::Directory { modified_ms: 0, is_mount, own: OwnAttributes::default() }
     }
@@ -97,7 +97,7 @@ impl PathEntry {
         matches!(self, Self::Missing) || may_replace && matches!(self, Self::StoredFile(_))
     }
 
-    /// Whether the entry is a symbolic link in a folder.
+    /// Whether the entry is a symbolic link in a local-folder under-store.
     pub(crate) fn is_link(&self) -> bool {
         self.own().is_some_and(|own| own.link.is_some())
     }
@@ -114,8 +114,8 @@ impl From<Found> for PathEntry {
 }
 
 impl ResolvedPath {
-    /// If the caller sees symbolic links, turns a link into a file with an empty token, so that a rename or delete acts
-    /// on the link and not on its target.
+    /// For a caller that sees symbolic links as links, presents a link as a file with an empty version token, so that a
+    /// rename or delete acts on the link and not on its target.
     pub(crate) fn seen_with(mut self, links: Links) -> Self {
         if let Some(own) = self.entry.own().filter(|own| links == Links::Seen && own.link.is_some()).cloned() {
             let file =
@@ -159,8 +159,8 @@ pub(crate) fn state_answer(state: &State, resolution: &Resolution<'_>) -> StateA
     }
 }
 
-/// Whether a listing within `age_max` has shown that nothing is at a path, which saves a stat. A name that the store
-/// may refuse is left to that stat.
+/// Whether a cached listing no older than `age_max` shows that a path does not exist, which saves a stat. Returns false
+/// for a name that the store may reject, so that the stat reports the error.
 pub(super) fn listed_as_missing(
     cache: &MetadataCache,
     mounted: &Mounted,
@@ -180,7 +180,7 @@ pub(super) fn listed_as_missing(
     false
 }
 
-/// Whether a store can have a file or a directory at a path.
+/// Whether the under-store accepts this path as the name of a file or directory.
 pub(crate) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
     let capabilities = store.capabilities();
     StorePath::parse(store_path).is_ok_and(|path| capabilities.check_name(&path).is_ok())
@@ -188,8 +188,8 @@ pub(crate) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
         && !store_path.contains(ATTRIBUTES_TREE)
 }
 
-/// The kind of entry that is probably at a path, unless the cache knows better. An object store answers with one
-/// request if the guess is right.
+/// A guess at the kind of entry at a path, used when the cache gives no hint. If the guess is right, a stat in an
+/// object store takes only one request.
 #[derive(Clone, Copy)]
 pub(crate) enum Likely {
     File,
@@ -299,9 +299,9 @@ impl Resolver {
         self.resolve_for(None, path, now_ms).await
     }
 
-    /// Like `resolve`, on behalf of a reader. For a reader that caches metadata itself, cached listings may also prove
-    /// a name missing. Commands and jobs get no such answers, because they are often given a path that another program
-    /// has just made.
+    /// Like `resolve`, on behalf of a reader. If the reader caches metadata itself, a cached listing may also be used
+    /// to report the path as missing. This is not done for CLI commands and jobs, because they are often given a path
+    /// that another program has just created.
     pub(crate) async fn resolve_for(
         &self,
         reader: Option<&Principal>,
@@ -336,8 +336,8 @@ impl Resolver {
         Ok(ResolvedPath { mounted, entry: found.into() })
     }
 
-    /// The state's answer for a path that is about to change. A name that the store would refuse must be refused now,
-    /// even if its directory exists only in the log.
+    /// Looks up a path that is about to change in the replicated state. A name that the under-store would reject is
+    /// rejected now, even if its parent directory does not exist in the store yet.
     async fn answer_for_change(&self, path: &NamespacePath) -> Result<(Arc<Mounted>, StateAnswer), Failure> {
         let (id, answer) = self.leader.state(|state| query_state(state, path))?;
         let mounted = self.leader.stores.find(id)?;
@@ -381,8 +381,8 @@ impl Resolver {
         }
     }
 
-    /// Like [`Self::resolve_uncached`], for a name that is about to be created. In a local store the name is looked up
-    /// in its parent directory, which is opened once for the whole group and is returned too.
+    /// Like [`Self::resolve_uncached`], for a name that is about to be created. In a local store the lookup uses an
+    /// open handle of the parent directory, which a group of batched operations shares. That directory is returned too.
     pub(crate) async fn resolve_in_directory(
         &self,
         path: &NamespacePath,
@@ -405,7 +405,8 @@ impl Resolver {
         let found = match found {
             Some(Found::Nothing) => Found::Nothing,
             Some(found) => {
-                // Leases are recalled because a client that is refused over this file will look for it next.
+                // Recall metadata leases: a client whose change fails because this file exists will look the file up
+                // next, and must not miss it in its own cache.
                 drop(Box::pin(self.leader.recall_for_path(path)).await);
                 found
             }
@@ -429,8 +430,8 @@ impl Resolver {
         Ok(found)
     }
 
-    /// Drops cached metadata that differs from the answer of an open directory. Others may have moved that directory
-    /// since it was opened, so its answer cannot replace the cached one.
+    /// Drops the cached metadata of a path if it differs from `found`, the result of a stat through an open directory
+    /// handle. `found` itself is not cached, because the directory may have been moved since it was opened.
     pub(crate) fn drop_cached_unless(&self, mounted: &Mounted, store_path: &str, found: Option<&Found>) {
         if mounted.interval != SyncInterval::Zero
             && self.cache.last(mounted.id, store_path).is_some_and(|cached| Some(&cached) != found)
@@ -439,13 +440,13 @@ impl Resolver {
         }
     }
 
-    /// The parent directory of a path, from the group's cache; `None` for `/`.
+    /// Returns the parent directory of a path, loading it into `batch_cache` if needed. Returns `None` for `/`.
     async fn parent_directory(&self, path: &NamespacePath, batch_cache: &BatchCache) -> Option<Arc<Directory>> {
         if let Some(directory) = batch_cache.known_directory(path.parent_str()?) {
             return Some(directory);
         }
         let parent = path.parent()?;
-        // Boxed, because the future of every operation would otherwise have room for it.
+        // Boxed, because this large future would otherwise enlarge the future of every operation.
         Some(Box::pin(batch_cache.directory(&parent, self.load_directory(&parent))).await)
     }
 
@@ -487,8 +488,8 @@ impl Resolver {
         self.stat_likely(mounted, path, Likely::File).await
     }
 
-    /// Stats a path that is about to change. The store is always asked, except in a job's staging directory, where the
-    /// cache may answer.
+    /// Stats a path that is about to change. The under-store is always asked, except in the staging directory of a
+    /// Hadoop or Spark job, where the cache may answer.
     async fn stat_for_change(
         &self,
         mounted: &Arc<Mounted>,
@@ -518,8 +519,8 @@ impl Resolver {
         let parsed = parse_store_path(mounted, path)?;
         let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone(), likely).await?;
         self.cache.keep(asked, mounted.id, store_path, found.clone());
-        // Leases are recalled if the answer is unexpected. A client that is refused because of another program's file
-        // will look for that file next, perhaps in a cached listing.
+        // If the stat found something unexpected, recall metadata leases. A client whose change fails because of
+        // another program's file will look that file up next, and must not miss it in a cached listing.
         if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
             drop(Box::pin(self.leader.recall_for_path(path)).await);
         }

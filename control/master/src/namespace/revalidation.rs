@@ -1,7 +1,8 @@
-//! Lists busy directories of remote stores in the background, in place of a request for each of their files.
+//! Refreshes the cached metadata of busy directories in remote stores by listing them in the background, which saves a
+//! stat per file.
 //!
-//! Budget: while many files of a directory are read, and for two minutes after, one request for 1,000 of them in each
-//! sync interval.
+//! Budget: one request per 1,000 files in each sync interval, while many files of the directory are being read and for
+//! two minutes afterwards.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -50,7 +51,7 @@ struct Round {
     entries: usize,
     period_ms: u64,
     next_ms: u64,
-    /// The share of [`Revalidations::entries`], from the second round on.
+    /// The permits that this directory holds from [`Revalidations::entries`]. The first pass needs none.
     share: Option<OwnedSemaphorePermit>,
 }
 
@@ -80,7 +81,8 @@ pub(super) async fn page_around(
 }
 
 impl Resolver {
-    /// Counts an open, or a stat that has missed the cache.
+    /// Counts an open, or a stat that has missed the cache, towards the threshold at which the parent directory is
+    /// listed in the background.
     pub(crate) fn note_reader(&self, mounted: &Mounted, path: &NamespacePath, now_ms: u64) {
         if is_worth_listing(mounted)
             && let (Some(directory), Some(name)) = (path.parent_str(), path.name())
@@ -108,8 +110,8 @@ impl Resolver {
         Some(Round { listing: Some(listing), entries: 0, period_ms, next_ms: u64::MAX, share: None })
     }
 
-    /// Takes the next step of a task, and returns the pause after it. `None` ends the task, and readers go on with
-    /// their own stats.
+    /// Runs one step of a directory's background listing, and returns how long to pause afterwards. `None` ends the
+    /// task, and readers fall back to individual stats.
     async fn revalidation_step(
         &self,
         directory: &NamespacePath,
@@ -132,7 +134,8 @@ impl Resolver {
         let _turn = pages.acquire().await;
         let page = listing.next(self).await.ok()?;
         if self.leader.now_ms() >= now_ms.saturating_add(round.period_ms) {
-            // The task ends if one page takes a whole period, because it would otherwise list without pause.
+            // Stop if listing one page takes a whole refresh period, because the task would otherwise list without
+            // pause.
             return None;
         }
         round.entries += page.entries.len();

@@ -1,9 +1,9 @@
-//! The staging directories of jobs in an object store, where Hadoop and Spark make, rename and delete a directory for
-//! each task.
+//! Saves object store requests in staging directories, where Hadoop and Spark jobs create, rename and delete a
+//! directory for each task.
 //!
-//! Their names belong to the job, so changes there trust the metadata cache when it says that a name is free or a
-//! directory. The conditions of writes and copies still keep the objects of other programs. Budget: one listing for
-//! 1,000 tasks in each sync interval.
+//! Only the job uses these paths, so changes trust the metadata cache when it says that a path is missing or is a
+//! directory. Conditional writes and copies still protect the objects of other programs. Budget: one listing per 1,000
+//! tasks in each sync interval.
 
 use std::sync::Arc;
 
@@ -16,15 +16,15 @@ use crate::metadata_cache::{Found, Trust};
 use crate::stores::table::Mounted;
 
 impl Resolver {
-    /// Whether the cache knows a path in a staging directory to be a directory.
+    /// Whether a path is inside the staging directory of a Hadoop or Spark job, and is cached as a directory.
     pub(crate) fn is_staged_directory(&self, mounted: &Mounted, path: &NamespacePath) -> bool {
         let store_path = relative_to_mount(mounted, path);
         let cached = || self.cache.fresh(mounted.id, store_path, mounted.interval, self.leader.now_ms());
         is_staged(mounted, path) && matches!(cached(), Some(Found::Directory { .. }))
     }
 
-    /// Whether a path in a staging directory is free. Lists its directory in place of a stat, which serves the next
-    /// tasks too.
+    /// Whether a path is inside the staging directory of a Hadoop or Spark job, and does not exist. This lists the
+    /// parent instead of doing a stat, because the cached listing also serves the job's next tasks.
     pub(super) async fn is_free_in_staging(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> bool {
         let cache = &self.cache;
         let store_path = relative_to_mount(mounted, path);

@@ -1,5 +1,5 @@
-//! The entries of a directory in an under-store, page by page: from the metadata cache as far as it has them, and then
-//! from the store and into the cache.
+//! Lists a directory of an under-store page by page. Pages come from the metadata cache until the first miss; the rest
+//! are fetched from the store and cached.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) struct StoreListing {
 struct Request {
     pages: Pages,
     at_ms: u64,
-    /// The stamp for caching the pages, or `None` in a mount that caches nothing.
+    /// When the listing began, which is needed to cache its pages. `None` in a mount that caches no metadata.
     stamp: Option<ListingStamp>,
 }
 

@@ -1,5 +1,5 @@
-//! Operations that take long, so that their clients can ask why: they wait for path locks, or their under-store is at
-//! work.
+//! Tracks slow operations, so that a client can ask why its request is taking long. An operation waits either for path
+//! locks or for its under-store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use crate::state::{Caller, Intent, IntentId};
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// A lock wait is recorded only if it lasts longer than this.
 const LONG_WAIT_MIN: Duration = Duration::from_millis(500);
-/// How long a step of an intent counts as progress. Clients ask about once a second.
+/// An under-store change counts as making progress if its last step is at most this old. Waiting clients ask about once
+/// a second.
 const PROGRESS_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// The intents that are being carried out, with their callers and fences.
 #[derive(Default)]
 pub(crate) struct RunningIntents(Mutex<BTreeMap<IntentId, (Option<Caller>, Fence)>>);
 
-/// Keeps an intent among the running ones until it is dropped.
+/// A guard that keeps an intent registered in `RunningIntents` until the guard is dropped.
 pub(crate) struct Running<'a>(&'a RunningIntents, IntentId);
 
 impl RunningIntents {
@@ -43,11 +44,12 @@ impl Drop for Running<'_> {
     }
 }
 
-/// The number of operations that have waited long, by their first path. Bounded by the number of deferred requests.
+/// The number of operations that are in a long wait for path locks, keyed by their first path. The limit on requests in
+/// progress bounds its size.
 #[derive(Default)]
 pub(crate) struct LockWaits(Mutex<BTreeMap<String, usize>>);
 
-/// Counts an operation until it is dropped.
+/// A guard that counts one operation in `LockWaits` until the guard is dropped.
 struct Waiting<'a>(&'a LockWaits, &'a str);
 
 impl Drop for Waiting<'_> {
@@ -60,7 +62,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Resolver {
-    /// Waits for locks, of which the first is on `path`, for at most [`LOCK_TIMEOUT`].
+    /// Waits at most [`LOCK_TIMEOUT`] to acquire path locks. `path` is the first of the paths to lock.
     pub(crate) async fn wait_for_locks<T>(
         &self,
         path: &NamespacePath,

@@ -21,8 +21,8 @@ use super::revalidation::is_worth_listing;
 use crate::metadata_cache::{ListedPage, ListingStamp, WalkStep, Walks, found_entries};
 use crate::stores::table::Mounted;
 
-/// The lifetime of a walk, unless half of the sync interval is shorter. All pages count as being as old as the first,
-/// so a long walk must start again.
+/// How long one recursive listing prefetches for a tree walk, capped at half of the sync interval. All its pages count
+/// as being as old as the first, so a longer walk needs a new listing.
 const WALK_MS_MAX: u64 = 15_000;
 
 pub(super) type SharedWalks = Mutex<Walks<Arc<tokio::sync::Mutex<TreeListing>>>>;

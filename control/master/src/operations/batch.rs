@@ -43,7 +43,8 @@ struct Item<'a> {
     caller: Caller,
     operation: Operation,
     description: Description,
-    /// The holder for which a create reserves its name. Apart from that, it is an ordinary create.
+    /// For an exclusive create that reserves its path: the client that holds the reservation. In all other respects it
+    /// is an ordinary create.
     holder: Option<ClientId>,
     /// The original request, if it arrived as an [`Operation::Deferrable`].
     deferrable: Option<Box<DeferrableChange>>,
@@ -93,10 +94,12 @@ enum Prepared {
 }
 
 impl Service {
-    /// Executes a batch whose operations are all for this service.
+    /// Executes a batch whose operations have all been routed to this service (the main one, or the one for scratch
+    /// directories).
     pub(super) async fn execute_batch(&self, principal: &Principal, batch: Batch) -> Result<BatchReply, Failure> {
         let client = principal.client;
-        // `Cluster` is answered also without a lease, from the last known state: its warnings say what is wrong.
+        // A `Cluster` status request is answered from the last known state even without the leader's read lease,
+        // because its warnings explain what is wrong.
         if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
             self.leader.check_read_lease()?;
         }
@@ -213,7 +216,8 @@ impl Service {
             if self.leader.state(|state| state.has_settled_ttl(path))
                 && Box::pin(self.settings.end_ttl_if_missing(path)).await.is_err()
             {
-                // The failure is ignored, because the next change there or the background task checks again.
+                // Ignore the failure. The TTL is checked again by the next change near its path, or by the background
+                // task.
                 break;
             }
         }
@@ -273,7 +277,8 @@ impl Service {
                         intents.push((i, id));
                         Ok(Outcome::Done)
                     }
-                    // For a retried create, the log returns its first reply, whose file key differs from the new one.
+                    // A retried create gets the recorded reply of its first attempt. That reply has a different file
+                    // key than this command, so it does not match this arm.
                     (Ok(Reply::Created { file, epoch }), Command { change, .. })
                         if let Some(create) = change.as_create().filter(|create| create.file == file) =>
                     {
@@ -304,7 +309,8 @@ impl Service {
         Box::pin(self.set_attributes_on_files(group, &users, results)).await
     }
 
-    /// Passes the attributes that a group has logged on to the files, in under-stores that keep them there.
+    /// Applies the attributes that a group of operations has logged to the files themselves, in under-stores that
+    /// support file attributes.
     async fn set_attributes_on_files(
         &self,
         group: &[Item<'_>],
@@ -324,7 +330,8 @@ impl Service {
         all_set.into_iter().zip(results).map(|(set, result)| set.and(result)).collect()
     }
 
-    /// Splits a group that needs a path that is locked, so that only the operations that need it wait.
+    /// Executes a group in two halves because one of its paths is locked. Repeated splitting leaves only the operations
+    /// on that path waiting.
     fn execute_halves<'a>(&'a self, group: &'a [Item<'_>]) -> BoxFuture<'a, Outcomes> {
         let (first, second) = group.split_at(group.len() / 2);
         Box::pin(async move {
@@ -380,7 +387,8 @@ impl Service {
         if let Some(deferred) = Box::pin(self.intents.prepare_move(intent.clone(), batch_cache)).await? {
             return Ok(Some(deferred));
         }
-        // The change cannot be deferred, so no catch-up will verify it. It is prepared again with recent metadata.
+        // The change was validated against possibly old cached metadata, which is safe only for deferred changes, since
+        // they are verified later. This one cannot be deferred, so prepare it again with recent metadata.
         Box::pin(self.prepare_relying(item, Reliance::Recent, batch_cache)).await
     }
 
@@ -421,8 +429,9 @@ impl Service {
             }
             Operation::SetAttributes { path: _, attributes } => {
                 if attributes.owner.is_some() || attributes.group.is_some() {
-                    // A chown makes an implied directory explicit. Otherwise the log could not tell the new owner from
-                    // one that a put has set, and might prune the directory.
+                    // After a chown, a directory that an S3 put created implicitly counts as explicitly created.
+                    // Otherwise the state could not tell the new owner from one that the put has set, and might remove
+                    // the directory once it is empty.
                     self.intents.set_implied(std::slice::from_ref(&lock_requests[0].path), false).await?;
                 }
                 self.settings.prepare_set_attributes(&lock_requests[0].path, attributes, reliance).await
@@ -475,8 +484,8 @@ impl Service {
         let links = Links::of(principal);
         let rename = self.intents.prepare_rename(&from, &to, overwrite, links, reliance, batch_cache).await?;
         self.access.check_move_of_link(&principal.user, &rename)?;
-        // The check is only for callers that follow symbolic links. For other callers, two names of one file are hard
-        // links.
+        // Only callers that follow symbolic links can rename a link over its target by mistake. For other callers, two
+        // names that show the same file are hard links.
         if links == Links::Followed {
             self.resolver.check_rename_of_link(&from, &to, &rename)?;
         }
@@ -484,8 +493,8 @@ impl Service {
         self.access.keep_permissions(&principal.user, &from, &to).await.map(|()| rename)
     }
 
-    /// Executes an operation on the backlog, or ends a publication. All of them can be repeated, so none needs its
-    /// caller's session.
+    /// Executes an operation on the backlog of unpersisted files, or finishes committing a file to its under-store.
+    /// These operations are idempotent, so they need no client session to detect retries.
     async fn change_backlog(&self, principal: &Principal, operation: &Operation) -> Result<Outcome, Failure> {
         match operation {
             Operation::Persist { path } => self.writes.request_persist(&NamespacePath::parse(path)?).await,

@@ -1,5 +1,5 @@
-//! The one description of how each operation runs in a batch. Its rights and its name in the audit log are in its rule
-//! (`citius_wire::Rule`), which clients and workers use too.
+//! Describes how each operation runs in a batch: how it is grouped and which paths it locks. The rights that it needs
+//! and its name in the audit log are in `citius_wire::Rule`, which clients and workers use too.
 
 use citius_wire::{
     AccessOperation, Failure, FileKey, JobKind, JobOperation, NamespacePath, ObjectOperation, Operation,
@@ -8,7 +8,7 @@ use citius_wire::{
 use crate::namespace::overlap::into_itself;
 use crate::path_locks::{LockRequest, LockScope};
 
-/// The kind of operations in a group.
+/// The class of an operation. Only consecutive operations of the same class in a batch are executed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     /// Read-only operations.
@@ -17,13 +17,14 @@ pub(super) enum Class {
     Name,
     /// Exchanges of two paths, executed one by one.
     Exchange,
-    /// Operations on a file being written, addressed by its key.
+    /// Operations on a file being written, which is identified by its `FileKey` rather than its path.
     File,
     /// Changes of mounts, executed one by one.
     Mount,
-    /// Changes of the backlog, executed one by one.
+    /// Changes to the backlog of files that wait to be persisted, executed one by one.
     Backlog,
-    /// Steps of publications that lock their own paths. They run concurrently, so that the log commits them together.
+    /// Steps in making a written file visible in its under-store, which take their own path locks. They run
+    /// concurrently, so that the Raft log commits them together.
     Publication,
     /// Operations on jobs that lock no path, executed one by one.
     Job,
@@ -47,7 +48,7 @@ enum Purpose {
     Rename,
 }
 
-/// The way in which an operation runs.
+/// How an operation is grouped within a batch, and which paths it locks.
 pub(super) struct Description {
     pub(super) class: Class,
     /// The paths that the operation must lock, or the failure if a path is invalid.
@@ -144,7 +145,8 @@ fn lock(path: &str, scope: LockScope) -> Result<LockRequest, Failure> {
     NamespacePath::parse(path).map(|path| LockRequest { path, scope })
 }
 
-/// If one path contains the other, only the outer one is locked. Such a rename is refused once it has that lock.
+/// Returns the path locks for a rename. If one path contains the other, only the outer one is locked; such a rename is
+/// refused later, under that lock.
 fn locks_of_rename(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
     let from = lock(from, LockScope::Rename)?;
     let to = lock(to, LockScope::Rename)?;
@@ -155,7 +157,8 @@ fn locks_of_rename(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
     })
 }
 
-/// A link to itself or below itself locks only its new name. It is refused once it has that lock.
+/// Returns the path locks for a hard link. If the locks of the two paths conflict, as for a link to itself, only the
+/// new name is locked; such a link is refused later, under that lock.
 fn locks_of_link(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
     let from = lock(from, LockScope::Name)?;
     let to = lock(to, LockScope::Tree)?;

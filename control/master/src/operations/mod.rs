@@ -7,8 +7,8 @@
 //! | `batch` | batches, executed in groups that share one log entry |
 //! | `create_many` | a shortcut for batches that create many files in one directory |
 //! | `reads` | read-only operations |
-//! | `usage` | the use that users make of the shared limits |
-//! | `outcomes` | the replies of the log, as clients get them |
+//! | `usage` | reports how much of each shared resource limit users consume |
+//! | `outcomes` | converts the state machine's replies into results for clients |
 
 mod batch;
 mod create_many;

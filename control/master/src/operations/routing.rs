@@ -1,7 +1,8 @@
-//! Routes each operation either to the main service, whose state is logged, or to the service of the scratch
-//! directories.
+//! Routes each operation either to the main service, whose state is replicated, or to the in-memory service for scratch
+//! directories (mounts without an under-store).
 //!
-//! The root of a scratch directory is in the log, so its mode survives a change of leader. Its files do not.
+//! The root of a scratch directory is in the replicated state, so its mode survives a change of leader. The files in it
+//! do not survive.
 
 use citius_wire::{
     Batch, BatchReply, Failure, JobKind, JobOperation, LineageOperation, MountId, NamespacePath, ObjectChange,
@@ -19,7 +20,7 @@ enum Route {
     Logged,
     /// The operation names a path in this scratch directory, whose root the caller must be able to reach.
     ScratchPath(ScratchMount),
-    /// The operation names something else that only the scratch state has, such as a write.
+    /// The operation refers by id to something that only the scratch service knows, such as an open write.
     ScratchId,
     Refused(Failure),
 }
@@ -49,7 +50,7 @@ impl Service {
         }
     }
 
-    /// The service that lists a directory.
+    /// Returns the service that must list `path`: the main one, or the one for scratch directories.
     pub(crate) async fn route_listing(&self, principal: &Principal, path: &str) -> Result<&Self, Failure> {
         let Some(scratch) = self.scratch_service() else { return Ok(self) };
         let Some(mount) = self.scratch_around(path, Root::Included) else { return Ok(self) };
@@ -112,8 +113,8 @@ impl Service {
         scratch.leader.stores.find(mount.id).map(drop)
     }
 
-    /// Executes a batch in the scratch service. Every new file becomes `must-cache`, and every open gets a hold that
-    /// prevents eviction.
+    /// Executes a batch in the service for scratch directories, which have no under-store. So every new file gets the
+    /// write type `must-cache`, and every open protects its file from eviction.
     async fn execute_in_scratch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
         for operation in &mut batch.operations {
             match operation {
@@ -124,7 +125,8 @@ impl Service {
         }
         let mut reply = self.execute_batch(principal, batch).await?;
         for result in &mut reply.results {
-            // A lost scratch file is reported as missing. The background search has simply not evicted it yet.
+            // Report a scratch file whose data is lost as missing, because the background cleanup is going to remove it
+            // anyway.
             if result.as_ref().is_err_and(|failure| failure.status == Status::DataLost) {
                 *result = Err(Failure::new(Status::NotFound, "the scratch file is gone with its worker"));
             }
@@ -199,7 +201,8 @@ impl Service {
         })
     }
 
-    /// Refuses the settings that the log would have to keep for scratch files, and moves, which promise a safe copy.
+    /// Returns an error for operations that scratch directories do not support: settings that would have to be
+    /// replicated, and moves, which must leave a durable copy.
     fn refusal_of(&self, operation: &Operation) -> Option<Failure> {
         let (paths, reason): (Vec<&String>, _) = match operation {
             Operation::SetPinned { path, is_pinned: true } => (vec![path], "has no pins: keep the file open instead"),

@@ -31,7 +31,7 @@ impl Service {
         Ok(Outcome::Access(Box::new(AccessOutcome::Usage(uses))))
     }
 
-    /// The largest users of each limit.
+    /// Returns, for each shared resource limit, the users who consume the most of it.
     pub(crate) fn largest_uses(&self) -> Vec<LimitUse> {
         let has_users = self.leader.state(|state| state.has_added_users());
         let of_limit = |limit: &SharedLimit| {
@@ -50,7 +50,8 @@ impl Service {
         SharedLimit::ALL.iter().filter(|_| has_users).flat_map(of_limit).chain(spools).collect()
     }
 
-    /// The size and the usage of a limit: once, or for each mount, worker or endpoint that has it.
+    /// Returns the capacity and usage of a shared limit: one pair for a cluster-wide limit, or one for each mount,
+    /// worker or endpoint that has the limit.
     fn usages(&self, limit: SharedLimit) -> Vec<(u64, Usage)> {
         let leader = &self.leader;
         let now_ms = leader.now_ms();

@@ -36,7 +36,7 @@ use crate::service::Service;
 
 /// The longest frame that a master accepts: its requests have no payload.
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
-/// The typical size of a request. The pacer uses it to estimate the number of requests before they are parsed.
+/// The typical size of a request. Rate limiting uses it to estimate the number of requests before they are parsed.
 const REQUEST_BYTES_USUAL: usize = 256;
 /// A receive buffer that has grown beyond this size is replaced once it is empty.
 const BUFFER_BYTES_MAX: usize = 4 * READ_BYTES;
@@ -129,7 +129,7 @@ async fn serve_as_leader(
                     return Ok(());
                 }
                 buffer.filled(count);
-                // A peer that pipelines gets longer reads.
+                // Grow the buffer with the amount received, so that a peer that pipelines requests needs fewer reads.
                 buffer.grow_to((2 * count).min(READ_BYTES));
                 idle_timer.record_activity();
             }
@@ -142,7 +142,8 @@ enum Admitted {
     Client(Arc<Peer>, Permit),
     /// Another master. It takes no connection slot, so that clients cannot cut masters off from each other.
     Master,
-    /// A retirement notice, which this master has obeyed and confirms with its welcome.
+    /// A recovered cluster has told this master to stop serving. This master has obeyed, and its handshake reply
+    /// confirms that.
     Notice,
     /// A peer that wants to sign in, and may not be authenticated.
     SignIn(Arc<Peer>),
@@ -350,7 +351,7 @@ struct Dispatcher<'a> {
     encoder: Encoder,
     /// Replies that are not written yet.
     out: Vec<u8>,
-    /// The number of deferred requests without a complete reply.
+    /// The number of requests that are being answered asynchronously and have no complete reply yet.
     deferred: usize,
     /// Results of the current batch. Kept to reuse the allocation.
     results: Vec<Result<Outcome, Failure>>,
@@ -427,7 +428,7 @@ impl<'a> Dispatcher<'a> {
         next_step
     }
 
-    /// Answers one frame, or defers it. An error closes the connection.
+    /// Answers one frame, either at once or asynchronously. An error closes the connection.
     fn handle(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), Failure> {
         let prelude = &head.prelude;
         let kind = prelude.kind;
@@ -445,7 +446,8 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    /// Decodes a request, and answers or defers it. A request that cannot be decoded fails without any effect.
+    /// Decodes a request, and answers it at once or asynchronously. A request that cannot be decoded fails without any
+    /// effect.
     fn dispatch(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), FrameError> {
         let request_id = head.prelude.request_id;
         match head.prelude.kind {
@@ -484,7 +486,8 @@ impl<'a> Dispatcher<'a> {
             return Ok(());
         }
         self.results.clear();
-        // A request with added fields skips the fast path, because the archived batch does not include them.
+        // A request with protocol extension fields (`Flags::ADDED`) skips the fast path, whose zero-copy view of the
+        // batch does not include those fields.
         let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
         if head.prelude.flags.has(Flags::ADDED)
             || !self.principal.as_ref().is_ok_and(|principal| {

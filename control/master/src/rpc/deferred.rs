@@ -27,7 +27,7 @@ pub(super) struct ReplyFrame {
     pub(super) is_last: bool,
 }
 
-/// A request that was deferred.
+/// A request that cannot be answered from memory, and so runs as an asynchronous task.
 pub(super) enum DeferredRequest {
     Batch(Principal, Batch),
     List(Principal, List),
@@ -45,8 +45,8 @@ impl DeferredRequest {
         }
     }
 
-    /// Returns the account to charge and the number of operations to pace. Polls for recalls are not paced, because
-    /// other clients may be waiting for them.
+    /// Returns the user account whose rate limit applies to this request, and how many operations count against it.
+    /// Polls for lease recalls do not count, because other clients may be waiting for those recalls.
     fn load(&self) -> (Account, u32) {
         match self {
             Self::Batch(principal, batch) => {

@@ -1,5 +1,5 @@
-//! A connection to a master that does not lead. Clients leave after the hint in its welcome, unless they ask about this
-//! master.
+//! Serves a connection on a master that is not the leader. The welcome message points the client to the leader, so a
+//! client stays connected only to ask about this particular master.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Slows down an address that keeps showing bad tokens.
+//! Slows down token guessing, by delaying the replies to an IP address that keeps presenting invalid tokens.
 
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
@@ -8,8 +8,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How many refusals an address gets without a delay. Each further one takes [`DELAY`], until the address has had none
-/// for [`QUIET_INTERVAL`].
+/// How many invalid tokens from one IP address are refused at once. Each further refusal is delayed by [`DELAY`], until
+/// the address has sent no invalid token for [`QUIET_INTERVAL`].
 const PROMPT_REFUSALS_MAX: u32 = 16;
 const DELAY: Duration = Duration::from_secs(1);
 const QUIET_INTERVAL: Duration = Duration::from_secs(60);
@@ -25,7 +25,8 @@ impl Default for Refusals {
 }
 
 impl Refusals {
-    /// Counts a refusal, and returns how long to hold it back. Good tokens are never delayed: an address may be shared.
+    /// Counts an invalid token from `address`, and returns how long to delay the error reply. Valid tokens are never
+    /// delayed, because honest clients may share the address.
     pub(super) fn count(&self, address: IpAddr, now: Instant) -> Duration {
         let mut all = self.0.lock();
         let before = all.get(&address).filter(|(_, at)| now < *at + QUIET_INTERVAL).map_or(0, |(count, _)| *count);

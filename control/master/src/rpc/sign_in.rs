@@ -1,4 +1,5 @@
-//! A connection that signs in. Anybody can open one, so it counts as unauthenticated until it ends.
+//! Serves sign-in connections, on which a client proves its identity to get a token. Anybody can open such a
+//! connection, so it counts as unauthenticated until it closes.
 
 use std::io;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::{HELLO_TIMEOUT, Shared, Stream, WRITE_TIMEOUT};
 use crate::callers::Peer;
 use crate::service::Service;
 
-/// The lifetime of the token of a local account.
+/// The lifetime of a token that is issued when a client signs in with its local operating-system account.
 const ACCOUNT_LIFETIME: Duration = Duration::from_secs(3600);
 /// Limit for the lifetime of a token from a sign-in, because some providers issue ID tokens that last a year.
 const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -51,8 +52,8 @@ pub(super) async fn serve(
             .of_sign_in(details.subject.as_deref().filter(|_| reply.is_ok()), details.changed.as_ref())
             .finish_one(&Rule::of_sign_in(), reply.as_ref().err());
     }
-    // Only invalid tokens are delayed. A verified identity without a user is not an attempt to guess, and delaying it
-    // would hold up other sign-ins on its worker's socket.
+    // Only replies to invalid tokens are delayed, to slow down guessing. A verified identity that matches no Citius
+    // user is not a guess, and a delay would hold up the other sign-ins that the same worker forwards.
     if reply.as_ref().is_err_and(|failure| *failure == Failure::invalid_token()) {
         let address = peer.login.forwarded_for.filter(|_| peer.role == Role::Administrator).unwrap_or(peer.address);
         tokio::time::sleep(shared.refusals.count(address, Instant::now())).await;

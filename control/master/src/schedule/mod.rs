@@ -1,21 +1,21 @@
 //! Background tasks of the master.
 //!
-//! | task | when |
-//! |---|---|
-//! | find out what became of interrupted intents | once, at start |
-//! | expire writer leases, dead workers, silent tasks and TTLs | every second |
-//! | settle publications whose worker is gone; clean up aborted writes | at start, when notified, and every few seconds |
-//! | delete orphaned temporary files and uploads | at start, and after the ring has changed |
-//! | start recomputations and checkpoints | when a lost file is read, and several times a second |
-//! | log the time; look for TTLs whose path has vanished | every second, as needed |
-//! | forget the files of a recovered state that were persisted since | every second, until the recovery is finished |
-//! | find the unpersisted files that need new copies | every second |
-//! | forget ended metadata leases | twice a minute |
-//! | read the queues with the change events of stores | all the time |
-//! | store attributes in their buckets, and evict them from the log | several times a second |
-//! | give buckets the changes that were deferred | several times a second |
-//! | expire holds and writes in scratch directories, and save their upper directories | every second |
-//! | open degraded mounts | every few seconds |
+//! - Once at start, check whether the under-store changes that the previous leader began (intents) took effect.
+//! - Every second, expire writer leases, dead workers, unresponsive tasks and TTLs.
+//! - At start, when notified, and every few seconds, check the outcome of uploads whose worker is gone, and clean up
+//!   aborted writes.
+//! - At start and when the set of workers changes, delete orphaned temporary files and uploads.
+//! - Several times a second, and when a lost file is read, start lineage recomputations and checkpoints.
+//! - Every second if needed, record the time in the Raft log, and look for TTLs whose path has vanished.
+//! - Every second during a disaster recovery, forget the restored files that were persisted after the backup.
+//! - Every second, find the unpersisted files that need new replicas.
+//! - Twice a minute, forget expired metadata leases.
+//! - Continuously, read the change notification queues of under-stores.
+//! - Several times a second, write changed attributes to their buckets, and evict idle ones from the replicated state.
+//! - Several times a second, apply already acknowledged (deferred) namespace changes to buckets.
+//! - Every second, expire the opens and writes of dead clients in scratch directories, and save the top directory
+//!   levels in the Raft log.
+//! - Every few seconds, try again to open the under-stores of degraded mounts.
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
 
@@ -40,13 +40,13 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const COPIES_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two steps of removing many scratch files.
 const SCRATCH_STEP_INTERVAL: Duration = Duration::from_millis(10);
-/// How often recovery runs without a notification.
+/// How often interrupted writes are cleaned up if no notification triggers the cleanup sooner.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
-/// Limit for the interrupted intents that are resolved at the same time. It is high because they mostly wait for the
-/// old leader's requests to expire.
+/// Limit for the interrupted under-store changes (intents) whose outcome is checked concurrently. It is high because
+/// each check mostly waits until the old leader's requests can no longer reach the store.
 const CONCURRENT_INTENTS_MAX: usize = 256;
-/// How often the time is logged while any TTL is set, and how often otherwise. A restart of all masters loses the time
-/// since the last log entry.
+/// How often the current time is written to the Raft log while any TTL is set, and how often otherwise. After a restart
+/// of all masters, the expiry clock resumes from the last log entry.
 const TTL_TIME_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_TIME_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -81,7 +81,8 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
     }
 }
 
-/// Ends the intents that were pending when the last master stopped. New intents are carried out by their requests.
+/// Resolves the under-store changes (intents) that were in progress when the previous leader stopped. Later intents are
+/// finished by the requests that begin them.
 async fn conclude_intents(service: Arc<Service>) {
     let pending: Vec<_> = service.leader.state(|state| state.intents().map(|intent| intent.id).collect());
     if !pending.is_empty() {
@@ -130,7 +131,8 @@ async fn keep_time(service: Arc<Service>) {
         let has_ttls = service.leader.state(|state| state.ttl_count() > 0);
         if logged_at.elapsed() >= if has_ttls { TTL_TIME_INTERVAL } else { IDLE_TIME_INTERVAL } {
             logged_at = Instant::now();
-            // Any command records the time. A failure is ignored, because it means that the term is over.
+            // This command is proposed because every log entry records the current time. A failure is ignored: it means
+            // that this master is no longer the leader.
             drop(service.leader.propose(None, JobChange::Expire.into()).await);
         }
     }
@@ -143,7 +145,8 @@ async fn run_recovery(service: Arc<Service>) {
         if service.leader.check_read_lease().is_ok() {
             write_recovery::settle_publications(&service).await;
             write_recovery::clean_aborted_writes(&service).await;
-            // The epoch changes when a worker leaves, which may have left temporaries without a record.
+            // A new epoch of the worker ring triggers a sweep, because a worker that has left may have abandoned
+            // temporary files that the master does not know of.
             let epoch = service.leader.state(|state| state.ring().epoch);
             let is_due = swept_epoch != Some(epoch) || uploads.is_any_old(service.leader.now_ms());
             if is_due && !service.leader.state(|state| state.is_recovering()) {

@@ -1,5 +1,5 @@
-//! The content of an attribute object: a JSON document with the entries of one directory. docs/attributes.md describes
-//! it.
+//! The format of an attribute object: a hidden JSON object in a bucket, with the attributes of one directory's
+//! children. docs/attributes.md describes it.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,8 @@ struct StampRecord {
     of: Subject,
 }
 
-/// The subject of a stamp. Version tokens are stored as strings, because they are text in all object stores.
+/// Identifies the directory or object version to which a stored modification time (stamp) applies. Version tokens are
+/// stored as strings, because they are text in all object stores.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Subject {

@@ -1,4 +1,5 @@
-//! The attribute objects of one bucket as this leader knows them: which exist, and which of them the log has.
+//! Tracks which attribute objects (hidden per-directory metadata objects) exist in one bucket, and which of them are
+//! loaded into the replicated state.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
@@ -9,34 +10,37 @@ use citius_wire::is_at_or_below;
 
 use crate::state::StoredEntry;
 
-/// The attribute objects of a bucket. Times are those of the log.
+/// The leader's knowledge of which attribute objects a bucket has, and which are loaded. Times use the Raft log's
+/// clock.
 #[derive(Default)]
 pub(super) struct Known {
     /// The last listing of the attribute objects, or `None` before the first.
     listing: Option<Listing>,
     directories: BTreeMap<String, Directory>,
-    /// The bucket counts as unreachable until this time, so requests in the mounts below it do not wait for it.
+    /// The bucket counts as unreachable until this time, so that requests for other mounts nested inside it do not wait
+    /// for it.
     pub(super) away_until_ms: u64,
 }
 
 struct Listing {
     objects: BTreeMap<String, Stat>,
     is_complete: bool,
-    /// If the mount shows only a prefix of its bucket, the nearest private directory above that prefix.
+    /// If only a prefix of the bucket is mounted, the attributes of the nearest directory above that prefix which some
+    /// user may not read.
     private_above: Option<StoredEntry>,
     /// When the listing was requested.
     at_ms: u64,
     expires_ms: u64,
 }
 
-/// A directory that is loaded, or about to be.
+/// A directory whose attributes are loaded from the bucket, or about to be.
 #[derive(Default)]
 struct Directory {
     /// The directory's lock. It is held while the attribute object is read or written, until the log has the result.
     turn: Arc<tokio::sync::Mutex<()>>,
     loaded: Option<Loaded>,
     used_ms: u64,
-    /// When this leader has last written its attribute object, or has tried to.
+    /// When this leader last wrote, or tried to write, the directory's attribute object.
     written_ms: u64,
     /// The sequence number of the last change that this leader has written to the attribute object. The log may record
     /// that later.
@@ -48,8 +52,8 @@ struct Directory {
 pub(super) struct Loaded {
     /// The object's version, or `None` if the directory has no attribute object.
     pub(super) version: Option<VersionToken>,
-    /// The object's entry with the empty name. It describes the root of a mount that begins at this directory, which
-    /// need not be this mount.
+    /// The directory's own attributes, which the object stores under the empty name. They are written by any mount that
+    /// has this directory as its root, which need not be this mount.
     pub(super) root: Option<StoredEntry>,
     /// For the root of this mount, the value that [`Known::private_above`] had when the object was read.
     pub(super) private_above: Option<StoredEntry>,
@@ -57,8 +61,8 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
-    /// Returns the directory whose permissions the mount's root inherits if it has no mode of its own. So mounting a
-    /// prefix of a bucket does not open up its files.
+    /// Returns the attributes that the mount's root inherits from an access-restricted directory above it, if the root
+    /// has no mode of its own. Otherwise, mounting a prefix of a bucket would expose private files.
     pub(super) fn inherited(&self) -> Option<&StoredEntry> {
         self.private_above.as_ref().filter(|_| self.root.as_ref().is_none_or(|root| root.attributes.mode.is_none()))
     }
@@ -121,14 +125,15 @@ impl Known {
         (stat.is_some() || listing.is_complete).then_some(stat)
     }
 
-    /// The directories at and below `top` that have attribute objects, if the last listing has them all.
+    /// Returns the directories at and below `top` that have attribute objects, or `None` if there is no complete
+    /// listing of these objects.
     pub(super) fn listed_tree(&self, top: &str) -> Option<Vec<String>> {
         let listing = self.listing.as_ref().filter(|listing| listing.is_complete)?;
         Some(listing.objects.keys().filter(|directory| is_at_or_below(directory, top)).cloned().collect())
     }
 
-    /// Returns the lock of a directory. A directory without an attribute object stays marked as loaded, so that no
-    /// request waits while its first one is written.
+    /// Returns the lock for reading or writing a directory's attribute object. A directory that has no such object yet
+    /// stays marked as loaded, so that requests need not wait while the object is first written.
     pub(super) fn turn(&mut self, directory: &str) -> Arc<tokio::sync::Mutex<()>> {
         let loaded = self.base_of_write(directory);
         let new = || Directory { loaded, ..Directory::default() };
@@ -166,7 +171,8 @@ impl Known {
         self.directories.get(directory).is_some_and(|directory| change <= directory.stored_change)
     }
 
-    /// The directories at and below `top` that were loaded or written, which a listing may lack.
+    /// Returns the directories at and below `top` whose attribute objects this leader has read or written. The last
+    /// bucket listing may be too old to include them.
     pub(super) fn directories_in(&self, top: &str) -> Vec<String> {
         let later = self.directories.range::<str, _>((Included(top), Unbounded)).map(|(directory, _)| directory);
         let alike = later.take_while(|directory| directory.starts_with(top));
@@ -237,8 +243,8 @@ mod tests {
         assert!(!known.is_loaded("b", 4));
     }
 
-    /// All requests in a directory waited for the bucket while its first attribute object was written, also those of
-    /// `async-through`.
+    /// Regression test: taking the lock to write a directory's first attribute object made all requests in that
+    /// directory wait for the bucket, even `async-through` writes.
     #[test]
     fn the_turn_of_a_write_does_not_change_what_is_loaded() {
         let mut known = Known::default();

@@ -11,7 +11,8 @@ use super::{CONCURRENT_MAX, MountedBucket, OPTIONAL_TIMEOUT};
 use crate::join::join_bounded;
 use crate::state::{BucketChange, StoredEntry, join, split};
 
-/// The least time for which a listing of attribute objects is used, whatever the sync interval.
+/// The minimum time for which a listing of attribute objects is cached, even if the mount's metadata sync interval is
+/// shorter.
 const LISTING_AGE_MS_MIN: u64 = 5000;
 /// Limit for the entries in one command, chosen so that they fit into a log entry even with the longest extended
 /// attributes.
@@ -43,7 +44,7 @@ impl MountedBucket {
         self.list_unless(|_| self.state.last_listing.load(Relaxed) > begun).await
     }
 
-    /// Lists the attribute objects, unless another request has done that well enough meanwhile.
+    /// Lists the attribute objects, unless a concurrent request has meanwhile made a listing that `is_listed` accepts.
     async fn list_unless(&self, is_listed: impl Fn(&Known) -> bool) -> Result<(), Failure> {
         let _turn = self.state.listing.lock().await;
         if is_listed(&self.state.known.lock()) {
@@ -60,8 +61,8 @@ impl MountedBucket {
         Ok(())
     }
 
-    /// Reads the permissions of the nearest private directory above the mount. This sends requests only if the mount's
-    /// attribute objects are stored under an outer prefix.
+    /// Reads the permissions of the nearest access-restricted directory above the mounted prefix of the bucket. The
+    /// store is contacted only if the mount's attribute objects are kept under a prefix that encloses the mounted one.
     async fn read_private_above(&self) -> Result<Option<StoredEntry>, Failure> {
         let outer =
             self.store()?.read_outer_attributes().await.map_err(|error| self.failure("looking at", "", &error))?;
@@ -79,9 +80,9 @@ impl MountedBucket {
         join_bounded(directories.len(), CONCURRENT_MAX, |i| self.load(&directories[i])).await.into_iter().collect()
     }
 
-    /// Loads the directories above another mount, and tolerates an outage of this bucket so that the other mount stays
-    /// usable. The log has their last known entries, because they were loaded when that mount was added and are never
-    /// evicted.
+    /// Loads the attributes of directories in this bucket that are ancestors of a nested mount. An outage of this
+    /// bucket is ignored, so that the nested mount stays usable. The last known attributes then apply: they were loaded
+    /// when the nested mount was added, and are never evicted.
     pub(super) async fn load_unless_away(&self, directories: Vec<String>) -> Result<(), Failure> {
         if self.leader.now_ms() < self.state.known.lock().away_until_ms {
             return Ok(());
@@ -148,8 +149,8 @@ impl MountedBucket {
         Ok(loaded)
     }
 
-    /// If a directory has no mode, gives it the permissions that another cluster has stored for it as the root of a
-    /// mount.
+    /// Gives a directory the permissions in `inner_root`, unless it already has a mode. They were stored by another
+    /// cluster that has this directory as the root of a mount.
     async fn adopt_rights(&self, directory: &str, inner_root: &StoredEntry) -> Result<(), Failure> {
         let (parent, name) = split(directory);
         self.load(parent).await?;

@@ -1,17 +1,16 @@
-//! Keeps the attributes of a bucket in its attribute objects. `entries/stored` in the state has the rules.
+//! Persists the attributes of files in a bucket (owner, mode, times) in *attribute objects*: one hidden object per
+//! directory. The replicated state caches them, by the rules in its module `entries/stored`.
 //!
-//! | file | content |
-//! |---|---|
-//! | this one | the directories that a request needs |
-//! | `loading` | lists the attribute objects, and reads them into the log |
-//! | `storing` | writes changes: in the background, and before the content that they protect |
-//! | `upkeep` | decides what to write and to evict in the background |
-//! | `known` | which attribute objects exist, and which are loaded |
-//! | `format` | the content of an attribute object |
+//! - This file works out which directories a request needs loaded.
+//! - `loading` lists the attribute objects, and reads them into the replicated state.
+//! - `storing` writes changed attributes to the bucket.
+//! - `upkeep` decides which directories to write and to evict in the background.
+//! - `known` tracks which attribute objects exist, and which are loaded.
+//! - `format` encodes and decodes an attribute object.
 //!
-//! Budget: one listing for each sync interval in which a bucket is used, and one more before the first. A directory
-//! that has an attribute object costs one read and one log entry when it is first used. Only if more than 1,000 have
-//! one, each other directory costs a request too.
+//! Budget: one initial listing, plus one for each sync interval in which the bucket is used. The first use of a
+//! directory with an attribute object costs one read and one log entry. A directory without one costs a request only if
+//! the bucket has more than 1,000 attribute objects.
 
 mod format;
 mod known;
@@ -51,7 +50,7 @@ const CHECKED_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it
 /// Limit for the attribute objects that are read or written at the same time.
 const CONCURRENT_MAX: usize = 32;
 
-/// The attribute objects of all buckets.
+/// Loads and stores the attribute objects (hidden per-directory metadata objects) of all mounted buckets.
 pub(crate) struct StoredAttributes {
     leader: Arc<Leader>,
     buckets: RwLock<HashMap<MountId, Arc<BucketState>>>,
@@ -104,8 +103,8 @@ pub(crate) enum Use {
     Contents,
 }
 
-/// Returns the directories whose attribute objects determine the permissions of a path, each with its mount. They are
-/// the path's ancestors and the root of its mount.
+/// Returns the directories whose attribute objects determine the permissions of a path: its ancestors and the root of
+/// its mount. Each comes with the id of its mount.
 fn directories_above<'a>(state: &State, path: &'a NamespacePath) -> Vec<(MountId, &'a str)> {
     let mut directories = Vec::new();
     let mut end = path.as_str().len();
@@ -127,7 +126,7 @@ impl StoredAttributes {
         Arc::new(Self { leader: Arc::clone(leader), buckets: RwLock::default(), checked })
     }
 
-    /// Whether a request for a path need not wait for [`Self::load`].
+    /// Whether the attributes that govern a path are already in memory, so that a request can skip [`Self::load`].
     #[inline]
     pub(crate) fn is_loaded(&self, state: &State, path: &str, now_ms: u64) -> bool {
         if !self.leader.stores.has_remote() || state.log_format() < ATTRIBUTES_FORMAT {
@@ -147,11 +146,12 @@ impl StoredAttributes {
         })
     }
 
-    /// Loads the attributes of these paths and their ancestors into the log, where they stay for at least some seconds.
+    /// Loads the attributes of these paths and their ancestors from the bucket into the replicated state, where they
+    /// stay for at least some seconds.
     ///
     /// # Errors
-    /// Fails if attributes cannot be read. The request must then fail too, because a private file would be open without
-    /// them.
+    /// Fails if attributes cannot be read. The request must then fail too, because without its permissions a private
+    /// file would be readable by everybody.
     pub(crate) async fn load(&self, paths: &[impl AsRef<str> + Sync], purpose: Use) -> Result<(), Failure> {
         for path in paths.iter().map(AsRef::as_ref) {
             if path.contains(ESCAPE) {
@@ -177,7 +177,7 @@ impl StoredAttributes {
         Ok(())
     }
 
-    /// Loads the entries of a directory that is listed.
+    /// Loads the attributes of a directory's children from the bucket, for a listing of that directory.
     pub(crate) async fn load_directory(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, directory)) = self.locate(path).await? else { return Ok(()) };
         bucket.list_if_stale().await?;
@@ -217,7 +217,9 @@ impl StoredAttributes {
             && self.checked.lock().get(&file.version).is_none()
     }
 
-    /// Loads the attributes of a file that was just found, among them those that were stored right before its content.
+    /// Loads the attributes of a file that was just found in a bucket. If the file may be newer than the cached listing
+    /// of attribute objects, that listing is refreshed first, because another cluster may have just stored the file's
+    /// permissions.
     pub(crate) async fn load_file(&self, file: SeenFile<'_>) -> Result<(), Failure> {
         if self.leader.state(|state| self.may_lack_rights_of(state, file)) {
             Box::pin(self.list_afresh(&NamespacePath::parse(file.path)?)).await?;
@@ -245,8 +247,8 @@ impl StoredAttributes {
         Ok(())
     }
 
-    /// Loads the attributes of the hidden directories in a path. They are stored under the plain name of such a
-    /// directory, and not under the escaped one.
+    /// Loads the attributes of any directory in `path` that is hidden by a file of the same name. Clients reach such a
+    /// directory by an escaped name, but its attributes are stored under the plain name.
     async fn load_hidden_directories(&self, path: &str) -> Result<(), Failure> {
         for directory in std::iter::successors(NamespacePath::parse(path).ok(), NamespacePath::parent) {
             if directory.name().and_then(hiding_name).is_some()
@@ -260,7 +262,8 @@ impl StoredAttributes {
         Ok(())
     }
 
-    /// The bucket of a path, if it is in one, and the path in it.
+    /// Returns the mounted bucket that contains `path`, and the path relative to that mount. Returns `None` for other
+    /// under-stores.
     async fn locate(&self, path: &NamespacePath) -> Result<Option<(MountedBucket, String)>, Failure> {
         let locate = |state: &State| state.resolve(path).map(|found| (found.mount.id, found.store_path.to_owned()));
         let (mount, store_path) = self.leader.state(locate)?;

@@ -1,7 +1,7 @@
 //! Writes the changes of directories to their attribute objects.
 //!
-//! Each write names the version that it replaces. If another cluster has written meanwhile, its entries are merged into
-//! the log, and the write is made again. So a request that arrives late replaces nothing newer.
+//! Each write is conditional on the version that it replaces, so a delayed request cannot overwrite newer data. If
+//! another cluster has written meanwhile, its entries are merged into the replicated state and the write is retried.
 
 use citius_understore::{ATTRIBUTES_TREE, Bucket, Error as StoreError, StorePath, VersionToken};
 use citius_wire::{Failure, NamespacePath, Status};
@@ -24,12 +24,12 @@ struct Written {
 }
 
 impl StoredAttributes {
-    /// Stores the rights that protect a path, before content appears there. Otherwise, if this cluster were lost in
-    /// between, the next cluster would show a private file to everybody.
+    /// Writes the permissions that restrict a path to the bucket, before the file's content is uploaded. Otherwise, if
+    /// this cluster were lost in between, the next cluster would show a private file to everybody.
     ///
-    /// Budget: one write if the file, or a directory above it, has become private since the last write. Files that wait
-    /// together share it. Only the write for a directory is logged, because the background task stores the file's entry
-    /// again anyway.
+    /// Budget: one write to the bucket if the file or an ancestor has become private since the last write. Concurrent
+    /// files share that write. It costs a Raft log entry only for an ancestor, because the background task stores the
+    /// file's own attributes again anyway.
     pub(crate) async fn protect(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);
@@ -41,10 +41,10 @@ impl StoredAttributes {
         bucket.write_if(directory, |unstored| unstored.last_of_private(name).is_some_and(is_due)).await.map(drop)
     }
 
-    /// Like `protect`, for all paths that a rename is about to create. The log moves their entries only after the
-    /// rename.
+    /// Writes restrictive permissions to the bucket for all paths that a rename is about to create. `protect` cannot do
+    /// this, because the replicated state keeps the attributes under the old paths until the rename ends.
     pub(crate) async fn protect_rename(&self, intent: &Intent) -> Result<(), Failure> {
-        // An unpersisted file is protected when it is persisted.
+        // The rename of an unpersisted file is skipped, because its permissions are stored when it is uploaded.
         let (Action::Rename { to, .. }, false) = (&intent.action, intent.moves_overlay_file) else { return Ok(()) };
         let to = NamespacePath::parse(to)?;
         let Some((bucket, _)) = self.locate_writable(&to).await? else { return Ok(()) };
@@ -58,7 +58,8 @@ impl StoredAttributes {
         join_bounded(directories.len(), CONCURRENT_MAX, store).await.into_iter().collect()
     }
 
-    /// Stores the changes of a mount that `is_due` selects. Returns the first failure.
+    /// Writes a mount's changed attributes to its bucket, for the directories that `is_due` selects. Returns the first
+    /// failure.
     pub(crate) async fn store_all(
         &self,
         mount: &NamespacePath,
@@ -72,7 +73,8 @@ impl StoredAttributes {
         stored.await.into_iter().collect()
     }
 
-    /// Stores all changes other than mere stamps, and ignores failures.
+    /// Writes changed attributes to all buckets, except in directories where only automatically recorded modification
+    /// times (stamps) have changed. Failures are ignored.
     pub(crate) async fn store_urgent(&self) {
         let mounts = self.leader.stores.all();
         let stored: Vec<_> =
@@ -86,7 +88,8 @@ impl StoredAttributes {
 }
 
 impl MountedBucket {
-    /// Stores the changes of a directory if `is_due` says so, and logs that.
+    /// Writes a directory's changed attributes to the bucket if `is_due` returns true, and records the write in the
+    /// Raft log.
     pub(super) async fn store_if(&self, directory: &str, is_due: impl Fn(&Unstored) -> bool) -> Result<(), Failure> {
         let written = self.write_if(directory, is_due).await?;
         self.log_stored(directory, written).await
@@ -158,8 +161,9 @@ impl MountedBucket {
     }
 }
 
-/// Returns the entry to store under the empty name. One that belongs to another mount is preserved. Inherited
-/// permissions are left out, so that they keep following the directory above.
+/// Returns the attributes to store for the directory itself, which an attribute object has only for the root of a
+/// mount. If the directory is not this mount's root, the stored value is preserved. Inherited permissions are left out,
+/// so that later changes of the ancestor still apply.
 fn root_to_store(directory: &str, in_log: Option<StoredEntry>, base: &Loaded) -> Option<StoredEntry> {
     match (in_log, base.inherited()) {
         _ if !directory.is_empty() => base.root.clone(),

@@ -14,25 +14,28 @@ use crate::path_locks::{LockRequest, LockScope, PathLocks};
 use crate::state::{BucketChange, State, Unstored, split};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// A directory is stored after this time without a change, or this long after its first one.
+/// A directory's attributes are written to the bucket after `REST_MS` without a change, or at the latest `DELAY_MS_MAX`
+/// after the first change.
 const REST_MS: u64 = 1000;
 const DELAY_MS_MAX: u64 = 5000;
-/// The delay for a directory in which only stamps have changed. Most temporary files of a job are gone by then, so
-/// their stamps are never written.
+/// The write-back delay for a directory in which only automatically recorded modification times (stamps) have changed.
+/// Most temporary files of a job are gone by then, so their times are never written.
 const STAMP_DELAY_MS: u64 = 60_000;
-/// A write sends the whole directory, so the pause after it is this many times as long as it has taken.
+/// The pause between two writes of an attribute object, as a multiple of the last write's duration. This throttles
+/// large directories, because each write sends the attributes of all children.
 const PAUSE_FACTOR: u64 = 4;
 /// The pause after a failed write.
 const RETRY_INTERVAL_MS: u64 = 5000;
-/// How many paths with attributes or stamps the log keeps for one bucket, apart from those that are in use or unstored.
-/// A smaller metadata cache lowers this limit.
+/// Limit for the paths of one bucket whose attributes or times stay cached in the replicated state. Paths that are in
+/// use or not yet written back may exceed it. A smaller metadata cache lowers this limit.
 const RESIDENT_PATHS_MAX: usize = 1 << 16;
-/// A directory stays in the log for this long after its last use, so that no request loses what it has loaded.
+/// A directory's attributes are not evicted for this long after their last use, so that a request still finds the
+/// attributes that it has loaded.
 const IDLE_MS_MIN: u64 = 10_000;
 /// How many entries one round scans to find directories to evict.
 const EVICTION_SCAN_PATHS_MAX: usize = 1 << 14;
 
-/// When the changes of a directory were noticed. Times are those of the log.
+/// The write-back timer of a directory with changed attributes. Times use the Raft log's clock.
 #[derive(Clone, Copy, Default)]
 struct Waiting {
     last_change: u64,
@@ -42,8 +45,9 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Notes a directory's changes, and returns whether it is time to store them. In an overfull log even stamps are
-    /// urgent, because only stored entries can be evicted.
+    /// Updates the timer from a directory's unwritten changes, and returns whether to write them to the bucket now. If
+    /// too many entries are cached (`is_overfull`), even changes of timestamps are urgent, because only written entries
+    /// can be evicted.
     fn observe(&mut self, unstored: &Unstored, is_overfull: bool, now_ms: u64) -> bool {
         if self.last_change == 0 {
             self.first_ms = now_ms;
@@ -59,7 +63,7 @@ impl Waiting {
     }
 }
 
-/// The upkeep of one bucket, between two rounds.
+/// The state that one bucket's write-back and eviction task keeps between rounds.
 #[derive(Default)]
 struct Upkeep {
     waiting: BTreeMap<String, Waiting>,
@@ -76,8 +80,8 @@ impl StoredAttributes {
         let mut tended = BTreeSet::new();
         let mut tasks = FuturesUnordered::new();
         loop {
-            // Mounts with attributes are included so that those from an older release reach their bucket, even if
-            // nobody uses it.
+            // Mounts that have attributes are checked too, even if not yet known to be buckets. Attributes that an
+            // older release kept only in the Raft log then reach the bucket without anybody using the mount.
             let is_due = |state: &State, id| !tended.contains(&id) && (state.is_bucket(id) || state.has_attributes(id));
             let mounts: Vec<MountId> = self
                 .leader
@@ -160,8 +164,8 @@ impl MountedBucket {
         }
     }
 
-    /// Forgets unstored removals in directories that have no attribute object. In a mount that stores no attributes, a
-    /// removal matters only if it hides an entry in the bucket.
+    /// Discards the tombstones of removed attributes in directories that have no attribute object. A mount that never
+    /// writes attributes back needs a tombstone only to mask an entry that is in the bucket.
     async fn forget_removals(&self) -> Result<(), Failure> {
         let mount = self.mounted.id;
         let with_removals: Vec<(String, u64)> = self.leader.state(|state| {

@@ -1,4 +1,5 @@
-//! Gives under-stores their catalogs, which are in the log.
+//! Gives an under-store access to its *catalog*: key-value records that it keeps in the Raft log, such as the commit of
+//! a branch.
 
 use std::sync::Arc;
 
@@ -10,7 +11,8 @@ use crate::raft::Raft;
 use crate::state::{CATALOG_FORMAT, CatalogChange, Change, Command, State};
 use crate::state_machine::StateMachine;
 
-/// The catalog of one mount. Its changes have no effects and end no lease, so they go to the log directly.
+/// The key-value records that one mount's under-store keeps in the Raft log. Changes are proposed to Raft directly,
+/// because they need no follow-up work and invalidate no client lease.
 pub(crate) struct LoggedCatalog {
     pub(super) raft: Raft<StateMachine>,
     pub(super) mount: MountId,

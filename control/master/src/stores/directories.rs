@@ -1,4 +1,5 @@
-//! The under-store of a scratch directory. It has only directories, in memory. All files stay with the workers.
+//! The stand-in under-store of a scratch directory, which is a cache-only mount. It keeps just the directory tree, in
+//! memory. File contents exist only on workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -25,7 +26,8 @@ const SCRATCH_DIRECTORIES_MAX: usize = if cfg!(test) { 16 } else { 1 << 22 };
 const EVICTION_ROUND: usize = 20_000;
 /// How many directories of one mount are saved in the log at most.
 const SAVED_DIRECTORIES_MAX: usize = 1024;
-/// More subdirectories than this are taken to be named by hashes. Programs make those on demand, so they are not saved.
+/// If a directory has more subdirectories than this, they are not saved in the Raft log. They are probably named by
+/// hashes, and programs recreate such directories on demand.
 const SAVED_SIBLINGS_MAX: usize = if cfg!(test) { 2 } else { 200 };
 
 #[derive(Debug)]
@@ -88,7 +90,8 @@ impl Directories {
         Self { tree: Arc::new(Mutex::new(tree)), traffic: Traffic::new(TrafficSettings::default()) }
     }
 
-    /// The directories that are worth saving, level by level.
+    /// Returns the top levels of the tree in breadth-first order. These directories are saved in the Raft log, so that
+    /// they survive a change of leader.
     pub(crate) fn upper(&self) -> Vec<String> {
         let tree = self.tree.lock();
         let mut upper: Vec<_> = tree.children[""].iter().take(SAVED_DIRECTORIES_MAX).cloned().collect();

@@ -1,11 +1,11 @@
-//! The owners, modes and ACLs of the files in a folder that is mounted with `permissions=folder`.
+//! Reads the owners, modes and ACLs of files in a local-folder under-store that is mounted with `permissions=folder`.
 //!
-//! Rights are decided under the lock of the state, where nothing may wait for a file system. So each request first
-//! reads its paths into a table.
+//! Access checks run under the lock of the replicated state, where blocking I/O is not allowed. So each request first
+//! reads the permissions of its paths into a table.
 //!
-//! Users may change the folder meanwhile. So a path is walked by descriptors, without following a link, and an open
-//! counts only if it has found the inode at the end of that walk. Changes are made with the ids of their user, so the
-//! kernel checks them again.
+//! Users may change the folder meanwhile. So a path is walked with directory descriptors, without following symbolic
+//! links, and a client's open is valid only if it finds the same inode as that walk. Modifications run with the user's
+//! uid and gid, so the kernel checks them again.
 //!
 //! Budget: one hop to a blocking thread, and an open, a stat and up to two getxattr for each name of a path or a
 //! listing.
@@ -31,7 +31,7 @@ use tokio::sync::Semaphore;
 
 /// Limit for the paths whose permissions are cached. It is far more than the requests in progress need.
 const PATHS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
-/// Limit for the threads that read one folder, so that a hanging server cannot block more.
+/// Limit for the threads that read one mounted folder, so that a hung network file system cannot tie up more of them.
 const READERS_MAX: usize = 16;
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size of the buffer for an ACL, which holds 1,023 entries.
@@ -44,11 +44,11 @@ pub(crate) struct FolderPermissions {
     readers: Arc<Semaphore>,
 }
 
-/// The result of one reading, by path.
+/// The inode numbers and permissions that one `read` call has found, by path.
 pub(crate) type Walk = HashMap<String, Step>;
 
 pub(crate) struct Step {
-    /// `None` if the path was not found.
+    /// The inode number, or `None` if the path was not found.
     pub(crate) inode: Option<u64>,
     pub(crate) permissions: Arc<Permissions>,
 }

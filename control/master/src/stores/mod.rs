@@ -1,11 +1,9 @@
 //! The open under-stores behind the mounts.
 //!
-//! | file | content |
-//! |---|---|
-//! | `table` | opens them, and finds them by mount |
-//! | `catalog` | keeps the records of a store with revisions in the log |
-//! | `directories` | the under-store of a scratch directory |
-//! | `folder_permissions` | reads the owners, modes and ACLs of a folder |
+//! - `table` opens the under-stores, and looks them up by mount.
+//! - `catalog` lets a versioned under-store keep key-value records in the Raft log, such as the commit of a branch.
+//! - `directories` is the in-memory under-store of a scratch directory (a cache-only mount).
+//! - `folder_permissions` reads owners, modes and ACLs from a local-folder under-store.
 
 mod catalog;
 pub(crate) mod directories;

@@ -1,10 +1,10 @@
-//! The backlog of files that are persisted in the background: hands them to workers, logs the results, and limits its
-//! size.
+//! Manages the *backlog*: the closed files that wait to be written to their under-store in the background. This module
+//! assigns them to workers, logs the results, and limits the backlog's size.
 //!
-//! From its intent until it is settled, an attempt holds the lock on the path of its file. The state would refuse
-//! conflicting changes anyway. With the lock they wait in line, so that a busy directory can still be renamed, and a
-//! writer never sees the file change in the under-store between its `stat` and its log entry. For the same
-//! reason the end of every other publication is logged under that lock.
+//! An attempt to persist a file holds the lock on the file's path, from logging its intent to publish until its outcome
+//! is known. Without the lock, conflicting changes would be refused. With it they queue up, so a busy directory can
+//! still be renamed. The lock also keeps the stored file from changing between another writer's `stat` and that
+//! writer's log entry, which is why synchronous writes log their completion under it too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,13 +33,13 @@ use crate::stores::table::Mounted;
 
 /// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
 pub(crate) const BACKLOG_FILES_MAX: usize = 100_000;
-/// The timeout of a worker's long poll for urgent files.
+/// The timeout of the long poll by which a worker learns that a client is waiting for a file to be persisted.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Limit for the urgent files whose workers are woken at once. Other workers learn of their files with the next
-/// heartbeat.
+/// When a client waits for files to be persisted, workers are woken for at most this many files. They learn of the
+/// other files with their next heartbeat.
 const WAKING_FILES_MAX: usize = 1024;
 
-/// Which files of the backlog count.
+/// Selects which of the files that wait to be persisted a request covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BacklogScope {
     All,
@@ -53,11 +53,12 @@ impl BacklogScope {
     }
 }
 
-/// The master's knowledge about the backlog that is not in the log. Its mutexes are taken before the state's lock.
+/// The leader's unreplicated state about files that are persisted in the background. Lock order: take these mutexes
+/// before the lock of the replicated state.
 #[derive(Default)]
 pub(crate) struct Persisting {
     pub(crate) plan: Mutex<PersistPlan>,
-    /// The path locks of attempts with an intent, by their ids.
+    /// The path locks of the persist attempts that have logged their intent to publish, by attempt id.
     locks: Mutex<HashMap<FileKey, LockGuard>>,
     /// A signal for each worker, which is notified when a program waits for a file that the worker should persist.
     urgencies: Mutex<HashMap<WorkerId, Arc<Notify>>>,
@@ -69,12 +70,12 @@ impl Persisting {
     }
 }
 
-/// Whether a lock waits behind deletes and renames that wait for a directory above it.
+/// Whether a request for a path lock queues behind deletes and renames that are waiting to lock an ancestor directory.
 #[derive(Clone, Copy)]
 pub(crate) enum Turn {
     InLine,
-    /// Skips the queue. The end of a publication needs this, because the state refuses the queued changes until the
-    /// publication has ended.
+    /// Skips the queue. This is needed to finish publishing a file to its under-store, because the queued changes would
+    /// be refused until then.
     Ahead,
 }
 
@@ -149,7 +150,8 @@ impl Writes {
         Ok(self.lock_file(file, turn).await?.map(|(_, guard)| guard))
     }
 
-    /// Logs the intent of an attempt, or the success of any publication, under the lock from `lock_publication`.
+    /// Logs a step of publishing a file to its under-store: the intent of a background persist attempt, or the success
+    /// of any write. The caller holds the path lock from `lock_publication`.
     pub(crate) async fn log_publication_step(
         &self,
         id: FileKey,
@@ -163,8 +165,8 @@ impl Writes {
             && let Some(Published { file, store_path, found }) = self.published_file(id, token)?
         {
             self.reader.note_published_file(file, &store_path, found.version);
-            // In a store that keeps attributes, the new file is not cached, because only a stat can tell its mode and
-            // time.
+            // If the under-store keeps attributes on its files, the new file's metadata is not cached, because only a
+            // stat can tell its mode and time.
             let is_known = self.leader.stores.find(file.mount)?.kept_attributes() == KeptAttributes::Nothing;
             self.resolver.record_change(file.mount, &store_path, is_known.then_some(Found::File(found)));
             set_on_files.extend(Box::pin(self.restore_directory_time(file, &store_path)).await);
@@ -180,7 +182,7 @@ impl Writes {
         reply
     }
 
-    /// Releases the path locks of persist attempts whose intents have ended.
+    /// Releases the path locks of persist attempts that are no longer publishing their file.
     pub(crate) fn unlock_settled_attempts(&self) {
         let mut locks = self.persisting.locks.lock();
         self.leader.state(|state| {
@@ -219,7 +221,7 @@ impl Writes {
             let is_lost = failure_of(attempt).is_some_and(|failure| failure.status.exit_code() == ExitCode::Integrity);
             Command { caller: None, change: Change::PersistFailed { attempt, is_lost } }
         });
-        // If the log fails, the next report finds the same attempts.
+        // Errors are ignored, because the worker's next report leads to the same commands.
         self.leader.propose_all(&commands.collect::<Vec<_>>()).await;
         self.leader.recovery_needed.notify_one();
         for (file, failure) in ended.into_iter().filter_map(|(file, id)| Some((file, failure_of(id)?))) {
@@ -252,8 +254,9 @@ impl Writes {
         }
     }
 
-    /// Creates the directory of a file, which another program has removed. A worker must not do that: without the lock
-    /// it could bring back a directory that was just deleted.
+    /// Recreates the parent directory of a file that waits to be persisted, after another program has removed it from
+    /// the under-store. A worker must not do this: without the path lock it could bring back a directory that a user
+    /// has just deleted.
     async fn restore_parent(&self, file: FileKey) -> Result<(), Failure> {
         let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
@@ -294,8 +297,8 @@ impl Writes {
         Err(Failure::new(Status::Busy, message))
     }
 
-    /// Refuses a new `async-through` file while its payer's share of the backlog is full. That user's oldest files are
-    /// then persisted without delay.
+    /// Refuses a new `async-through` file while the user `payer` has used up their fair share of the persist backlog.
+    /// That user's oldest files are then persisted without delay.
     pub(super) fn check_backlog_share(&self, path: &NamespacePath, payer: Account) -> Result<(), Failure> {
         if payer == Account::CLUSTER {
             return Ok(());
@@ -316,10 +319,10 @@ impl Writes {
         })
     }
 
-    /// The shares of an account in the files and the bytes of a mount's backlog.
+    /// Computes one user's fair shares of a mount's persist backlog: one for the number of files, and one for bytes.
     ///
     /// The length of a file is known only at its close, so one file can exceed any share. To keep such a file from
-    /// blocking everybody else, each other user counts with at most three quarters of the limit.
+    /// blocking everybody else, each other user's usage is counted as at most three quarters of the limit.
     fn backlog_shares(&self, state: &State, mount: MountId, account: Account) -> [FairShare; 2] {
         let empty = Default::default();
         let [files, bytes] = state.backlog().usage_of(mount).unwrap_or(&empty);
@@ -348,8 +351,8 @@ impl Writes {
         self.persisting.plan.lock().must_hold_writer(path, pending, now_ms)
     }
 
-    /// Computes [`citius_wire::MountInfo::holds_back`]. Temporary files are held back only in a bucket whose backlog is
-    /// less than half full.
+    /// Whether the upload of files with temporary names may be postponed until their rename; see
+    /// [`citius_wire::MountInfo::holds_back`]. This requires a bucket whose persist backlog is less than half full.
     pub(crate) fn can_hold_back(&self, mounted: &Mounted) -> bool {
         let (files, bytes) = self.leader.state(|state| state.backlog().size_of(mounted.id));
         mounted.open().is_some_and(|store| store.bucket().is_some())
@@ -376,7 +379,8 @@ impl Writes {
         viewer: Viewer<'_>,
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        // The files are made urgent again, because the client's `Persist` may have gone to an earlier leader.
+        // The upload delays are cancelled again, because the client's `Persist` request may have gone to an earlier
+        // leader.
         self.hasten(&path, until_ms, scope);
         let info = self.backlog_info(&path, until_ms, scope, viewer);
         if info.files == 0 {
@@ -385,7 +389,7 @@ impl Writes {
         Ok(Outcome::Backlog(Box::new(info)))
     }
 
-    /// The files at and below `path` that entered the backlog until `until_ms`.
+    /// Summarizes the files at and below `path` that were queued for persisting by `until_ms` and are still waiting.
     pub(crate) fn backlog_info(
         &self,
         path: &NamespacePath,
@@ -432,8 +436,8 @@ impl Writes {
         info
     }
 
-    /// Adds the deferred changes around `top` to `info`, each as an empty file. For a success marker, the changes of
-    /// its whole directory count.
+    /// Adds to `info` the namespace changes above, at and below `top` that have not reached the bucket yet, counting
+    /// each as an empty file. If `top` is a `_SUCCESS` file, the changes in its whole directory count.
     fn add_deferred(&self, info: &mut BacklogInfo, top: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
         let of_marker = top.parent().filter(|_| info.files > 0 && top.name() == Some(SUCCESS_MARKER));
         let awaited: Vec<_> = self.leader.state(|state| {
@@ -474,7 +478,8 @@ fn is_obstructed(failure: &Failure) -> bool {
     matches!(failure.status, Status::AlreadyExists | Status::Conflict | Status::IsADirectory | Status::NotADirectory)
 }
 
-/// Why a file stays in the backlog. `cause` is the file whose attempts fail: itself, or one that it waits for.
+/// Builds the error that explains why `file` is not persisted yet. `cause` is the file whose uploads fail: `file`
+/// itself, or one that must be persisted first.
 fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failures: &Failures) -> Failure {
     let path = state.path_of(cause);
     let last = &failures.last;
@@ -493,12 +498,12 @@ fn reporter(report: &PersistReport) -> WorkerIncarnation {
     WorkerIncarnation { worker: report.worker, incarnation: report.incarnation }
 }
 
-/// Builds the job that tells a worker to run an attempt. Returns `None` if the attempt was refused or is already
-/// cancelled.
+/// Builds the job that tells a worker to persist a file. Returns `None` if this persist attempt was refused or is
+/// already cancelled.
 fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
     let file = state.file(state.backlog().attempt(attempt)?.0)?;
-    // The file may have been renamed to a success marker since it was chosen, and must then wait. The worker's next
-    // report ends the unused attempt.
+    // The file may have been renamed to `_SUCCESS` since it was chosen, and must then wait for the earlier files of its
+    // directory. The worker's next report ends the unused attempt.
     if state.files_awaited_by(file).next().is_some() {
         return None;
     }
@@ -506,7 +511,7 @@ fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
     Some(PersistJob { attempt, source: source_of(state, file, now_ms)?, copy_of })
 }
 
-/// The right of a worker to read a complete file that is in no under-store.
+/// Builds the capability claims that let a worker read a closed file which is not persisted yet.
 pub(crate) fn source_of(state: &State, file: WrittenFile, now_ms: u64) -> Option<Claims> {
     Some(Claims {
         file: file.key,

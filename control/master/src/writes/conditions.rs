@@ -1,5 +1,5 @@
-//! Conflicts of unpersisted files with what other programs have written at their paths. `conditions` in the state has
-//! the rules.
+//! Handles the conflict that arises when another program writes to the under-store path of a file that is not persisted
+//! yet. The module `conditions` of the state crate has the rules.
 
 use citius_understore::VersionToken;
 use citius_wire::{Failure, FileKey, NamespacePath, Outcome, Status, conflict_name};
@@ -26,8 +26,9 @@ impl Writes {
         }
     }
 
-    /// Returns the condition for a publication that replaces the version `replaces`, or creates a new file. In a
-    /// folder, the latest equivalent version is used, because a change through another hard link alters the version.
+    /// Returns the precondition for an under-store write that replaces the version `replaces`, or creates a new file.
+    /// In a local-folder under-store, a change through another hard link alters the version token, so the newest
+    /// equivalent token is used.
     pub(crate) fn condition_on(&self, replaces: Option<Vec<u8>>) -> Outcome {
         let latest = |token: Vec<u8>| {
             let mounts = self.leader.stores.all();
@@ -38,8 +39,11 @@ impl Writes {
         Outcome::Intent { replaces: replaces.map(latest) }
     }
 
-    /// Examines the path of a file whose publication was refused, and updates its condition or renames it if that loses
-    /// no data. The lock is free only once the attempt is settled, so a file at the path cannot be the attempt's own.
+    /// Handles a file that could not be persisted because the under-store has something unexpected at its path. Updates
+    /// the file's write precondition or renames the file, if that loses no data.
+    ///
+    /// The path lock becomes free only when the failed attempt's outcome is known, so a file found at the path cannot
+    /// come from that attempt.
     pub(super) async fn resolve_conflict(&self, file: FileKey) -> Result<(), Failure> {
         let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
@@ -49,7 +53,8 @@ impl Writes {
                 self.intents.log_condition(ConditionChange::Set { file, replaces: None }).await?;
             }
             Found::File(theirs) if !condition.allows(theirs.token.as_bytes()) => {
-                // The tag comes from the end of the key, because all keys of a cluster have the same prefix.
+                // The last bytes of the file's id make its new name unique. The first bytes would not, because all ids
+                // of a cluster share a prefix.
                 let FileKey([.., a, b, c, d]) = file;
                 let tag = u32::from_be_bytes([a, b, c, d]);
                 let name = conflict_name(path.name().unwrap_or_default(), tag, path_room(&mounted, &path)?);
@@ -59,8 +64,9 @@ impl Writes {
                 self.intents.log_condition(ConditionChange::RecordConflict { file, name: name.clone() }).await?;
                 tracing::warn!(%path, name, "another program wrote the path of a pending file, which gets another name");
             }
-            // A file that conflicts with a directory is not renamed, because a user who still took the name for the
-            // file could move or delete the whole tree. The backlog reports it instead.
+            // If a directory has taken the path, the file is not renamed out of its way: a user who believed that the
+            // path was still the file could move or delete the whole tree. The backlog status reports the problem
+            // instead.
             Found::Directory { .. } | Found::Nothing | Found::File(_) => return Ok(()),
         }
         self.retry_now(file);
@@ -79,7 +85,8 @@ impl Writes {
             .map_or(Ok(()), |conflict| Err(Failure::new(Status::Conflict, self.describe_conflict(&conflict, viewer))))
     }
 
-    /// Forgets conflicts at and below a path whose files other programs have removed, up to the first that remains.
+    /// Drops the conflict records at and below a path whose renamed file another program has since deleted. Stops at
+    /// the first conflict whose file still exists.
     pub(super) async fn forget_resolved_conflicts(&self, path: &NamespacePath) -> Result<(), Failure> {
         while let Some(Conflict { kept_at, .. }) = self.first_conflict(path)
             && matches!(self.resolver.resolve(&kept_at, self.leader.now_ms()).await?.entry, PathEntry::Missing)
@@ -89,14 +96,16 @@ impl Writes {
         Ok(())
     }
 
-    /// The warning of the cluster about conflicts, if there are any.
+    /// Returns a cluster warning if any file was renamed because another program wrote its path before it was
+    /// persisted.
     pub(crate) fn conflict_warning(&self, viewer: Viewer<'_>) -> Option<String> {
         let (first, count) = self.leader.state(|state| Some((state.conflicts().next()?, state.conflicts().count())))?;
         Some(format!("conflict 1 of {count}: {}", self.describe_conflict(&first, viewer)))
     }
 
     fn describe_conflict(&self, Conflict { path, kept_at }: &Conflict, viewer: Viewer<'_>) -> String {
-        // Checking `kept_at` is enough: the file has kept its owner, and its new name contains the old one.
+        // A viewer who may see the file's new path (`kept_at`) may also learn the old one: the owner is the same, and
+        // the new name contains the old name.
         if !self.leader.state(|state| viewer.sees(state, kept_at)) {
             return format!("another program wrote the path of a file before it was persisted {}", Viewer::HIDDEN);
         }

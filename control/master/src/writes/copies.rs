@@ -3,8 +3,8 @@
 //! ```text
 //!  survey of the backlog --> plan --> orders, in reply to a worker's report --> all have confirmed --> log: Copied
 //! ```
-//! The state decides which file needs which copies. A draining worker is released when a survey finds no file that
-//! depends on it.
+//! A *survey* is one scan of the files that wait to be persisted. The replicated state decides which copies each file
+//! needs. A draining worker may stop once a survey finds no file that depends on it.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,24 +23,27 @@ use crate::callers::Viewer;
 use crate::namespace::reading::unpersisted_origin;
 use crate::state::{Change, Command, State, WorkerChange, WorkerIncarnation};
 
-/// How many files a survey of the backlog examines each time that it locks the state.
+/// How many unpersisted files a scan for missing replicas examines each time that it locks the state.
 const SURVEY_STEP_FILES: usize = 256;
 /// Limit for the files that a worker is told to copy in one reply.
 const JOBS_MAX: usize = 256;
 
-/// The master's knowledge about copies that is not in the log. Its mutexes are taken before the state's lock.
+/// The leader's unreplicated state about copying unpersisted files between workers. Lock order: take these mutexes
+/// before the lock of the replicated state.
 #[derive(Default)]
 pub(crate) struct Copying {
     plan: Mutex<CopyPlan>,
     last_survey: Mutex<Arc<Survey>>,
-    /// When the last survey began. Held during a survey, so that concurrent requests share one.
+    /// When the last scan for missing replicas began. The mutex is held during a scan, so that concurrent requests
+    /// share one.
     survey_began: tokio::sync::Mutex<Option<Instant>>,
-    /// The last report of each worker that has unsynced blocks.
+    /// The last journal status of each worker that has blocks which are not yet synced to its on-disk journal.
     journals: Mutex<HashMap<WorkerId, (WorkerIncarnation, JournalUsage)>>,
 }
 
 impl Writes {
-    /// Executes an operation on workers. All of them can be repeated, so none needs its caller's session.
+    /// Executes an administrative operation on workers. All of them are idempotent, so retries need not be
+    /// deduplicated.
     pub(crate) async fn operate_workers(&self, operation: &WorkersOperation) -> Result<Outcome, Failure> {
         let outcome = match *operation {
             WorkersOperation::List => WorkersOutcome::List(self.worker_statuses(None).await),
@@ -83,7 +86,7 @@ impl Writes {
             let changes = complete.map(|&(file, epoch, _)| change(WorkerChange::Copied { file, epoch }));
             changes.map(|change| Command { caller: None, change }).collect()
         };
-        // If the log fails, the next survey finds the same files.
+        // Errors are ignored, because the next scan for missing replicas finds the same files.
         self.leader.propose_all(&copied).await;
 
         let is_draining = self.leader.state(|state| state.worker_state(report.worker)) == Some(WorkerState::Draining);
@@ -103,7 +106,8 @@ impl Writes {
 
     /// The status of one worker or of all.
     async fn worker_statuses(&self, only: Option<WorkerId>) -> Vec<WorkerStatus> {
-        // Writes are counted before the survey: a file that is closed in between must be in one of the two.
+        // Open writes are counted before the closed, unpersisted files are scanned. In the other order, a file that is
+        // closed in between would be missed by both.
         let workers: Vec<(Member, WorkerState, u64)> = self.leader.state(|state| {
             let members = state.workers().map(|worker| &worker.member);
             let describe = |member: &Member| {
@@ -125,7 +129,8 @@ impl Writes {
         workers.into_iter().map(status).collect()
     }
 
-    /// Brings the plan and the warnings up to date. Costs nothing while no worker is missing.
+    /// Updates the plan for re-replicating unpersisted files, and the related warnings. The scan is skipped while no
+    /// worker is missing.
     pub(crate) async fn tend_copies(&self) {
         if self.leader.state(|state| state.backlog().files() > 0 && state.has_degraded_ring()) {
             self.survey().await;
@@ -137,7 +142,8 @@ impl Writes {
         }
     }
 
-    /// Returns a survey of the backlog that began after this call. Concurrent callers share one.
+    /// Scans the unpersisted files for missing replicas. The result is from a scan that began after this call, which
+    /// concurrent callers share.
     async fn survey(&self) -> Arc<Survey> {
         let asked = Instant::now();
         let mut began = self.copying.survey_began.lock().await;
@@ -155,7 +161,8 @@ impl Writes {
         self.install_survey(survey)
     }
 
-    /// Adds the next files of the backlog after the key `after` to a survey. Returns the last key that it added.
+    /// Scans the next batch of unpersisted files, starting after the file id `after`, and adds them to `survey`.
+    /// Returns the id of the last file scanned.
     fn survey_step(&self, survey: &mut Survey, after: Option<FileKey>) -> Option<FileKey> {
         let persists = self.persisting.plan.lock();
         let copies = self.copying.plan.lock();
@@ -182,10 +189,11 @@ impl Writes {
         survey
     }
 
-    /// The journals of running workers that lack acknowledged blocks.
+    /// Returns the journal status of each running worker that has acknowledged blocks but not yet synced them to disk.
     pub(crate) fn unsynced_journals(&self) -> HashMap<WorkerId, JournalUsage> {
         let mut journals = self.copying.journals.lock();
-        // Reports are dropped once the backlog is empty, because workers stop updating them then.
+        // The workers' journal reports are dropped once no file waits to be persisted, because workers stop updating
+        // them then.
         self.leader
             .state(|state| journals.retain(|_, (worker, _)| state.is_live(*worker) && state.backlog().files() > 0));
         journals.iter().map(|(worker, (_, usage))| (*worker, usage.clone())).collect()
@@ -240,7 +248,8 @@ fn locate(state: &State, key: FileKey, index: u32) -> Result<Holders, Failure> {
     })
 }
 
-/// The number of open files that may have blocks on a worker, and of its publications in progress.
+/// Counts the writes that depend on a worker: open files that may have blocks on it, and files that it is publishing to
+/// an under-store.
 fn writes_on(state: &State, member: &Member) -> u64 {
     let worker = WorkerIncarnation { worker: member.worker, incarnation: member.incarnation };
     let open = state

@@ -1,7 +1,8 @@
 //! Tracks which worker still has to copy which file of the backlog, and sums up the files that depend on each worker.
 //! This module does no I/O.
 //!
-//! None of it is logged. A new master surveys the backlog again, and workers only verify the copies that they have.
+//! None of this is in the Raft log. A new leader scans the unpersisted files again, and workers that already have a
+//! copy only verify it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -11,22 +12,24 @@ use hashbrown::HashMap;
 
 use crate::state::{CopyTarget, State, WorkerIncarnation, WrittenFile};
 
-/// The result of one pass over the backlog.
+/// The result of one scan of the unpersisted files for missing replicas.
 #[derive(Default)]
 pub(crate) struct Survey {
     pub(crate) holdings: HashMap<WorkerId, Holdings>,
-    /// Pending files with a block on only one running worker, in a cluster that has or had more.
+    /// The number of unpersisted files with a block on only one running worker, in a cluster that has or had more
+    /// workers.
     pub(crate) one_copy_files: u64,
-    /// Pending files with a block on no running worker.
+    /// The number of unpersisted files with a block that no running worker has.
     pub(crate) unavailable_files: u64,
-    /// The copies that are due.
+    /// The files that need new replicas, each with the workers that should copy it.
     pub(crate) targets: BTreeMap<FileKey, CopyTarget>,
     /// Caches [`State::is_ring_degraded`].
     is_degraded: HashMap<Epoch, bool>,
 }
 
 impl Survey {
-    /// Adds a file of the backlog, with the last failures to copy and to persist it.
+    /// Adds an unpersisted file to the scan's result. `copy` and `persist` are the last errors from replicating it and
+    /// from uploading it.
     pub(crate) fn add(&mut self, state: &State, file: WrittenFile, copy: Option<&Failure>, persist: Option<&Failure>) {
         let is_degraded = *self.is_degraded.entry(file.epoch).or_insert_with(|| state.is_ring_degraded(file.epoch));
         let is_memory_only = file.write_type == WriteType::MustCache;
@@ -58,7 +61,7 @@ impl Survey {
 /// The copies in progress.
 #[derive(Default)]
 pub(crate) struct CopyPlan {
-    /// Each target keeps only the workers that have not confirmed their part yet.
+    /// For each file, the workers that have not yet confirmed that they have copied their blocks.
     waiting: BTreeMap<FileKey, CopyTarget>,
     failures: HashMap<FileKey, Failure>,
     /// The last file that each worker was given. Its next batch starts after that file, so files that fail cannot
@@ -67,7 +70,8 @@ pub(crate) struct CopyPlan {
 }
 
 impl CopyPlan {
-    /// Replaces the plan by the targets of a survey, and keeps the progress of those that have not changed.
+    /// Replaces the plan with the copies that a new scan asks for. A file keeps its progress if it is still to be
+    /// copied to the same version (epoch) of the worker ring.
     pub(crate) fn update(&mut self, mut targets: BTreeMap<FileKey, CopyTarget>) {
         for (file, old) in std::mem::take(&mut self.waiting) {
             if let Some(new) = targets.get_mut(&file).filter(|new| new.epoch == old.epoch) {
@@ -81,7 +85,8 @@ impl CopyPlan {
         self.waiting = targets;
     }
 
-    /// The next files that a worker must copy, each with the epoch of its target.
+    /// Returns the next files that a worker must copy, each with the version (epoch) of the worker ring that places the
+    /// copies.
     pub(crate) fn next_files(&mut self, worker: WorkerIncarnation, count_max: usize) -> Vec<(FileKey, Epoch)> {
         let cursor = self.cursors.get(&worker.worker).copied().unwrap_or(FileKey([0; 16]));
         let all = self.waiting.range((Excluded(cursor), Unbounded)).chain(self.waiting.range(..=cursor));

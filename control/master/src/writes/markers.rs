@@ -1,5 +1,5 @@
-//! Holds back a success marker that goes straight to its under-store, while earlier files of its directory are in the
-//! backlog. A marker that is in the backlog itself waits there; see `persist_plan`.
+//! Delays the synchronous write of a `_SUCCESS` marker file until the earlier files of its directory are persisted.
+//! Markers that are themselves persisted in the background are ordered by `persist_plan`.
 
 use std::num::NonZeroUsize;
 
@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use super::Writes;
 use crate::state::{Action, Caller, Change, Presence};
 
-/// Limit for the waiting operations whose first attempt is remembered. A forgotten one also waits for the files that
-/// were closed since.
+/// Limit for the delayed `_SUCCESS` operations whose start time is remembered. If that time is evicted, the operation
+/// also waits for files that were closed after it started.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
 
 /// The time of the first attempt of each waiting operation, so that its retries do not wait for files that were closed
@@ -25,7 +25,8 @@ impl Default for WaitingMarkers {
 }
 
 impl Writes {
-    /// Checks that a change puts no marker into an under-store before the files of its directory.
+    /// Checks that a change does not put a `_SUCCESS` file into an under-store before the earlier files of its
+    /// directory are persisted.
     ///
     /// # Errors
     /// `Busy`, which clients retry; `DataLost` if one of these files will never be persisted.
@@ -56,15 +57,15 @@ impl Writes {
         })
     }
 
-    /// The path of the marker that a change is about to put into an under-store, if it does.
+    /// Returns the path of the `_SUCCESS` file that a change is about to put into an under-store, if any.
     fn marker_published_by(&self, change: &Change) -> Option<NamespacePath> {
         let marker = |path: &str| {
             let is_marker = path.strip_suffix(SUCCESS_MARKER).is_some_and(|directory| directory.ends_with('/'));
             is_marker.then(|| NamespacePath::parse(path).ok()).flatten()
         };
         match change {
-            // The wait begins at the create. The close checks again, but cannot wait long because a staged write
-            // expires.
+            // A `_SUCCESS` file already waits for earlier files when it is created. Its close checks again, but cannot
+            // wait long, because the uncommitted upload would expire.
             Change::Create(create) if create.write_type.is_persisted_at_close() => marker(&create.path),
             Change::PublishIntent { file, .. } => self.leader.state(|state| {
                 let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file))?;

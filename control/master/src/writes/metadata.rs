@@ -1,4 +1,5 @@
-//! The metadata that a new object gets in its bucket: the properties of its write, and a content type by its name.
+//! Builds the metadata of a new object in a bucket: the metadata and tags that the writer gave, and a content type
+//! guessed from the file name.
 
 use std::num::NonZeroUsize;
 

@@ -1,16 +1,14 @@
-//! Files from their creation until they are in their under-store.
+//! Manages files from their creation until they are persisted in their under-store.
 //!
-//! | file | content |
-//! |---|---|
-//! | `writers` | reports the files that are being written, and the machines of their writers |
-//! | `writing` | files being written: create, renew, publish |
-//! | `write_leases` | the trees that mounts change by themselves, and the clients that wait for them |
-//! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
-//! | `conditions` | conflicts of unpersisted files with other programs |
-//! | `staged_attributes` | the attributes that a file gets before it appears in a file system |
-//! | `metadata` | the metadata that a new object gets in its bucket |
-//! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
-//! | `copies`, `copy_plan` | draining and removing workers; which worker copies which unpersisted file |
+//! - `writers` reports the files that are being written, and the machines of their writers.
+//! - `writing` creates files, renews their writers' leases, and publishes them to the under-store.
+//! - `write_leases` grants and recalls the leases that let a POSIX mount change a directory tree locally.
+//! - `backlog` and `persist_plan` assign workers to the files that are persisted in the background.
+//! - `conditions` handles unpersisted files whose path another program has written.
+//! - `staged_attributes` sets a file's attributes before it becomes visible in a file-system under-store.
+//! - `metadata` builds the metadata of a new object in a bucket.
+//! - `markers` delays a `_SUCCESS` file until the earlier files of its directory are persisted.
+//! - `copies` and `copy_plan` drain and remove workers, and re-replicate unpersisted files.
 
 pub(crate) mod backlog;
 mod conditions;

@@ -1,11 +1,12 @@
 //! Decides which files of the backlog a worker persists next. This module does no I/O, and takes the time as an
 //! argument.
 //!
-//! Each mount has its own slots on each worker, so an under-store that is down delays no other. Files go oldest first.
-//! One that failed waits for a growing time, and then goes to another worker if there is one. A `_SUCCESS` waits for
-//! the earlier files of its directory. A file that keeps changing is uploaded at a limited rate, and not at each close.
-//! Each new version cancels the upload of the last, so the writers of a file that never rests must give way now and
-//! then.
+//! Each mount has its own upload slots on each worker, so an under-store that is down delays no other. The oldest files
+//! go first. A failed upload is retried with backoff, on another worker if there is one. A `_SUCCESS` file waits for
+//! the earlier files of its directory.
+//!
+//! A file that keeps changing is uploaded at a limited rate, and not at each close. Each new version cancels the upload
+//! of the previous one, so the file's writers are paused now and then to let an upload finish.
 
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId, is_temporary_path};
 use hashbrown::{HashMap, HashSet};
@@ -27,9 +28,11 @@ const BACKOFF_MS_MAX: u64 = 30_000;
 /// waits as long as the upload would take at this rate, up to [`PAUSE_MS_MAX`].
 const REUPLOAD_BYTES_PER_SECOND: u64 = 4 << 20;
 const PAUSE_MS_MAX: u64 = 60_000;
-/// Once pending versions of a path have replaced each other for this long, the next writer waits for an upload.
+/// If a path is overwritten for this long without any version being persisted, the next writer must wait for an upload
+/// to finish.
 const OVERDUE_MS: u64 = 120_000;
-/// How long writers are held back for an overdue upload at most. After that, `OVERDUE_MS` starts again.
+/// The longest time for which writers of a constantly overwritten file wait for its upload. Then the `OVERDUE_MS`
+/// period starts again.
 const HOLD_MS_MAX: u64 = 15_000;
 /// The delay before a part of a multipart upload is persisted. Most parts are deleted by then, so the under-store gets
 /// their bytes only once.
@@ -53,7 +56,8 @@ impl Failures {
     }
 }
 
-/// The failures of the files in the backlog. They are not logged: a new master tries each file at once.
+/// Schedules background uploads, and tracks their failures and delays. None of this is replicated, so a new leader
+/// retries failed files at once.
 #[derive(Default)]
 pub(crate) struct PersistPlan {
     pub(crate) failures: HashMap<FileKey, Failures>,
@@ -84,7 +88,8 @@ impl PersistPlan {
         self.failures.insert(file, Failures { count, last_ms: now_ms, last });
     }
 
-    /// Lets the files at and below a path be persisted at once. The user may have removed the cause of their failures.
+    /// Cancels the upload delays and retry backoffs of the files at and below `top`. The user who asks for this may
+    /// have fixed the cause of earlier failures.
     pub(crate) fn end_pauses(&mut self, state: &State, top: &NamespacePath) {
         for file in state.files_below(top) {
             self.failures.remove(&file.key);
@@ -201,12 +206,14 @@ impl PersistPlan {
     }
 }
 
-/// How long a file waits for a rename or a delete that would save its upload.
+/// Returns the delay before a file's first upload. Files that will probably be renamed or deleted soon are delayed, to
+/// avoid a wasted upload.
 pub(super) fn first_pause_ms(state: &State, file: WrittenFile) -> u64 {
     let path = state.path_of(file);
     let store_path = state.mount(file.mount).and_then(|mount| path.relative_to(&mount.path)).unwrap_or_default();
     if state.source_of(file.key).is_some() {
-        // A moved file waits only briefly, because other changes wait for its copy.
+        // This file is the target of a rename that the bucket has yet to carry out by copying. The delay is short,
+        // because other changes wait for that copy.
         REST_MS
     } else if state.is_upload_file(file) {
         PART_PAUSE_MS

@@ -1,10 +1,11 @@
-//! Gives a file its attributes before it appears in a file system, so that it is never seen without them.
+//! Sets a file's attributes while it is still staged (written but invisible) in a file-system under-store, so that it
+//! is never seen without them.
 //!
 //! ```text
 //!  seal ──▶ PublishIntent ──AttributesToSet──▶ the worker sets them ──▶ PublishIntent, logged ──▶ publish ──▶ done, SetOnFile
 //! ```
-//! Budget: no log entry. One more request of the worker, unless a file in a folder has only the attributes of its
-//! close.
+//! Budget: no extra log entry, and one extra request from the worker. In a local-folder under-store that request is
+//! saved if all of the file's attributes came with its close.
 
 use std::num::NonZeroUsize;
 
@@ -20,8 +21,8 @@ use crate::state::{ATTRIBUTES_FORMAT, Change, SetOccasion, SetOnFile, WrittenFil
 /// Limit for the publications whose attributes are remembered. It is far more than ever run at the same time.
 const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
 
-/// The attributes of staged files, by the ids of their publications. If an entry is evicted, the log simply keeps its
-/// own copy of the attributes.
+/// The attributes that workers have set on files which are not yet visible in the under-store, by write id. Evicting an
+/// entry is harmless: the replicated state then keeps its own copy of the attributes.
 pub(super) struct StagedAttributes(Mutex<LruCache<FileKey, AttributeChange>>);
 
 impl Default for StagedAttributes {
@@ -58,8 +59,9 @@ impl Writes {
         None
     }
 
-    /// Restores the time that a user, such as rsync or tar, set on a directory after a file in it was closed, because
-    /// persisting the file has changed that time. Returns the change to log.
+    /// Restores the modification time of a file's parent directory after the file was persisted in the background.
+    /// Tools such as rsync and tar set that time after closing the file, and the late write has overwritten it. Returns
+    /// the change to log.
     pub(super) async fn restore_directory_time(&self, file: WrittenFile, store_path: &str) -> Option<Change> {
         let (directory, _) = split(store_path);
         let mounted = self.leader.stores.get(file.mount)?;

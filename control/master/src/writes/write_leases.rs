@@ -1,8 +1,9 @@
-//! Grants write leases, recalls them for other clients, and ends those of silent holders. Leases are in the log, but
-//! their renewal times are not, so a new leader counts from its own start.
+//! Manages write leases, which let a POSIX mount change a directory tree without asking the master first. A lease is
+//! recalled when another client needs the tree, and expires unless it is renewed. Renewal times are not replicated, so
+//! a new leader counts the timeout from its own start.
 //!
-//! Budget: a log entry for each tree, and one for the end of a lease. Without leases, a request costs one look at an
-//! empty table.
+//! Budget: one log entry for each leased tree, and one when a lease ends. Without leases, a request costs one lookup in
+//! an empty table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,10 +35,10 @@ struct Renewal {
     standing: LeaseStanding,
 }
 
-/// The paths that a request must find up to date.
+/// How much of the namespace a request depends on. Other clients' write leases on that part are recalled first.
 #[derive(Clone, Copy)]
 pub(crate) enum Reach {
-    /// A name, or the entries of a directory.
+    /// Only the path itself or, for a directory, its direct children.
     Path,
     Tree,
 }
@@ -86,7 +87,7 @@ impl WriteLeases {
         Ok(Outcome::WriteLease(self.standing(lease)))
     }
 
-    /// Returns when no other client has a lease on a path of these operations.
+    /// Recalls the write leases of other clients on the paths of these operations, and waits until they have ended.
     pub(crate) async fn recall_for(&self, client: ClientId, operations: &[Operation]) -> Result<(), Failure> {
         if self.leader.state(|state| state.write_leases().next().is_none()) {
             return Ok(());

@@ -18,12 +18,14 @@ const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it 
 const DEAD_CLIENTS_MAX: usize = 1024;
 const COMPLETED_WRITES_MAX: usize = 32_768;
 
-/// The clients that were last reported dead. Their creates may still be in a socket, or wait for an under-store.
+/// The clients that were most recently reported dead. They are remembered because their create requests may still be in
+/// flight, and must be aborted when they finish.
 #[derive(Default)]
 pub(super) struct DeadClients(Mutex<VecDeque<ClientId>>);
 
-/// The most recent writes that were completed in memory. The log forgets a file that is replaced or deleted before it
-/// is persisted, but the successor of a dead client must still learn that the write succeeded.
+/// The most recent writes that were closed without being persisted yet. A process that takes over from a dead client
+/// must learn that such a write succeeded, even if the file has since been replaced or deleted and the replicated state
+/// has forgotten it.
 #[derive(Default)]
 pub(crate) struct CompletedWrites(Mutex<VecDeque<FileKey>>);
 
@@ -82,8 +84,9 @@ impl Writes {
         self.abort_current_writes_of(&clients).await
     }
 
-    /// Aborts the files that a batch has created, if its client has died. If this fails, their leases end them.
-    /// The caller still holds the locks on their paths, for which the client's successor may be waiting.
+    /// Aborts the writes that a batch has just begun, if its client has died meanwhile. If the abort fails, the writes
+    /// end when their leases expire. The caller still holds the path locks, so a restarted client that waits for them
+    /// finds the paths free.
     pub(crate) async fn abort_late_creates(&self, client: ClientId, results: &[Result<Outcome, Failure>]) {
         let has_created = results.iter().any(|result| matches!(result, Ok(Outcome::Created(_))));
         if has_created && self.dead_clients.0.lock().contains(&client) {
@@ -98,7 +101,8 @@ impl Writes {
                 .being_written()
                 .filter(|file| state.write_of(*file).is_some_and(|write| clients.contains(&write.client)));
             let abort = |file| {
-                // `Restarted` keeps a reserved name, so that the client's successor can create the file again.
+                // With the reason `Restarted`, the path of an `O_EXCL` create stays reserved, so that the restarted
+                // client can create the file again.
                 let reason = if state.has_reserved_name(file) { AbortReason::Restarted } else { AbortReason::Writer };
                 Command { caller: None, change: Change::Abort { file, reason } }
             };

@@ -1,4 +1,5 @@
-//! Files being written: create, lease renewal, completion and publication.
+//! Handles the requests for a file that is being written: create, lease renewal, close, and publication to the
+//! under-store.
 
 use citius_understore::{Bucket, VersionToken};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
@@ -67,8 +68,8 @@ impl Writes {
             return Err(Failure::new(Status::InvalidArgument, message));
         }
         let payer = self.leader.state(|state| {
-            // The log checks these shares too, but by then the name would be claimed, and the claim would remain after
-            // the refusal.
+            // The user's fair-share limits are checked early. Applying the create checks them too, but by then the new
+            // file's permissions would be logged, and a refusal would leave them behind.
             let payer = state.payer_of_file(path.as_str(), principal.client);
             state.check_share_of(payer, SharedLimit::UnpersistedFiles, 1)?;
             state.check_share_of(payer, SharedLimit::Writes, 1).map(|()| payer)
@@ -77,8 +78,8 @@ impl Writes {
             self.check_backlog_share(path, payer)?;
             self.check_backlog_room(path)?;
         }
-        // The id is checked first. If another file is at the path, errors about its permissions or its writer would
-        // mislead.
+        // If the client expects a certain file id at the path, that is checked first. If another file is there, errors
+        // about that file's permissions or writer would mislead.
         options.terms.iter().try_for_each(|terms| self.leader.state(|state| state.check_id(path, terms.id)))?;
         self.check_write_type(&principal.user, path, options.write_type)?;
         let (resolved, replaces) = self.resolve_target(principal, path, options, reliance, batch_cache).await?;
@@ -113,8 +114,8 @@ impl Writes {
         Ok(Change::Create(create))
     }
 
-    /// Aborts the tentative writes that would make a change of names fail. They are invisible to users, so they must
-    /// not block anything.
+    /// Aborts the tentative (speculative) writes that would make a namespace operation such as a rename fail. They are
+    /// invisible to users, so they must not block anything.
     pub(crate) async fn end_tentative_writes(
         &self,
         operation: &Operation,
@@ -166,15 +167,15 @@ impl Writes {
     ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
         let user = &*principal.user;
         let attributes = terms.map(|terms| &terms.attributes);
-        // If the cached version does not meet the terms, the store is asked, because they may refer to a version that
-        // another program has written.
+        // If the cached version does not meet the write's preconditions (`terms`), the under-store is asked, because
+        // the client may expect a version that another program has written.
         let meets_terms = |assumed: &ResolvedPath| {
             let version = if let PathEntry::StoredFile(file) = &assumed.entry { Some(file.version) } else { None };
             let check = |terms| self.leader.state(|state| state.check_terms(assumed.mounted.id, path, terms, version));
             terms.is_none_or(|terms| check(terms).is_ok())
         };
-        // Table formats commit by listing their log and creating its next file exclusively. Such a create bypasses the
-        // cache, so that the loser of a race fails at once.
+        // Table formats such as Delta Lake commit by listing their transaction log directory and exclusively creating
+        // the next file in it. Such a create bypasses the metadata cache, so that the loser of a race fails at once.
         let is_commit = !overwrite && !principal.is_posix_mount() && self.resolver.is_in_read_directory(path);
         let reliance = if is_commit { Reliance::Never } else { reliance };
         let may_replace = overwrite && reliance == Reliance::Cached;
@@ -225,8 +226,8 @@ impl Writes {
         Ok((resolved, replaces))
     }
 
-    /// Claims a new name after checking the terms. The log checks them too, but the claim would remain after its
-    /// refusal.
+    /// Records the owner and permissions of a file that is about to be created. The write's preconditions (`terms`) are
+    /// checked first, because a later refusal of the create would leave the permissions behind.
     async fn claim_name(
         &self,
         user: &User,
@@ -275,8 +276,9 @@ impl Writes {
         })
     }
 
-    /// The file as the under-store holds it once it is published with this token. Must be called before the publication
-    /// is logged, because the state then forgets the file. `None` if the log has no intent for it.
+    /// Describes a file that has just been published to its under-store with the version `token`. Call this before
+    /// logging the publication, because the replicated state then forgets the file. Returns `None` if no intent to
+    /// publish the file was logged.
     pub(super) fn published_file(&self, file: FileKey, token: &[u8]) -> Result<Option<Published>, Failure> {
         let answer = self.leader.state(|state| {
             let file = match state.backlog().attempt(file) {
@@ -296,7 +298,8 @@ impl Writes {
         Ok(Some(Published { file, store_path, found }))
     }
 
-    /// Stores the rights of a file that is about to appear in its bucket, if they keep some user from reading it.
+    /// Writes a file's permissions to its bucket before the content appears there, if they deny read access to some
+    /// user.
     pub(crate) async fn protect(&self, id: FileKey) -> Result<(), Failure> {
         let path = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
@@ -327,7 +330,7 @@ impl Writes {
         self.outcome_of_start(principal, path, started)
     }
 
-    /// The outcome of a create that the log has answered, perhaps for an earlier attempt.
+    /// Builds the reply to a create that is already in the Raft log, possibly from an earlier try of the same request.
     pub(crate) fn outcome_of_logged_create(&self, principal: &Principal, file: FileKey) -> Result<Outcome, Failure> {
         let started = self.leader.state(|state| {
             let WrittenFile { key, mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;

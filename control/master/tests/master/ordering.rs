@@ -1,4 +1,5 @@
-//! The order of changes: races between write types, what readers see meanwhile, and `_SUCCESS` after its data.
+//! Tests the ordering of changes: races between write types, what readers see meanwhile, and that `_SUCCESS` is
+//! persisted after its data.
 
 use crate::client::{Client, status};
 use crate::rig::{Rig, TOKEN, eventually, register};
@@ -14,16 +15,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-/// How long a change is held before its log entry, unless its rival ends first. No outcome depends on it.
+/// How long a change is paused before it is logged, unless the competing operation ends first. No test result depends
+/// on this value.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A sender that signals that a change is paused, and a receiver that waits for its release.
 type Hold = (mpsc::Sender<()>, mpsc::Receiver<()>);
 
-/// A master that can hold a change between its look at the under-store and its log entry.
+/// A test master that can pause a change after it has checked the under-store and before it is logged.
 struct Race {
     rig: Rig,
-    /// The holds for the next changes, in order. `None` lets a change pass.
+    /// How to pause each of the next changes, in order. `None` lets a change pass.
     holds: Arc<Mutex<VecDeque<Option<Hold>>>>,
 }
 
@@ -44,7 +46,7 @@ impl Race {
         Self { rig, holds }
     }
 
-    /// Runs `rival` while `operation` is held. Returns whether each succeeded.
+    /// Runs `rival` while `operation` is paused just before being logged. Returns whether each succeeded.
     fn run(&self, operation: Operation, rival: impl FnOnce() -> bool) -> (bool, bool) {
         self.run_as(self.rig.client_as(2), operation, rival)
     }
@@ -73,7 +75,8 @@ fn rename(from: &str, to: &str) -> Operation {
     Operation::Rename { from: from.into(), to: to.into(), overwrite: false }
 }
 
-/// A whole publication once fitted between the other client's `stat` and its log entry.
+/// Regression test: one client could create and persist a file between the under-store `stat` and the log entry of
+/// another client's exclusive create.
 #[test]
 fn exclusive_create_has_one_winner_whatever_the_write_types() {
     let race = Race::new();
@@ -109,8 +112,8 @@ fn no_directory_is_made_at_the_path_of_an_unpersisted_file() {
     assert!(["a", "b", "c", "e"].iter().all(|name| !race.rig.root().join(name).exists()));
 }
 
-/// The successor of a mount's killed server waited for the lock of that server's create. It got the lock before the
-/// create was aborted, and `cp` of a user who is no superuser failed with `EEXIST`.
+/// Regression test: a FUSE server was killed during a create, and its replacement repeated the create. The replacement
+/// got the path lock before the first create was aborted, so an ordinary user's `cp` failed with `EEXIST`.
 #[test]
 fn a_create_that_waits_for_that_of_a_dead_client_gets_the_path() {
     let race = Race::new();
@@ -127,8 +130,8 @@ fn a_create_that_waits_for_that_of_a_dead_client_gets_the_path() {
     assert_eq!(winners, (true, true));
 }
 
-/// The backlog persisted the file that was set aside while its last rename was prepared, and the exchange stopped
-/// halfway. A delete needs the same lock.
+/// An exchange swaps two paths through a temporary name, which it must lock. Once, a background upload of the file
+/// under that name made the exchange stop halfway. This test uses a delete, which needs the same lock as an upload.
 #[test]
 fn an_exchange_locks_the_name_that_it_sets_aside() {
     let race = Race::new();
@@ -144,7 +147,8 @@ fn an_exchange_locks_the_name_that_it_sets_aside() {
     assert_eq!(winners, (true, false));
 }
 
-/// The exchange once kept its locks until the publication had ended, which needed one of them.
+/// Regression test for a deadlock: an exchange of two paths kept its locks while it waited for a file to be published,
+/// and publishing needed one of those locks.
 #[test]
 fn an_exchange_gives_way_to_a_publication_at_its_second_path() {
     let (rig, mut client) = rig_with_worker();
@@ -219,7 +223,8 @@ fn log_intent(client: &mut Client, file: FileKey, length: u64) {
         .unwrap();
 }
 
-/// Others can see the new file in the under-store before its publication is logged.
+/// A new file is visible in the under-store before the master has logged its publication, so cached metadata may be
+/// stale in between.
 #[test]
 fn cached_metadata_is_not_used_during_a_publication() {
     let (_rig, mut client) = rig_with_worker();
@@ -231,7 +236,8 @@ fn cached_metadata_is_not_used_during_a_publication() {
     assert_eq!(client.stat("/cached/f").unwrap().length, 3);
 }
 
-/// The metadata cache once learned the new version only after the state had forgotten the unpersisted one.
+/// Regression test: when a file was persisted, the master forgot the unpersisted version before it updated the metadata
+/// cache, so readers could briefly see an older version.
 #[test]
 fn readers_never_go_back_while_write_types_overwrite_each_other() {
     let (rig, mut client) = rig_with_worker();
@@ -276,7 +282,7 @@ fn close_pending(client: &mut Client, path: &str) {
     client.done(Operation::Complete { file, length: 0, attributes: None }).unwrap();
 }
 
-/// Reports as the worker that no attempt is running, and returns the orders, sorted by their paths.
+/// Acts as a worker that reports no running uploads. Returns the persist jobs that the master assigns, sorted by path.
 fn orders(client: &mut Client, failed: Vec<(FileKey, Failure)>) -> Vec<PersistJob> {
     let report = PersistReport { worker: WorkerId(1), incarnation: Incarnation(1), running: Vec::new(), failed };
     let Ok(Outcome::PersistOrders(mut orders)) = client.one(Operation::PersistReport(Box::new(report))) else {

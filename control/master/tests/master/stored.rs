@@ -1,4 +1,5 @@
-//! The attributes in a bucket: their eviction from the log, and what a refusal or an outage of the bucket does.
+//! Tests attributes that are stored in a bucket: their eviction from the replicated state, and the behavior when the
+//! bucket denies requests or is down.
 
 use crate::client::{Client, status};
 use crate::rig::{Rig, eventually};
@@ -76,7 +77,8 @@ fn evicted_modes_come_back_for_a_stat_a_listing_and_a_rename() {
     assert_eq!(modes, [0o600, 0o640, 0o600, 0o600].map(Some));
 }
 
-/// perf/record has runs with `CITIUS_ATTRIBUTED_FILES=100000` and `5000000`. Fewer files get a smaller cache.
+/// `CITIUS_ATTRIBUTED_FILES` sets the number of files, and the metadata cache is smaller for fewer files. perf/record
+/// has results for 100,000 and 5,000,000.
 #[test]
 fn the_log_keeps_a_bounded_number_of_paths_however_many_have_attributes() {
     const DIRECTORY_FILES: usize = 500;
@@ -126,7 +128,7 @@ fn attribute_key(directory: usize) -> String {
     format!("{ATTRIBUTES_TREE}/d{directory}/{ATTRIBUTES_TREE}.json")
 }
 
-/// The most memory that this process has had.
+/// Returns the peak resident memory of this process.
 fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
@@ -153,7 +155,8 @@ fn next_snapshot_bytes(rig: &Rig, client: &mut Client) -> usize {
     seen[2].values().sum()
 }
 
-/// The bucket refuses all requests when a new leader begins, whose log lacks the mode that another cluster has set.
+/// Another cluster has stored a file mode in the bucket. A new leader starts without having loaded that mode, and the
+/// bucket refuses all of its requests.
 #[test]
 fn a_bucket_that_refuses_closes_its_files_but_not_the_mounts_below_it() {
     let is_refusing = Arc::new(AtomicBool::new(false));

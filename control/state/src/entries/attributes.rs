@@ -26,7 +26,8 @@ pub(crate) struct AttributeEntry {
     /// The rarely used parts. They are skipped here because a snapshot stores them as a separate field.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) details: Details,
-    /// Whether the mode and the ACLs have been set on the file itself. A snapshot stores this as a separate field.
+    /// Whether the mode and the ACLs have also been set on the file in the under-store. A snapshot stores this as a
+    /// separate field.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) is_mode_on_file: bool,
     #[rkyv(with = Added<65>)]
@@ -38,10 +39,11 @@ pub(crate) struct AttributeEntry {
 pub(crate) struct Details {
     /// The extended attributes, sorted by name.
     extended: Vec<(String, Vec<u8>)>,
-    /// A time of day until which Citius itself may have stored or copied the content, which changes its real
-    /// modification time.
+    /// The latest wall-clock time at which Citius itself may have uploaded or copied the content. A modification time
+    /// up to this one does not indicate a write by another program.
     stored_ms: Option<u64>,
-    /// Whether the next content is the target of a new symbolic link. Other content replaces a link by a file.
+    /// Whether this is a new symbolic link whose target is still to be written as the file's content. Any other write
+    /// turns a link into a regular file.
     awaits_target: bool,
 }
 
@@ -75,8 +77,8 @@ impl AttributeEntry {
         self.details.set(name, text.map(String::into_bytes));
     }
 
-    /// Returns a copy with nothing but the owner of the TTL, if there is one. A TTL that lost its owner would delete
-    /// with a superuser's rights.
+    /// Returns a copy that keeps only the attribute naming the user who owns the path's TTL, if there is one. Without
+    /// that attribute, the TTL would delete the path with a superuser's rights.
     pub(super) fn only_ttl_owner(&self) -> Option<Box<Self>> {
         let mut kept = Box::<Self>::default();
         kept.inherit_ttl_owner(self);
@@ -103,7 +105,8 @@ impl AttributeEntry {
         self.details.awaits_target |= change.mode == Some(SYMLINK_MODE);
     }
 
-    /// Ties the time that a user has just set to the present content.
+    /// Remembers the content's real modification time when a user sets an explicit one, so that the explicit time stops
+    /// applying once the content changes.
     pub(super) fn date_content(&mut self, modified_ms: u64, stored_ms: Option<u64>) {
         self.content_modified_ms = modified_ms;
         self.details.stored_ms = stored_ms;
@@ -145,7 +148,7 @@ impl AttributeEntry {
         Self { attributes: stored.attributes.clone(), details, ..Self::default() }
     }
 
-    /// The time that a user has set, unless another program has changed the content since.
+    /// Returns the modification time that a user has set, unless another program has changed the content since.
     pub(crate) fn modified(&self, content_modified_ms: u64) -> Option<Time> {
         let is_own = self
             .details
@@ -226,7 +229,7 @@ impl State {
         self.entries.attributes(mount, store_path).map_or(&[], AttributeEntry::extended)
     }
 
-    /// Whether another path can get attributes.
+    /// Whether the number of paths with attributes is below its limit.
     pub(crate) fn has_room_for_attributes(&self) -> bool {
         self.attributed_paths() < ATTRIBUTED_PATHS_MAX
     }
@@ -275,7 +278,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Checks the attributes that a path is to get with its content.
+    /// Validates the attributes that will take effect when a path's new content does.
     pub(crate) fn check_new_attributes(
         &self,
         mount: MountId,
@@ -331,8 +334,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Returns the time of day for a mount of a remote store. Returns `None` for a folder, whose times are exact and
-    /// survive renames.
+    /// Converts `now_ms` to wall-clock time if the mount's under-store is remote. Returns `None` for a local-folder
+    /// under-store, whose modification times are exact and survive renames.
     pub(crate) fn remote_time_ms(&self, mount: MountId, now_ms: u64) -> Option<u64> {
         let uri = &self.mount(mount)?.uri;
         (uri.contains("://") && !uri.starts_with("file:")).then(|| self.time_of_day_ms(now_ms))

@@ -1,4 +1,5 @@
-//! Pins and quotas. Workers get them with the cluster view, and enforce them.
+//! Cache rules: a *pin* keeps a path's blocks in the cache, and a *quota* limits how much cache they take. Workers
+//! receive the rules with the cluster view, and enforce them.
 //!
 //! A rule covers its path and all below it in the same mount. Rules are few, so queries look at all of them.
 
@@ -16,7 +17,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub(crate) struct Rule {
     is_pinned: bool,
     quota_bytes: Option<u64>,
-    /// The account that is charged for the pin.
+    /// The user against whose fair share of pins this pin counts.
     #[rkyv(with = Added<66>)]
     pub(crate) account: Account,
 }
@@ -86,16 +87,16 @@ impl State {
         self.entries.indexes().rules.iter().map(|((mount, path), rule)| (*mount, path.as_str(), *rule))
     }
 
-    /// The mount of a path, and its rule, which may be empty.
+    /// Returns the mount of a path, and the pin and quota that are set on exactly that path. Both may be unset.
     fn rule_at(&self, path: &NamespacePath) -> Result<(MountId, Rule), Failure> {
         let (mount, store_path) = self.locate_in_mount(path)?;
         let rule = self.entries.get(mount.id, store_path).and_then(|entry| entry.rule.as_deref());
         Ok((mount.id, rule.copied().unwrap_or_default()))
     }
 
-    /// Stores the rule of a path, and publishes a new cluster view even if the rule has not changed. A client that
-    /// waits for the view then also waits for the tasks that were queued before, so an earlier [`Effect::Free`] does
-    /// not drop the blocks that it loads next.
+    /// Stores the pin and quota of a path, and sends workers a new cluster view even if nothing has changed. The view
+    /// acts as a barrier: a client that waits for it also waits for earlier worker tasks, so an earlier
+    /// [`Effect::Free`] cannot drop the blocks that the client loads next.
     fn set_rule(&mut self, mount: MountId, path: &NamespacePath, rule: Rule, effects: &mut Vec<Effect>) -> Reply {
         let rule = (rule != Rule::default()).then(|| Box::new(rule));
         self.entries.change(mount, self.store_path(mount, path), |entry| entry.rule = rule);

@@ -4,28 +4,27 @@
 //! A path has an entry only if something was set on it. A delete removes the entry, and a rename moves it. The owner of
 //! a TTL is stored as an extended attribute, but like the TTL it survives a rename onto the path.
 //!
-//! | field | new content through Citius | content of another program | a rename onto the path | a mount over the path |
-//! |---|---|---|---|---|
-//! | id | stays | stays | ends | stays |
-//! | owner, mode, ACLs, extended attributes | stay | stay | end | stay |
-//! | time of modification | ends | is not shown | ends | stays |
-//! | stamp | is replaced | is not shown | ends | stays |
-//! | properties | are replaced | are not shown | end | stay |
-//! | pin and quota, TTL | stay | stay | stay, unless the source has its own | end |
-//! | conflict | stays | stays | ends | ends |
+//! Other events affect the fields as follows:
+//! - The stable id, owner, mode, ACLs and extended attributes are dropped only when a rename replaces the path.
+//! - A modification time that a user has set is dropped by such a rename, and by a write through Citius. It is ignored
+//!   once another program has changed the content.
+//! - The stamp (the true modification time in a bucket) and the properties (object metadata and tags) behave likewise,
+//!   except that a write through Citius sets new ones.
+//! - A pin, quota or TTL survives writes. It also survives a rename onto the path, unless the source has its own. It is
+//!   dropped when a new mount hides the path.
+//! - A conflict record survives writes. It is dropped when a rename replaces the path or a new mount hides it.
 //!
-//! | file | content |
-//! |---|---|
-//! | `table` | the entries by mount and path, and the indexes that are derived from them |
-//! | `records` | the form of entries in a snapshot |
-//! | `attributes` | owner, mode, times and extended attributes |
-//! | `on_files` | the attributes that a folder keeps on its own files |
-//! | `stamps` | the times of files and directories in a bucket |
-//! | `stored` | the attributes and stamps that a bucket keeps, and the changes that it still lacks |
-//! | `properties` | the properties of versions and directories |
-//! | `terms` | the condition of a write, and what takes effect with its content |
-//! | `stable_ids` | the ids that follow files through renames |
-//! | `cache_rules`, `ttls` | pins and quotas; times to live, which start jobs |
+//! The submodules:
+//! - `table` holds the entries by mount and path, with their secondary indexes.
+//! - `records` encodes entries for snapshots.
+//! - `attributes` handles owner, mode, times and extended attributes.
+//! - `on_files` tracks the attributes that a file-system under-store keeps on its own files.
+//! - `stamps` records the true modification times of files and directories in a bucket.
+//! - `stored` tracks which attributes must still be written to a bucket.
+//! - `properties` handles the object metadata and tags of file versions and directories.
+//! - `terms` handles the precondition of a write, and the metadata that takes effect with its content.
+//! - `stable_ids` assigns the file ids that survive renames.
+//! - `cache_rules` handles pins and quotas, and `ttls` handles times to live.
 
 mod attributes;
 mod cache_rules;
@@ -58,7 +57,8 @@ use citius_wire::{MountId, NamespacePath, StableId};
 /// How far the clock of an under-store may be ahead. Some round up to whole seconds.
 const CLOCK_SKEW_MS_MAX: u64 = 2000;
 
-/// The fields of one path. Most entries have only one, so each is boxed.
+/// The metadata that the replicated state keeps for one path. Most entries use only one field, so the fields are boxed
+/// to save memory.
 #[derive(Clone, Default)]
 pub(crate) struct Entry {
     pub(crate) id: Option<StableId>,
@@ -99,7 +99,7 @@ impl Entry {
         Self { attributes, rule: self.rule, ttl: self.ttl, ..Self::default() }
     }
 
-    /// Joins a renamed entry with what is left of the entry at its new path.
+    /// Merges the metadata of a renamed path with the fields that survive from the path that it replaces.
     fn moved_onto(mut self, replaced: Self) -> Self {
         if let Some(kept) = replaced.attributes {
             self.attributes.get_or_insert_default().inherit_ttl_owner(&kept);
@@ -108,7 +108,8 @@ impl Entry {
         Self { rule: self.rule.or(replaced.rule), ttl: ttl.or(replaced.ttl), ..self }
     }
 
-    /// Whether the entry has a field that users list by its path: a pin, a quota, a TTL or a conflict.
+    /// Whether the entry has a pin, a quota, a TTL or a conflict record. These appear with their paths in cluster-wide
+    /// lists.
     fn has_listed_fields(&self) -> bool {
         self.rule.is_some() || self.ttl.is_some() || self.conflict.is_some()
     }
@@ -123,7 +124,7 @@ impl Entry {
 }
 
 impl State {
-    /// Deletes or moves entries, after an intent has succeeded.
+    /// Deletes or moves per-path metadata after a namespace change has succeeded in the under-store.
     pub(crate) fn update_entries(&mut self, intent: &Intent, now_ms: u64, effects: &mut Vec<Effect>) {
         let is_file = intent.versions.source.is_some() || intent.moves_overlay_file;
         let extent = if is_file { Extent::File } else { Extent::Tree };
@@ -144,7 +145,7 @@ impl State {
         }
     }
 
-    /// Ends the entries of a mount that is removed.
+    /// Deletes all per-path metadata of a mount that is being removed.
     pub(crate) fn remove_entries_of(&mut self, mount: MountId, effects: &mut Vec<Effect>) {
         self.entries.buckets.remove(&mount);
         self.take_entries(mount, "", Extent::Tree, effects);
@@ -158,7 +159,8 @@ impl State {
         }
     }
 
-    /// Removes the entries of files that leave the namespace, and tells the workers: their blocks lose their pins.
+    /// Removes and returns the metadata entries of a file or a tree. Workers are notified, so that they unpin the
+    /// affected blocks.
     fn take_entries(
         &mut self,
         mount: MountId,
@@ -174,8 +176,8 @@ impl State {
         taken
     }
 
-    /// Gives a new hard link the attributes of the original file. The original keeps its properties, although linking
-    /// changes its version.
+    /// Gives a new hard link the attributes of the original file. The original keeps its object metadata and tags,
+    /// which are tied to a version, although linking changes its version token.
     fn share_entry(&mut self, intent: &Intent, from: &str, now_ms: u64) {
         let Ok(from) = NamespacePath::parse(from) else { return };
         let source = self.store_path(intent.mount, &from);
@@ -205,7 +207,8 @@ impl State {
             entry.attributes.iter_mut().for_each(|attributes| attributes.stored_at(copied_ms));
             entry.stamp.iter_mut().for_each(|stamp| stamp.moved(self.time_of_day_ms(now_ms)));
             entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));
-            // A rename of the file itself resolves its conflict.
+            // A file that was moved aside after a write conflict loses its conflict record when a user renames the file
+            // itself, but not when an ancestor is renamed.
             entry.conflict.take_if(|_| path == *from);
             let path = format!("{to}{}", &path[from.len()..]);
             if entry.has_listed_fields() && self.path_in(mount, &path).is_none() {
@@ -215,7 +218,7 @@ impl State {
         }
     }
 
-    /// Whether a path in a bucket has rights of its own that keep some user out.
+    /// Whether a path in a bucket has its own mode or ACL that may deny some user read or search access.
     pub(crate) fn is_private(&self, mount: MountId, store_path: &str) -> bool {
         self.entries.stored_at(mount, store_path).is_some_and(|entry| entry.is_private())
     }
@@ -226,7 +229,7 @@ impl State {
             .is_ok_and(|(mount, top)| self.entries.tree(mount.id, top).any(|(path, _)| self.is_private(mount.id, path)))
     }
 
-    /// Whether the log knows anything of a path.
+    /// Whether the replicated state has any metadata for a path, such as attributes, a pin or a TTL.
     pub fn has_entry(&self, mount: MountId, store_path: &str) -> bool {
         self.entries.get(mount, store_path).is_some()
     }

@@ -1,4 +1,5 @@
-//! Attributes that an under-store keeps on its own files: all in a folder, modes on HDFS and SFTP.
+//! Tracks the attributes that an under-store keeps on its own files. A local-folder under-store keeps all attributes,
+//! while HDFS and SFTP keep modes.
 //!
 //! ```text
 //!  any command ──▶ entry ──the master, or the worker that publishes──▶ the file ──SetOnFile──▶ entry, without what the file shows
@@ -25,8 +26,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The modes that programs show for a file and a directory that have none.
 const USUAL_FILE_MODE: u32 = 0o644;
 const USUAL_DIRECTORY_MODE: u32 = 0o755;
-/// Beyond this many paths with attributes, the log drops the times and public modes that it has already set on the
-/// files.
+/// Beyond this many paths with attributes, the replicated state drops its copy of times and world-readable modes that
+/// the files in the under-store already carry.
 const REPEATED_PATHS_MAX: usize = if cfg!(test) { 4 } else { 100_000 };
 
 /// Attributes that have been set on a file or directory of an under-store.
@@ -49,8 +50,8 @@ pub enum SetOccasion {
     Publication,
     /// The attributes were set by a separate request, such as a chmod.
     Request {
-        /// An upper bound for the file's modification time. If it is given, the file's properties carry over to the
-        /// version that the request has produced.
+        /// An upper bound for the file's modification time. Setting attributes can change the file's version. If this
+        /// bound is given, the file's object metadata and tags carry over to the new version.
         modified_ms_max: Option<u64>,
     },
 }
@@ -72,8 +73,9 @@ impl AttributeEntry {
         ACL_NAMES.into_iter().for_each(|name| self.set_text(name, None));
     }
 
-    /// Drops the times that have been set on the file. While the log has room, it keeps nanoseconds, which only POSIX
-    /// mounts read from the file, and a distinct access time, which no client reads from it.
+    /// Drops this entry's copy of the times that are now set on the file in the under-store. If `has_room` is true, it
+    /// keeps those that clients would not get from the file: nanoseconds, which only POSIX mounts read, and an access
+    /// time that differs from the modification time.
     fn forget_times(&mut self, set: &Attributes, has_room: bool) {
         let Some(time) = self.attributes.modified.filter(|time| set.modified == Some(*time)) else { return };
         self.attributes.accessed.take_if(|accessed| *accessed == time || !has_room);
@@ -91,15 +93,16 @@ impl AttributeEntry {
     }
 }
 
-/// Whether a file has the mode that results from setting `mode`; see `citius_understore::KeptAttributes`.
+/// Whether a file's mode in the under-store (`own`) is the result of setting `mode` on it. The store may add owner
+/// permissions; see `citius_understore::KeptAttributes`.
 fn is_set_as(own: u32, mode: u32, kind: EntryKind) -> bool {
     let (compared, needed) = if kind == EntryKind::Directory { (0o1777, 0o700) } else { (0o777, 0o400) };
     [mode, mode | needed].iter().any(|set| (own ^ set) & compared == 0)
 }
 
-/// Returns the mode to show for a path that has none in the log and lies below a restricted directory, or `None` if the
-/// inherited mode will do. Programs copy the modes that they see, so a path whose `own` mode is private or executable
-/// is still shown as such.
+/// Returns the mode to show for a path that inherits its permissions from a restricted directory, or `None` to show the
+/// inherited mode. `own` is the path's mode in the under-store. If it is private or executable, the result is too,
+/// because programs copy the modes that they see.
 fn mode_below(directory: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> {
     let inherited = match kind {
         EntryKind::Directory => directory.unwrap_or(USUAL_DIRECTORY_MODE),
@@ -152,15 +155,16 @@ impl State {
         change
     }
 
-    /// The time that a user has given a directory while files in it waited to be persisted, unless it has changed
-    /// since.
+    /// Returns the modification time that a user set on a directory while files in it waited to be persisted, unless
+    /// the directory has changed since.
     pub fn time_of_pending_directory(&self, mount: MountId, store_path: &str) -> Option<Time> {
         // The directory exists only as the parent of unpersisted files, so its real modification time counts as 0.
         self.entries.attributes(mount, store_path)?.modified(0)
     }
 
-    /// Returns the mode to show for a path that has the mode `own` in its under-store, or `None` if the mode in the log
-    /// applies. The log's mode applies if it was never set on the file, or if setting it produced `own`.
+    /// Chooses between a path's mode in the under-store (`own`) and its mode in the replicated state. Returns `None` if
+    /// the replicated mode applies: it was never set on the file, or setting it produced `own`. Otherwise returns the
+    /// mode to show.
     pub fn own_mode_to_show(&self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {
         if self.mount(mount)?.has_folder_permissions() {
             return None;
@@ -199,8 +203,8 @@ impl State {
         }
     }
 
-    /// Drops from an entry the attributes that the file now carries itself. Attributes that have changed again in the
-    /// meantime stay.
+    /// Drops the replicated state's copy of attributes that have now been set on the file in the under-store.
+    /// Attributes that have changed again in the meantime stay.
     pub(crate) fn note_set_on_file(&mut self, set: &SetOnFile) -> Reply {
         let SetOnFile { mount, ref store_path, ref change, occasion } = *set;
         let Some(path) = self.path_in(mount, store_path) else { return Reply::Done };

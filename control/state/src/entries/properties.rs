@@ -1,8 +1,8 @@
-//! The properties of versions and directories.
+//! Properties: the S3-style metadata and tags of a file version or a directory.
 //!
-//! Invariant: a reader gets the properties of the version that it reads. New properties are held in the terms of their
-//! write, and replace the old ones in the step that replaces the content. An entry names its version, so it does not
-//! apply to a file of another program.
+//! Invariant: a reader gets the properties of the version that it reads. New properties wait with their write, and take
+//! effect atomically with its content. They record the version that they describe, so they do not apply to a file that
+//! another program writes later.
 
 use super::Entry;
 use crate::State;
@@ -23,8 +23,8 @@ pub(crate) struct PropertyEntry {
 enum Subject {
     Directory,
     Version(FileKey),
-    /// A renamed file, whose new version the log does not learn. The properties apply to a version that was modified no
-    /// later than this time of day.
+    /// A renamed file, whose version after the rename is unknown. The properties apply to any version that was modified
+    /// no later than this wall-clock time.
     RenamedFile(u64),
 }
 
@@ -61,8 +61,8 @@ impl State {
     pub fn properties(&self, path: &NamespacePath, version: Option<FileKey>, modified_ms: u64) -> &[(String, String)] {
         let has_any = self.entries.indexes().property_bytes() > 0 || self.objects.has_terms();
         let Some(Ok(found)) = has_any.then(|| self.resolve(path)) else { return &[] };
-        // The under-store shows a new version before the log records it. Until then, its properties are in the terms of
-        // the write.
+        // The under-store shows a new version before the master has logged the end of the write. Until then, the
+        // version's properties come from the write's parameters (`terms`).
         if let Some(file) = found.writer.filter(|file| file.is_unsettled() && self.replaced_by(*file) != version) {
             return self.objects.terms(file.key).map_or(&[], |terms| &terms.properties);
         }
@@ -83,25 +83,28 @@ impl State {
         }
     }
 
-    /// Whether a directory exists only for the keys below it.
+    /// Whether a directory is *implied*: it was created only as the parent of S3 object keys, and not by an explicit
+    /// request.
     pub fn is_implied(&self, path: &NamespacePath) -> bool {
         self.properties(path, None, 0).iter().any(|(name, _)| name == IMPLIED_PROPERTY)
     }
 
-    /// Whether more directories may be marked as implied. Marking stops when the table is half full, to leave room for
-    /// metadata and uploads.
+    /// Whether there is room to mark more directories as created implicitly for S3 keys. Marking stops at half of the
+    /// memory limit, to leave room for object metadata and multipart uploads.
     pub fn has_room_for_implied(&self) -> bool {
         self.object_bytes() < BYTES_MAX / 2
     }
 
-    /// Whether a directory is implied, and no user has set anything on it that would end with it.
+    /// Whether a directory may be removed automatically once it is empty: it was created only as the parent of S3 keys,
+    /// and has no user settings that would be lost.
     pub fn may_prune(&self, path: &NamespacePath) -> bool {
         matches!(self.properties(path, None, 0), [(name, _)] if name == IMPLIED_PROPERTY)
             && matches!(self.entry_at(path), Some(Entry { rule: None, ttl: None, .. }))
             && self.has_only_initial_permissions(path)
     }
 
-    /// Keeps the time and the properties of a file that has been persisted as `version`.
+    /// Carries a file's modification time, object metadata and tags over to `version`, the version that it got when it
+    /// was persisted.
     pub(crate) fn content_stored(&mut self, mount: MountId, store_path: &str, version: FileKey, now_ms: u64) {
         let stored_ms = Some(self.time_of_day_ms(now_ms));
         self.entries.change(mount, store_path, |entry| {
@@ -125,7 +128,8 @@ impl State {
         // file is closed without that lock.
         if let crate::Overlay::File(file) = found.overlay {
             self.check_expected(Expected::Version(file.key), version)?;
-            // The bucket copies a moved file with the metadata of its source, so the change must wait for that copy.
+            // If the bucket has yet to carry out a rename of this file, the change must wait, because the rename copies
+            // the object with its old metadata.
             if self.source_of(file.key).is_some() {
                 return Err(crate::deferred::lagging_failure(&path));
             }

@@ -1,4 +1,5 @@
-//! Entries in a snapshot: each is a list of the fields that it has, so a new kind of field needs no new format.
+//! The snapshot encoding of per-path metadata. Each entry is a list of the fields that are set, so a new kind of field
+//! needs no new format.
 
 use super::stored::Bucket;
 use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, Stamp, TtlEntry, Unstored};
@@ -8,7 +9,7 @@ use citius_wire::{MountId, NamespacePath, StableId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One field. Each is boxed, so that all have the same length in an archive.
+/// One field of a path's metadata. All variants are boxed, so that they have the same size when serialized.
 #[derive(Archive, Serialize, Deserialize)]
 pub(crate) enum Field {
     Id(Box<StableId>),
@@ -22,8 +23,8 @@ pub(crate) enum Field {
     ModeOnFile,
 }
 
-/// Limit for the unstored names in one record. A large directory is split so that each record fits into a section of
-/// the snapshot.
+/// Limit for the names in one snapshot record of attribute changes that a bucket has not stored yet. A large directory
+/// is split so that each record fits into a section of the snapshot.
 const UNSTORED_NAMES_MAX: usize = 4096;
 
 /// A snapshot record of the attribute changes that a bucket has not stored yet.
@@ -105,7 +106,7 @@ impl Entry {
     }
 }
 
-/// The entries at one moment. It shares its memory with the table.
+/// A point-in-time, copy-on-write view of the metadata of all paths.
 pub(crate) struct FrozenEntries(BTreeMap<MountId, CowMap<Entry>>);
 
 impl FrozenEntries {
@@ -141,14 +142,15 @@ impl Entries {
 #[derive(Default)]
 pub(crate) struct EntryLoader {
     entries: Entries,
-    /// The unstored changes of each bucket. They are attached last, or else each loaded entry would be noted as a
-    /// change.
+    /// The attribute changes that each bucket has not stored yet. They are attached to the table last, or else loading
+    /// an entry would count as another change.
     buckets: BTreeMap<MountId, Bucket>,
     /// Fields from a version 7 snapshot whose mounts must still be looked up. `by_path` is keyed by namespace path, and
     /// `by_place` by `<mount id>/<path>`.
     by_path: Vec<(String, Field)>,
     by_place: Vec<(String, Field)>,
-    /// Attributes of version 7 that are empty until a later section has their details.
+    /// Attribute entries from a version 7 snapshot that are empty so far, because their extended attributes come in a
+    /// later section.
     awaiting_details: Vec<(MountId, String, Field)>,
 }
 

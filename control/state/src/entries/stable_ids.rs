@@ -13,7 +13,8 @@ impl State {
         self.entry_at(path)?.id
     }
 
-    /// The path that has an id now. `None` if the id has ended, or another mount hides its file.
+    /// Returns the current path of the file with this stable id, or `None` if the id no longer exists or another mount
+    /// hides the file.
     pub fn locate(&self, id: StableId) -> Option<NamespacePath> {
         let (mount, store_path) = self.entries.indexes().ids.get(&id)?;
         self.path_in(*mount, store_path).filter(|path| self.stable_id(path) == Some(id))

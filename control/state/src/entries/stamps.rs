@@ -14,17 +14,19 @@ use crate::moves::MovedObject;
 use citius_wire::{EntryKind, FileInfo, FileKey, MountId, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// When a mount has this many paths with attributes or stamps, further files keep the times of their objects.
+/// Limit for the paths of a mount with attributes or a recorded modification time (stamp). Further files get no stamp,
+/// and show the time that the bucket reports.
 const STAMPED_PATHS_MAX: usize = if cfg!(test) { 16 } else { 1 << 18 };
 
-/// The time of a file or directory. Times are in milliseconds since 1970.
+/// The true modification time of a file or directory in a bucket, which itself knows only upload times. Times are in
+/// milliseconds since 1970.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// When the file's content or the directory's entries last changed.
     pub modified_ms: u64,
-    /// When the stamp was made. An object that is younger was written again, perhaps with the same content.
+    /// When this record was made. An object with a later time has been rewritten since, perhaps with the same content.
     pub stamped_ms: u64,
-    /// The file or directory that it describes.
+    /// The object version or directory to which the time applies.
     pub subject: Stamped,
 }
 
@@ -58,7 +60,7 @@ impl Stamp {
         }
     }
 
-    /// Whether the path still has the content that was stamped.
+    /// Whether this recorded modification time still applies to the file version or directory in `info`.
     pub(crate) fn describes(&self, store_path: &str, info: &FileInfo) -> bool {
         match info.kind {
             EntryKind::Directory => self.subject == Stamped::Directory,
@@ -82,17 +84,18 @@ impl Stamp {
 }
 
 impl State {
-    /// The stamp of a path, which may describe an earlier file.
+    /// Returns the modification time recorded for a path in a bucket. It may belong to an earlier version of the file.
     pub fn stamp(&self, mount: MountId, store_path: &str) -> Option<&Stamp> {
         self.entries.get(mount, store_path)?.stamp.as_deref()
     }
 
-    /// Whether the stamp of a path describes `version`.
+    /// Whether the modification time recorded for a path belongs to `version`.
     pub fn is_stamped(&self, mount: MountId, store_path: &str, version: FileKey) -> bool {
         self.stamp(mount, store_path).is_some_and(|stamp| stamp.describes_file(mount, store_path, version))
     }
 
-    /// When the time of a directory was last set or stamped, in milliseconds since 1970; `None` if it has no time.
+    /// Returns when a directory's modification time was last set by a user or updated automatically, in milliseconds
+    /// since 1970. Returns `None` if no time is recorded.
     pub fn directory_dated_ms(&self, mount: MountId, store_path: &str) -> Option<u64> {
         let entry = self.entries.get(mount, store_path)?;
         let stamp = entry.stamp.as_ref().filter(|stamp| stamp.subject == Stamped::Directory);
@@ -100,7 +103,7 @@ impl State {
         set_ms.max(stamp.map(|stamp| stamp.stamped_ms))
     }
 
-    /// Records the version that a file has got in its bucket.
+    /// Records the true modification time of a file that was uploaded to its bucket as the version `token`.
     pub(crate) fn stamp_file(&mut self, mount: MountId, store_path: &str, token: &[u8], modified_ms: u64, now_ms: u64) {
         let stamp =
             Stamp { modified_ms, stamped_ms: self.time_of_day_ms(now_ms), subject: Stamped::Version(token.to_vec()) };
@@ -128,7 +131,7 @@ impl State {
         }
     }
 
-    /// Stamps the directories that an intent has changed.
+    /// Updates the modification times of the directories that a namespace change has affected.
     pub(super) fn stamp_directories(&mut self, intent: &Intent, now_ms: u64) {
         let Intent { mount, store_path, store_path_to, .. } = intent;
         match intent.action {
@@ -141,8 +144,8 @@ impl State {
         self.stamp_directory_of(*mount, store_path, now_ms);
     }
 
-    /// Stamps an object that a rename has copied with the modification time of its source. The entry is already at the
-    /// new path.
+    /// Preserves the modification time of an object that a bucket has renamed by copying. The object's metadata entry
+    /// has already moved to the new path.
     pub(super) fn stamp_copy(&mut self, mount: MountId, file: &CopiedFile, now_ms: u64) {
         let CopiedFile { path, source: (source_token, source_ms), copy: (token, copy_ms) } = file;
         let modified_ms = match self.stamp(mount, path) {
@@ -164,8 +167,8 @@ impl State {
         }
     }
 
-    /// Updates the entry of an object that a deferred rename turns into a moved file. Returns the true modification
-    /// time of the content.
+    /// Updates the metadata of an object whose rename is acknowledged now and carried out in the bucket later. Returns
+    /// the true modification time of the content.
     pub(crate) fn adopt_entry(
         &mut self,
         mount: MountId,

@@ -1,5 +1,5 @@
-//! The attributes and stamps of a bucket live in its attribute objects, one for each directory. The log is their cache,
-//! and keeps each change until it is stored.
+//! A bucket stores the attributes and true modification times (stamps) of its files in hidden *attribute objects*, one
+//! for each directory. The replicated state is a write-back cache of these objects.
 //!
 //! ```text
 //!  attribute object ──Load──▶ entries ──any command──▶ unstored ──Stored──▶ entries ──Evict──▶ attribute object
@@ -19,7 +19,7 @@ use citius_wire::{Attributes, Failure, MountId, Status, is_at_or_below};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All that an attribute object says of one path.
+/// The metadata of one path, as a bucket stores it in the hidden attribute object of the parent directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredEntry {
     /// Owner, group, mode and the times that a user has set.
@@ -38,14 +38,15 @@ pub struct StoredEntry {
 pub enum BucketChange {
     /// Records that the mount's store is a bucket, and marks all its existing attributes as not yet stored.
     Recognize,
-    /// Takes over entries of an attribute object, by path, and merges them with unstored changes.
+    /// Loads entries that were read from the bucket's attribute object, by path, and merges them with changes that are
+    /// not written back yet.
     Load(Vec<(String, Option<StoredEntry>)>),
     /// Marks the entry of a path to be stored again, because its attribute object has vanished.
     Keep(String),
-    /// Records that the attribute object of a directory has all changes up to this number.
+    /// Records that a directory's attribute changes up to this sequence number have been written to the bucket.
     Stored(String, u64),
-    /// Drops the unstored removals up to this change number. Their directory has no attribute object, so there is
-    /// nothing to remove them from.
+    /// Drops a directory's tombstones for removed attributes, up to this sequence number. The bucket has no attribute
+    /// object for the directory, so there is nothing to remove.
     ForgetRemovals(String, u64),
     /// Drops the entries of a directory from the log, unless [`State::may_evict`] says no.
     Evict(String),
@@ -55,11 +56,12 @@ pub enum BucketChange {
     Replaced(String),
 }
 
-/// The most important part of an entry that has changed. It decides how soon the change is stored, and what is kept of
-/// another cluster's change.
+/// The kind of a change to a path's attributes, from least to most important. It decides how soon the change is written
+/// to the bucket, and how it is merged with another cluster's change.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Changed {
-    /// Only the stamp has changed. It is close to the object's own time, so storing it can wait.
+    /// Only the automatically recorded modification time has changed. It is close to the object's own time, so writing
+    /// it to the bucket can wait.
     Stamp,
     /// Times that a user has set, extended attributes, or the version of a link.
     Details,
@@ -70,18 +72,19 @@ pub enum Changed {
     Privacy,
 }
 
-/// The changes of one directory that its attribute object lacks.
+/// The attribute changes in one directory that are not yet written to the bucket.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unstored {
     /// For each name, the sequence number of its last change and the most important kind of change.
     names: BTreeMap<String, (u64, Changed)>,
-    /// The number of the last change.
+    /// The sequence number of the last change.
     pub last: u64,
-    /// The number of the last change that is more than a stamp; 0 if there is none.
+    /// The sequence number of the last change to anything but an automatically recorded modification time, or 0 if
+    /// there is none.
     pub last_urgent: u64,
 }
 
-/// The unstored changes of a bucket.
+/// The attribute changes that are not yet written to a bucket, by directory.
 #[derive(Clone, Default)]
 pub(crate) struct Bucket {
     pub(super) last_change: u64,
@@ -127,7 +130,7 @@ impl StoredEntry {
         self
     }
 
-    /// Joins this cluster's entry, which has an unstored change, with the one in the bucket.
+    /// Merges this cluster's locally changed attributes with those that were read from the bucket (`stored`).
     fn merged(self, changed: Changed, stored: Self) -> Self {
         match changed {
             Changed::Stamp => Self { stamp: self.stamp, ..stored },
@@ -138,12 +141,13 @@ impl StoredEntry {
 }
 
 impl Unstored {
-    /// Returns the sequence number of the last change of `name`, if an unstored change has made it private.
+    /// Returns the sequence number of the last change of `name`, if a change that is not yet in the bucket has
+    /// restricted read access to it.
     pub fn last_of_private(&self, name: &str) -> Option<u64> {
         self.names.get(name).filter(|(_, changed)| *changed == Changed::Privacy).map(|(number, _)| *number)
     }
 
-    /// The change of one name, if it has one.
+    /// Returns the kind of attribute change that is waiting to be written for `name`, if any.
     pub fn change_of(&self, name: &str) -> Option<Changed> {
         Some(self.names.get(name)?.1)
     }
@@ -170,7 +174,7 @@ impl Unstored {
 }
 
 impl Bucket {
-    /// Records the change of a path.
+    /// Marks a path's attributes for writing to the bucket, if `before` and `after` differ.
     pub(super) fn note(&mut self, store_path: &str, before: Option<&StoredEntry>, after: Option<&StoredEntry>) {
         if before == after {
             return;
@@ -205,29 +209,30 @@ impl State {
         self.entries.buckets.contains_key(&mount)
     }
 
-    /// The number of paths of a mount that have attributes or a stamp.
+    /// The number of paths in a mount that have attributes or a recorded modification time.
     pub fn described_paths(&self, mount: MountId) -> usize {
         self.entries.indexes().described_paths.get(&mount).copied().unwrap_or(0)
     }
 
-    /// The directories of a bucket that have unstored changes.
+    /// Returns the directories with attribute changes that are not yet written to the mount's bucket.
     pub fn unstored_directories(&self, mount: MountId) -> impl Iterator<Item = (&String, &Unstored)> {
         self.entries.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.directories)
     }
 
-    /// The unstored changes of a directory.
+    /// Returns a directory's attribute changes that are not yet written to the bucket.
     pub fn unstored(&self, mount: MountId, directory: &str) -> Option<&Unstored> {
         self.entries.buckets.get(&mount)?.directories.get(directory)
     }
 
-    /// Whether an unstored change of a directory has left a path without attributes and stamp.
+    /// Whether a child of this directory has lost all its attributes and its recorded time, and the bucket has not been
+    /// updated yet.
     pub fn has_unstored_removals(&self, mount: MountId, directory: &str) -> bool {
         let is_removed =
             |name: &String| self.entries.get(mount, &join(directory, name)).and_then(StoredEntry::of).is_none();
         self.unstored(mount, directory).is_some_and(|unstored| unstored.names.keys().any(is_removed))
     }
 
-    /// The attribute object of a directory as the log has it, by name.
+    /// Returns the attributes of a directory's children by name, in the form in which a bucket stores them.
     pub fn stored_entries(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let children = self.entries.children(mount, directory);
         children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::of(entry)?))).collect()
@@ -266,15 +271,15 @@ impl State {
         Vec::from_iter(targets.map(|path| split(&path).0.to_owned()).collect::<BTreeSet<_>>())
     }
 
-    /// The paths with attributes or a stamp that sort after `store_path`.
+    /// Returns the paths that sort after `store_path` and have attributes or a recorded modification time.
     pub fn described_after(&self, mount: MountId, store_path: &str) -> impl Iterator<Item = &str> {
         let later =
             self.entries.by_mount.get(&mount).into_iter().flat_map(move |entries| entries.iter_after(store_path));
         later.filter(|(_, entry)| entry.is_described()).map(|(path, _)| path.as_str())
     }
 
-    /// Whether the entries of a directory may be evicted from the log. A directory above a pin, quota, TTL or conflict
-    /// stays, because its permissions decide who sees these in a listing.
+    /// Whether the cached attributes of a directory's children may be evicted. Ancestors of a path with a pin, quota,
+    /// TTL or conflict stay, because their permissions decide who sees that path in lists of pins, TTLs and so on.
     pub fn may_evict(&self, mount: MountId, directory: &str) -> bool {
         let is_unused = self.path_in(mount, directory).is_some_and(|path| {
             self.namespace.find(&path).is_none()

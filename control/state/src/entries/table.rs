@@ -1,4 +1,4 @@
-//! The table of entries.
+//! The table of per-path metadata entries.
 //!
 //! Invariants:
 //! - No entry is empty, and no mount has an empty map.
@@ -20,7 +20,8 @@ pub(crate) struct Entries {
     pub(super) by_mount: BTreeMap<MountId, CowMap<Entry>>,
     pub(crate) last_id: StableId,
     pub(super) buckets: BTreeMap<MountId, Bucket>,
-    /// The account that pays for the command which is being applied. Between commands it is the cluster's.
+    /// The user whose fair-share limits are charged for the command that is being applied. Between commands, this is
+    /// the cluster's own account.
     pub(crate) payer: Account,
     indexes: Indexes,
 }
@@ -39,7 +40,7 @@ pub(crate) struct Indexes {
     pub(crate) usage: EntryUsage,
 }
 
-/// How much each account uses of each limited kind of field.
+/// Each user's usage of the kinds of metadata that have fair-share limits.
 #[derive(Default, PartialEq)]
 pub(crate) struct EntryUsage {
     pub(crate) attributes: Usage,
@@ -189,7 +190,8 @@ impl Entries {
         result
     }
 
-    /// Gives a path the attributes and the stamp that its bucket has.
+    /// Replaces a path's attributes and recorded modification time with those read from its bucket, without marking
+    /// them for write-back.
     pub(super) fn set_stored(&mut self, mount: MountId, path: &str, stored: Option<&StoredEntry>) {
         self.change_in_log(mount, path, |entry| {
             let mut attributes = Box::new(stored.map(AttributeEntry::of_stored).unwrap_or_default());
@@ -230,8 +232,8 @@ impl Entries {
         });
     }
 
-    /// Applies `change` to the attributes of a path, creating them if needed. If they are new or grow, they are charged
-    /// to the current payer.
+    /// Applies `change` to the attributes of a path, creating them if needed. If they are new or grow, they count
+    /// against the fair share of the current command's user.
     pub(crate) fn change_attributes(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut AttributeEntry)) {
         let payer = self.payer;
         self.change(mount, path, |entry| {

@@ -1,7 +1,8 @@
 //! The terms of a write: its precondition, and the metadata that takes effect together with its content.
 //!
-//! The terms come with the create, and further attributes may come with the close. The condition holds until the
-//! publication: the write keeps other clients away, and the under-store checks the same version.
+//! The terms come with the create, and further attributes may come with the close. The precondition stays true until
+//! the file is published: the writer's lease keeps other clients away, and the write to the under-store is conditional
+//! on the same version.
 //!
 //! Invariants:
 //! - New content is never open to more users than its terms allow, even though the under-store shows it before the log
@@ -21,16 +22,17 @@ use citius_wire::{
 };
 
 const ALL_RIGHTS: u32 = 0o777;
-/// The first log [format](crate::LOG_FORMAT) that supports tentative writes.
+/// The first log [format](crate::LOG_FORMAT) that supports tentative writes: speculative writes that yield to any
+/// conflicting operation.
 const TENTATIVE_FORMAT: u32 = 3;
 
 impl State {
-    /// See [`WriteTerms::is_tentative`].
+    /// Whether a write is speculative, and so yields to conflicting operations. See [`WriteTerms::is_tentative`].
     pub fn is_tentative(&self, file: WrittenFile) -> bool {
         self.log_format >= TENTATIVE_FORMAT && file.is_leased() && self.objects.tentative.contains(&file.key)
     }
 
-    /// The tentative writes, with their paths.
+    /// Returns the speculative writes in progress, which yield to conflicting operations, with their paths.
     pub fn tentative_writes(&self) -> impl Iterator<Item = (FileKey, NamespacePath)> {
         let files = self.objects.tentative.iter().filter_map(|key| self.file(*key));
         files.filter(|file| self.is_tentative(*file)).map(|file| (file.key, self.path_of(file)))
@@ -74,7 +76,7 @@ impl State {
         )
     }
 
-    /// Whether a write has terms, and its path has no file.
+    /// Whether a write creates a new file, and has a precondition or metadata (its terms) attached.
     pub fn is_new_file_with_terms(&self, key: FileKey) -> bool {
         self.objects.terms(key).is_some() && self.file(key).is_some_and(|file| self.replaced_by(file).is_none())
     }
@@ -86,7 +88,8 @@ impl State {
         self.file_at(path).map(|file| file.key).or_else(stored)
     }
 
-    /// Checks the terms of a write. `replaced` is the version at the path, or `None` for a new file.
+    /// Checks the precondition and the metadata (the terms) of a write. `replaced` is the version at the path, or
+    /// `None` for a new file.
     ///
     /// # Errors
     /// Fails if a condition of the [`WriteTerms`] does not hold, or if the log has no room for their metadata.
@@ -108,7 +111,7 @@ impl State {
         self.check_new_attributes(mount, path, &terms.attributes)
     }
 
-    /// Attaches terms to a write. The caller has already checked them.
+    /// Attaches a precondition and metadata (the terms) to a write. The caller has already checked them.
     pub(crate) fn accept_terms(&mut self, file: WrittenFile, terms: &WriteTerms, now_ms: u64) {
         if let Some((id, _)) = terms.completes {
             let path = self.path_of(file).into_string();
@@ -136,7 +139,8 @@ impl State {
         Ok(())
     }
 
-    /// Adds the attributes that have come with the close of a write, and checks that the log has room for all.
+    /// Adds the attributes that were sent with a file's close to those sent with its create, and checks that the state
+    /// has room for them.
     pub(crate) fn add_to_terms(&mut self, file: WrittenFile, attributes: Option<&Attributes>) -> Result<(), Failure> {
         let earlier = self.objects.terms(file.key).map(|terms| terms.attributes.clone()).unwrap_or_default();
         let attributes = attributes.cloned().unwrap_or_default().or(earlier);
@@ -192,8 +196,8 @@ impl State {
         attributes
     }
 
-    /// Updates the entry of a file whose new content becomes visible as `version`, and carries out the write's terms.
-    /// `modified_ms` is the real time of that content, if it is known.
+    /// Updates the metadata of a file whose new content becomes visible as `version`, and applies the attributes and
+    /// other settings that came with the write. `modified_ms` is the content's real modification time, if it is known.
     pub(crate) fn content_changed(
         &mut self,
         file: WrittenFile,

@@ -58,7 +58,7 @@ impl State {
         self.all_ttls().len()
     }
 
-    /// The action of the TTL that a path has itself.
+    /// Returns the expiry action of the TTL that is set on exactly this path, ignoring ancestors.
     pub fn ttl_action(&self, path: &NamespacePath) -> Option<TtlAction> {
         Some(self.entry_at(path)?.ttl.as_ref()?.action)
     }
@@ -74,13 +74,13 @@ impl State {
         above.chain(below).filter_map(|(mount, path)| self.path_in(*mount, path)).collect()
     }
 
-    /// Whether a path has a TTL, and no intent is about to move or remove it.
+    /// Whether a path has a TTL, and no rename or delete of the path is in progress.
     pub fn has_settled_ttl(&self, path: &NamespacePath) -> bool {
         let is_unclaimed = |inode: Option<_>| inode.is_none_or(|inode| self.namespace.links(inode).claim.is_none());
         self.ttl_action(path).is_some() && self.find_changeable(path).is_ok_and(is_unclaimed)
     }
 
-    /// Whether a TTL has ended and has no job yet.
+    /// Whether any TTL has expired and no job has been started for it yet.
     pub fn has_due_ttls(&self, now_ms: u64) -> bool {
         self.due_ttls(now_ms).next().is_some()
     }
@@ -149,7 +149,8 @@ impl State {
         }
         let Some(ttl) = job.spec.ttl else { return };
         let payer = account_of(self.submitter(job.id));
-        // A job that failed sets no deleting TTL, because the files at its targets may not be its own.
+        // A failed job does not set a TTL that deletes its target paths, because somebody else may have written the
+        // files there.
         if state == JobState::Succeeded || (ttl.action == TtlAction::Free && job.tally.files > 0) {
             for path in if job.spec.targets.is_empty() { &job.spec.paths } else { &job.spec.targets } {
                 if let Err(failure) = self.paid_by(payer, |state| state.set_ttl(path, Some(ttl), now_ms)) {

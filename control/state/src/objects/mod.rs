@@ -1,4 +1,4 @@
-//! The tables that object protocols need.
+//! The replicated tables behind the S3 API.
 //!
 //! | file | content |
 //! |---|---|
@@ -18,19 +18,21 @@ use citius_wire::{
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Limit for the properties of one file or directory. The reply to 256 opens must fit into a frame.
+/// Limit for the object metadata and tags of one file or directory. It lets the reply to a batch of 256 opens fit into
+/// one protocol frame.
 const PROPERTY_BYTES_MAX: usize = 10 << 10;
-/// Limit for the memory of properties, terms, uploads and parts together.
+/// Limit for the total memory of object metadata, the parameters of writes in progress, multipart uploads and their
+/// parts.
 pub(super) const BYTES_MAX: usize = if cfg!(test) { 2 * PROPERTY_BYTES_MAX } else { 2 << 30 };
-/// The estimated memory of an entry, and of a property, without their texts.
+/// The estimated memory overhead of a table entry and of one metadata pair, excluding their strings.
 const ENTRY_BYTES: usize = 192;
 const PROPERTY_BYTES: usize = 64;
 
 #[derive(Clone, Default)]
 pub(super) struct Objects {
-    /// The terms of writes in progress, by file key.
+    /// The preconditions and metadata of the writes in progress, by file id.
     terms: Table<WriteTerms>,
-    /// The files whose terms mark the write as tentative.
+    /// The speculative writes, which yield to any conflicting operation.
     pub(super) tentative: BTreeSet<FileKey>,
     /// The multipart uploads, by path and id.
     uploads: Table<Upload>,
@@ -38,11 +40,12 @@ pub(super) struct Objects {
     parts: Table<Part>,
     /// The access keys, by name.
     keys: BTreeMap<String, AccessKey>,
-    /// The cost of each user's upload, by upload id. It is charged until the upload is forgotten.
+    /// How much each multipart upload counts against its owner's fair-share limits, by upload id. It counts until the
+    /// upload's record is dropped.
     pub(super) charges: BTreeMap<[u8; 16], Charge>,
 }
 
-/// The cost of an upload to its user.
+/// How much a multipart upload counts against its owner's fair-share limits.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Charge {
     pub(super) account: Account,
@@ -176,7 +179,7 @@ impl Objects {
 }
 
 impl State {
-    /// The memory of properties, terms, uploads and parts.
+    /// The total memory of object metadata, the parameters of writes in progress, multipart uploads and their parts.
     pub(super) fn object_bytes(&self) -> usize {
         self.objects.bytes() + self.entries.indexes().property_bytes()
     }

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 /// How long an upload is remembered after its end.
 const ENDED_MS_MAX: u64 = 15 * 60_000;
 const CHECKSUM_BYTES_MAX: usize = 64;
-/// Limits for the number and the size of the copy sources that an upload records. Beyond either limit, only the
-/// upload's owner can read the resulting file.
+/// Limits for the number and size of the records that an upload keeps of the files from which its parts were copied.
+/// These records restrict who may read the result. Beyond either limit, only the upload's owner may.
 const SOURCES_MAX: usize = 4;
 const SOURCE_BYTES_MAX: usize = 5 << 10;
 
@@ -98,7 +98,8 @@ impl State {
         listed(later.take_while(|upload| upload.name.path.starts_with(prefix)).filter(is_shown))
     }
 
-    /// Some uploads that have been idle for `idle_ms`, or need no longer be remembered.
+    /// Returns a batch of multipart uploads to clean up: open ones that have been idle for `idle_ms`, and finished ones
+    /// whose retention time is over.
     pub fn expired_uploads(&self, idle_ms: u64, now_ms: u64) -> Vec<Upload> {
         let lifetime_ms =
             |upload: &Upload| if upload.phase == UploadPhase::Open { idle_ms } else { idle_ms.min(ENDED_MS_MAX) };

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 /// Limit for the files of all scratch directories together.
 const SCRATCH_FILES_MAX: usize = if cfg!(test) { 16 } else { 10_000_000 };
-/// Files are evicted when one of these tables is fuller than `CROWDED_PERCENT`, which happens before any user's share
-/// is exhausted.
+/// Scratch files are evicted when one of these metadata tables is fuller than `CROWDED_PERCENT`. That happens before
+/// any user reaches their fair-share limit.
 const TABLES: [SharedLimit; 3] = [SharedLimit::Attributes, SharedLimit::XattrBytes, SharedLimit::MetadataBytes];
 const CROWDED_PERCENT: u64 = 40;
 
@@ -68,7 +68,8 @@ impl ScratchState {
         if is_crowded { self.oldest_of_all(2, |_| 1, now_ms) } else { Vec::new() }
     }
 
-    /// Removes complete files with their names. A file that is being written at such a name keeps its attributes.
+    /// Deletes closed files from the scratch namespace. If a new version is being written at such a path, the path's
+    /// attributes are kept for it.
     pub(super) fn evict(&mut self, victims: impl IntoIterator<Item = FileKey>) -> Vec<Effect> {
         let mut effects = Vec::new();
         for key in victims {
@@ -104,7 +105,8 @@ impl ScratchState {
     }
 }
 
-/// The members of a file's ring that have blocks of it. Only these workers must be told when the file is removed.
+/// Narrows `ring` to the workers that have blocks of the file. Only these workers must be told when the file is
+/// removed.
 pub(super) fn owners_of(file: WrittenFile, ring: Arc<Ring>) -> Arc<Ring> {
     if file.block_count(file.length).is_none_or(|blocks| blocks as usize >= ring.members.len()) {
         return ring;
@@ -113,15 +115,15 @@ pub(super) fn owners_of(file: WrittenFile, ring: Arc<Ring>) -> Arc<Ring> {
     Arc::new(Ring { epoch: ring.epoch, members: owners.iter().map(|member| ring.members[*member].clone()).collect() })
 }
 
-/// The owner and the length of each block.
+/// Yields, for each block of a file, the index of its worker in `ring` and its length.
 fn blocks_of(file: WrittenFile, ring: &Ring) -> impl Iterator<Item = (usize, u32)> {
     (0..file.block_count(file.length).unwrap_or(0)).filter_map(move |index| {
         Some((ring.owner(file.place, index)?.member, block_length(file.length, file.block_bytes, index)))
     })
 }
 
-/// Takes candidates in order until their measures add up to `amount` or none is left. Candidates that measure 0 are
-/// skipped.
+/// Takes eviction candidates in order until they free `amount` in total, or none is left. Candidates that would free
+/// nothing are skipped.
 fn first_with(
     mut amount: u64,
     mut candidates: impl Iterator<Item = (UseNumber, WrittenFile)>,

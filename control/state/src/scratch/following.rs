@@ -1,9 +1,9 @@
-//! Copies changes from the logged state into the scratch state: keys, users, workers, and the scratch mounts with the
-//! attributes of their roots.
+//! Keeps the unreplicated state of scratch directories in step with the replicated state. It copies keys, users,
+//! workers, and the scratch mounts with the attributes of their roots.
 //!
-//! In the other direction, the top levels of a scratch mount's directories are saved in its catalog in the log.
-//! Programs create their directory only once, at their start, so a new leader must still have it with the same
-//! permissions.
+//! In the other direction, the top directory levels of a scratch mount are saved in the Raft log, in the mount's
+//! key-value catalog. Programs create their directory only once, at their start, so a new leader must still have it
+//! with the same permissions.
 
 use super::ScratchState;
 use super::recency::UseNumber;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 /// the call.
 const STEP_FILES: usize = if cfg!(test) { 2 } else { 10_000 };
 
-/// The versions of the logged state that were taken over last.
+/// Tracks how far the scratch state has caught up with the replicated state.
 #[derive(Default)]
 pub(super) struct Followed {
     commands: Option<u64>,
@@ -28,8 +28,8 @@ pub(super) struct Followed {
     search_from: Option<(MountId, UseNumber)>,
 }
 
-/// The permissions of a directory as they are saved in the catalog. The key is the directory's path in the mount, with
-/// a trailing slash.
+/// The permissions of a directory in a scratch mount, as they are saved in the Raft log for the next leader. The
+/// record's key is the directory's path in the mount, with a trailing slash.
 #[derive(Archive, Serialize, Deserialize, Default)]
 struct SavedRights {
     owner: Option<String>,
@@ -52,7 +52,7 @@ impl SavedRights {
 }
 
 impl State {
-    /// The saved directories of a scratch mount, each after its parent.
+    /// Returns the directories of a scratch mount that were saved in the Raft log, parents first.
     pub fn saved_directories(&self, mount: MountId) -> Vec<String> {
         let catalog = self.mount(mount).filter(|mount| mount.is_scratch()).and(self.catalog(mount));
         let keys = catalog.into_iter().flat_map(|catalog| catalog.keys(""));
@@ -95,8 +95,8 @@ impl ScratchState {
         effects
     }
 
-    /// Returns the catalog change that saves exactly `directories` with their current permissions, or `None` if there
-    /// is nothing to save now.
+    /// Returns the command that saves exactly `directories` and their current permissions in the Raft log, or `None` if
+    /// there is nothing to save now.
     pub fn save_directories(&self, logged: &State, mount: MountId, directories: &[String]) -> Option<CatalogChange> {
         // Saving waits while one of the directories is being created or renamed, because it does not have its
         // permissions yet.
@@ -167,8 +167,9 @@ impl ScratchState {
         true
     }
 
-    /// Adds the new scratch mounts, and the root that every state needs. This root is empty and open to all, because
-    /// the logged state checks the directories above each mount.
+    /// Copies new scratch mounts from the replicated state, along with the root mount that every `State` needs. The
+    /// copy of the root is empty and open to all, because permissions above a scratch mount are checked in the
+    /// replicated state.
     fn add_mounts(&mut self, logged: &State) {
         self.state.mounts.next = logged.mounts.next;
         for mount in logged.mounts().filter(|mount| mount.is_scratch() || mount.path.is_root()) {
@@ -197,7 +198,7 @@ impl ScratchState {
         for directory in logged.saved_directories(id) {
             let bytes = logged.catalog(id).and_then(|catalog| catalog.get(&format!("{directory}/")));
             let rights = bytes.and_then(|bytes| rkyv::from_bytes::<SavedRights, rancor::Error>(&bytes).ok());
-            // A directory whose rights cannot be read stays closed.
+            // If the saved permissions cannot be decoded, the directory gets mode 0, which denies access.
             let rights = rights.unwrap_or(SavedRights { mode: Some(0), ..SavedRights::default() });
             self.state.entries.change_attributes(id, &directory, |entry| rights.restore(entry));
         }

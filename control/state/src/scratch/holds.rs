@@ -1,13 +1,13 @@
-//! Holds, which keep open files from being evicted. Each open has its own hold, so a repeated release cannot end the
-//! hold of another open.
+//! A *hold* records that a client has a scratch file open, and protects the file from eviction. Each open has its own
+//! hold, so a repeated release cannot end the hold of another open.
 
 use citius_wire::{ClientId, FileKey, HOLD_TIMEOUT, HoldId, NEW_HOLD_TIMEOUT, Usage};
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
-/// Limit for the holds of all clients together.
+/// Limit for the opens of scratch files (holds) by all clients together.
 pub(super) const HOLDS_MAX: u64 = 1 << 20;
-/// A hold that is younger than this is expected to end soon, because most files are closed within this time.
+/// A file that was opened less than this long ago is expected to be closed soon, because most opens are that short.
 const SHORT_OPEN_MS: u64 = 2_000;
 
 struct Hold {
@@ -37,12 +37,13 @@ impl Holds {
         self.counts.contains_key(&file)
     }
 
-    /// The file of a hold, if it belongs to this client.
+    /// Returns the file that the hold `id` keeps open, if the hold belongs to this client.
     pub(super) fn file_of(&self, client: ClientId, id: HoldId) -> Option<FileKey> {
         self.by_id.get(&id).filter(|hold| hold.client == client).map(|hold| hold.file)
     }
 
-    /// The files of the holds that will probably end soon: they are new, or their client may have ended.
+    /// Returns the open files that will probably become evictable soon: they were just opened, or their client may have
+    /// exited.
     pub(super) fn short_lived(&self, now_ms: u64) -> impl Iterator<Item = FileKey> {
         let is_short = move |hold: &&Hold| hold.renewed_ms.is_none() || now_ms < hold.opened_ms + SHORT_OPEN_MS;
         self.by_id.values().rev().filter(is_short).map(|hold| hold.file)
@@ -68,7 +69,7 @@ impl Holds {
         self.by_id.entry(id).and_modify(|hold| hold.renewed_ms = Some(now_ms));
     }
 
-    /// Ends a hold, and returns its file.
+    /// Removes the record of one open, and returns the file that it protected from eviction.
     pub(super) fn remove(&mut self, id: HoldId) -> Option<FileKey> {
         let Hold { client, file, .. } = self.by_id.remove(&id)?;
         self.usage.remove(client.account(), 1);

@@ -1,18 +1,17 @@
-//! The files of scratch directories: a second [`State`], which only the leader has and no log records.
+//! Scratch directories are cache-only mounts whose least recently used files are deleted to make room. Their files are
+//! in a second [`State`], which exists only on the leader and is not replicated.
 //!
 //! Its files are `must-cache` files, and the ordinary commands change them. So they have the names, rights, attributes
 //! and locks of all other files. This module adds what makes them a cache.
 //!
-//! | file | content |
-//! |---|---|
-//! | `following` | takes over mounts, workers and users from the logged state |
-//! | `eviction` | chooses the files that make room |
-//! | `recency` | the order in which files were used, and the use of each mount |
-//! | `holds` | the files that clients have open |
+//! - `following` copies mounts, workers and users from the replicated state.
+//! - `eviction` chooses the files to evict.
+//! - `recency` tracks the LRU order of files, and the space used in each mount.
+//! - `holds` tracks the files that clients have open.
 //!
 //! Invariants:
-//! - No file is completed unless its mount has room for it.
-//! - A held file is not evicted. If it loses its name in another way, its blocks stay until its last hold ends.
+//! - A file's close succeeds only if its mount has room for it.
+//! - An open file is not evicted. If it is deleted or replaced, its blocks stay until its last close.
 
 mod eviction;
 mod following;
@@ -38,7 +37,7 @@ pub struct ScratchState {
     followed: Followed,
     recency: Recency,
     holds: Holds,
-    /// The held files that have no name any more, with the rings of their blocks.
+    /// The files that are deleted but still open, each with the workers that have its blocks.
     unlinked: BTreeMap<FileKey, Arc<Ring>>,
 }
 
@@ -66,7 +65,8 @@ impl ScratchState {
         self.recency.usage(mount)
     }
 
-    /// Like `usage`, but takes the size from the logged `mount`, which may be newer than this state.
+    /// Like `usage`, but takes the size limit from `mount`. That comes from the replicated state, which may be ahead of
+    /// the scratch state.
     pub fn report(&self, mount: &Mount) -> Option<ScratchUsage> {
         Some(ScratchUsage { size_bytes: mount.scratch_bytes()?, ..self.usage(mount.id).unwrap_or_default() })
     }
@@ -100,7 +100,8 @@ impl ScratchState {
     /// Records that a client has opened a file.
     ///
     /// # Errors
-    /// `Unavailable` if the file has just gone, so that the client looks its path up again; `Busy`.
+    /// `Unavailable` if the file has just been removed, which makes the client look up the path again. `Busy` if too
+    /// many files are open.
     pub fn hold(&mut self, client: ClientId, file: FileKey, now_ms: u64) -> Result<HoldId, Failure> {
         let share = self.holds.usage().share(SharedLimit::Leases, HOLDS_MAX, client.account());
         self.state.user_of(client.account()).map_or(Ok(()), |user| share.check(user, 1))?;
@@ -113,8 +114,8 @@ impl ScratchState {
         Ok(self.holds.insert(client, file, now_ms))
     }
 
-    /// Applies a client's report that a hold was renewed, released or lost. The report is ignored if the hold has ended
-    /// or belongs to another client.
+    /// Applies a client's report that a hold, which protects an open file from eviction, was renewed, released or lost.
+    /// The report is ignored if the hold has ended or belongs to another client.
     pub fn update_hold(&mut self, client: ClientId, update: HoldUpdate, now_ms: u64) -> Vec<Effect> {
         let (HoldUpdate::Renewed(id) | HoldUpdate::Released(id) | HoldUpdate::Lost(id)) = update;
         let Some(file) = self.holds.file_of(client, id) else { return Vec::new() };
@@ -129,7 +130,8 @@ impl ScratchState {
         }
     }
 
-    /// Ends the holds of silent clients, and evicts from mounts that were made smaller.
+    /// Releases the open files of clients that have stopped renewing them, and evicts files from mounts whose size
+    /// limit was lowered.
     pub fn tick(&mut self, now_ms: u64) -> Vec<Effect> {
         let mut effects: Vec<_> = self.holds.expired(now_ms).into_iter().filter_map(|id| self.release(id)).collect();
         effects.extend(self.evict(self.victims_over_size(now_ms)));

@@ -19,7 +19,8 @@ pub(super) struct Recency {
     last_use: UseNumber,
 }
 
-/// The bytes that a file takes of its mount's size. Empty files count too, because each takes memory of the master.
+/// Returns how many bytes a file counts against its mount's size limit. Even empty files count, because each takes
+/// memory on the master.
 pub(super) fn counted_bytes(length: u64) -> u64 {
     length.max(SECTOR_BYTES as u64)
 }
@@ -46,7 +47,8 @@ impl Recency {
         self.order.range((mount, 0)..(mount, UseNumber::MAX)).map(|((_, used), file)| (*used, *file))
     }
 
-    /// The files of all mounts from a position on, with their positions.
+    /// Iterates over all files by mount and then in LRU order, beginning at `start`. Each comes with its position, from
+    /// which a later call can resume.
     pub(super) fn all_from(
         &self,
         start: (MountId, UseNumber),

@@ -1,4 +1,4 @@
-//! The records of under-stores with revisions.
+//! Tests of catalogs: the key-value records that a versioned under-store keeps in the Raft log.
 
 use super::*;
 use crate::CatalogChange;

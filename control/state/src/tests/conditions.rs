@@ -1,4 +1,5 @@
-//! The conditions of unpersisted files through overwrites and renames, and the records of their conflicts.
+//! Tests how overwrites and renames change the preconditions for persisting files, and how conflicts with other
+//! programs are recorded.
 
 use super::*;
 

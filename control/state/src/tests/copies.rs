@@ -1,4 +1,4 @@
-//! The copies of unpersisted files when workers die, restart, drain or are removed.
+//! Tests the replication of unpersisted files when workers die, restart, drain or are removed.
 
 use super::*;
 use citius_wire::WorkerState;

@@ -1,4 +1,4 @@
-//! Changes that are acknowledged before their bucket has them.
+//! Tests of namespace changes that are acknowledged before their bucket has applied them.
 
 use super::*;
 use crate::{
@@ -98,7 +98,8 @@ fn a_removed_version_stays_hidden_until_it_is_deleted_or_replaced() {
     assert_eq!(fixture.lacks(), [("/data/file".to_owned(), Lack::RemovalOfFile(TOKEN.to_vec()))]);
     assert_eq!(fixture.state.persist_condition(key(1)), &PersistCondition::Absent);
 
-    // A write stays open during the catch-up, but its close is refused until the catch-up has ended.
+    // A write may stay open while the deferred change at its path is being applied to the bucket, but cannot be closed
+    // until that has finished.
     fixture.done(Change::Create(create(key(2), "/data/file", WriteType::AsyncThrough)));
     let id = fixture.begin_catch_up("/data/file").unwrap();
     let complete = Change::Complete { file: key(2), length: 5, attributes: None };
@@ -190,7 +191,8 @@ fn commands_in_any_order_keep_the_invariants_and_the_bucket_can_always_catch_up(
     }
 }
 
-/// The deferred rename of stored files, each with its key, and of these directories.
+/// Builds a deferred rename that covers these objects and directories of the bucket. Each object comes with the file id
+/// that it will get.
 fn moved(from: &str, to: &str, files: &[(&str, FileKey)], directories: &[&str]) -> Change {
     let Change::IntentBegin { mount, action, .. } = rename(from, to, true) else { unreachable!() };
     let object = |&(path, key): &(&str, FileKey)| MovedObject {

@@ -1,4 +1,4 @@
-//! Tests of properties, the terms of writes, and multipart uploads.
+//! Tests of object metadata, conditional writes and multipart uploads.
 
 use super::*;
 use citius_wire::{Expected, ObjectChange, Part, UploadId, UploadName, UploadPhase, WriteTerms};

@@ -1,4 +1,4 @@
-//! A recovered state drops its old plans, keeps its files, and reuses no id.
+//! Tests that a state restored from a backup abandons its operations in progress, keeps its files, and reuses no id.
 
 use super::jobs::{submit, task, ttl};
 use super::*;

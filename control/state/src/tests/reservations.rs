@@ -10,7 +10,7 @@ fn reserve(file: FileKey, holder: ClientId) -> Change {
     Change::CreateReserved { create: Box::new(create(file, "/lock", WriteType::CacheThrough)), holder }
 }
 
-/// Returns a state in which Alice has reserved the name, and `fault` has ended her write.
+/// Returns a state in which Alice has created a file with `O_EXCL`, and the command `fault` has aborted her write.
 fn after(fault: Change) -> Fixture {
     let mut fixture = Fixture::new();
     fixture.done(reserve(key(1), HOLDER));

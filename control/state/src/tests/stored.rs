@@ -1,4 +1,5 @@
-//! Tests of stamps, and of the log as the cache of a bucket's attribute objects.
+//! Tests of modification times in buckets, and of the replicated state as a write-back cache of the attributes stored
+//! there.
 
 use super::*;
 use crate::{BucketChange, Changed, LOG_FORMAT, Stamped, StoredEntry};
@@ -89,8 +90,8 @@ fn a_rename_changes_the_objects_and_the_times_of_both_directories() {
     assert_eq!(["a", "b"].map(|name| fixture.state.stamp(DATA, name).unwrap().modified_ms), [fixture.now_ms; 2]);
 }
 
-/// Every write of the target's attribute object must include the private entries, because it may be the last one before
-/// the copy appears.
+/// During a rename, every write of the target directory's attributes to the bucket must include the permissions of
+/// arriving private files, because the files may appear right after that write.
 #[test]
 fn the_target_of_a_rename_is_private_in_the_bucket_for_as_long_as_the_rename_lasts() {
     let mut fixture = with_bucket();

@@ -24,7 +24,7 @@ fn set_on_file(name: &str, attributes: Attributes, occasion: SetOccasion) -> Cha
     Change::SetOnFile(SetOnFile { mount: ROOT, store_path: name.into(), change, occasion }.into())
 }
 
-/// Mode and time of `/f`, if its content has this time in the folder.
+/// Returns the mode and modification time that are shown for `/f` if the under-store reports the time `content_ms`.
 fn shown(fixture: &Fixture, content_ms: u64) -> (Option<u32>, Option<Time>) {
     let attributes = rights(&fixture.state).attributes(ROOT, "f", EntryKind::File, content_ms).unwrap_or_default();
     (attributes.mode, attributes.modified)

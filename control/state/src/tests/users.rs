@@ -56,7 +56,8 @@ fn users_and_tokens_are_limited_and_expired_tokens_make_room() {
     assert_eq!(status(token(5, None), 10), None);
 }
 
-/// The clients of two users who may each have one intent.
+/// Creates a state with two users, and returns a client id for each. Each user's fair share allows one under-store
+/// change (intent) in progress.
 fn with_two_users(format: u32) -> (Fixture, [ClientId; 2]) {
     let mut fixture = Fixture::new();
     fixture.done(Change::SetLogFormat(format));
@@ -68,8 +69,8 @@ fn with_two_users(format: u32) -> (Fixture, [ClientId; 2]) {
     (fixture, clients)
 }
 
-/// Shares are enforced only once all masters support them. An older master would accept the command and end up with a
-/// different state.
+/// Per-user limits are enforced only once all masters support them. An older master would accept a command over the
+/// limit, and end up with a different state.
 #[test]
 fn intents_are_shared() {
     for (format, refusal) in [(crate::SHARES_FORMAT, Some(Status::Busy)), (crate::SHARES_FORMAT - 1, None)] {

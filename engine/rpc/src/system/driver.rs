@@ -16,9 +16,9 @@ use std::sync::{Arc, Weak};
 use std::task::Wake;
 use std::time::Instant;
 
-/// Turns in a row in which a future may wake itself before sockets and timers are looked at.
+/// The maximum number of times in a row that a future may wake itself before sockets and timers are polled.
 const BUSY_TURNS_MAX: u32 = 64;
-/// How often a thread looks for wakes if the process has no descriptor left for an eventfd.
+/// How often a waiting thread checks whether it was woken, if it has no eventfd because descriptors have run out.
 const WAKE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 const RUNNING: u8 = 0;
@@ -72,7 +72,7 @@ impl Interest {
 
 impl Driver {
     /// Calls `register` with this thread's driver, or else with the driver of the I/O thread, which is started if
-    /// needed. `register` returns whether a sleeping driver must look at its waits again.
+    /// needed. `register` returns whether a sleeping driver must be woken to pick up a new socket or timer.
     fn with_current(register: impl FnOnce(&Arc<Self>) -> bool) -> io::Result<()> {
         if let Some(own) = CURRENT.try_with(|current| current.borrow().clone()).ok().flatten() {
             register(&own);
@@ -218,7 +218,7 @@ impl Entered {
         Arc::clone(&self.driver).into()
     }
 
-    /// Returns when a future may go on, or after `wait_max`.
+    /// Blocks until a future may be able to make progress, or for at most `wait_max`.
     pub(super) fn wait(&mut self, wait_max: Option<Duration>) {
         let driver = &self.driver;
         self.busy_turns += 1;
@@ -239,8 +239,8 @@ impl Drop for Entered {
         if !self.is_spare {
             return;
         }
-        // The remaining waits belong to futures that outlive this call or share a socket with it. Wake them, so that
-        // they register with another driver.
+        // The sockets and timers that are still registered belong to futures that outlive this `block_on` call or share
+        // a socket with it. Wake those futures, so that they register with another driver.
         let (sockets, timers) = {
             let waits = &mut *self.driver.waits.lock();
             let timers = (!waits.timers.is_empty()).then(|| core::mem::take(&mut waits.timers));

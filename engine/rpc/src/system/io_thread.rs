@@ -1,4 +1,4 @@
-//! The thread that waits for the futures of other executors, and runs background tasks.
+//! The I/O thread. It polls sockets and timers for futures that run outside `block_on`, and runs background tasks.
 
 use super::driver::{Driver, Entered};
 use core::panic::AssertUnwindSafe;

@@ -1,4 +1,4 @@
-//! The runtime of programs: the system's clock and sockets, under any executor or none.
+//! The runtime for client programs. It uses the system's clock and sockets, and works with any async executor or none.
 //!
 //! ```text
 //! a future that has to wait ──inside block_on──► the driver of its own thread: no other thread takes part
@@ -29,7 +29,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The longest time for which [`block_on_until`] waits without asking whether to stop.
+/// The longest time that [`block_on_until`] waits between two calls of its `should_stop` callback.
 pub const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The system's clock and sockets. Its futures need no particular executor.
@@ -70,7 +70,8 @@ pub fn block_on_until<T>(future: impl Future<Output = T>, should_stop: impl FnMu
     run(future, Some(STOP_CHECK_INTERVAL), should_stop)
 }
 
-/// A descriptor from which a thread takes its work.
+/// A descriptor from which a thread reads requests. Watching it lets the thread stop waiting for a future when a new
+/// request arrives.
 pub struct Watched(Arc<Source>);
 
 impl Watched {
@@ -79,8 +80,8 @@ impl Watched {
         Self(Arc::new(Source { socket: descriptor, is_readable: false.into() }))
     }
 
-    /// As [`block_on`], but returns `None` as soon as the future waits while the descriptor can be read. Any executor
-    /// can then go on with the future.
+    /// Like [`block_on`], but returns `None` as soon as the future is pending and the watched descriptor is readable.
+    /// The caller can then hand the unfinished future to any executor.
     pub fn block_on<T>(&self, future: &mut (impl Future<Output = T> + Unpin)) -> Option<T> {
         self.0.is_readable.store(false, Ordering::Relaxed);
         block_on(core::future::poll_fn(|context| {

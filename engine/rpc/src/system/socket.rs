@@ -26,7 +26,8 @@ use std::time::Instant;
 
 /// Idle time before the kernel sends keepalive probes to the peer.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
-/// File descriptors that may be received ahead of their frames. More violate the protocol.
+/// The maximum number of received file descriptors that may wait for their reply frames. A peer that sends more
+/// violates the protocol.
 const DESCRIPTORS_MAX: usize = 64;
 /// File descriptors received by one system call.
 const DESCRIPTORS_PER_CALL: usize = 4;

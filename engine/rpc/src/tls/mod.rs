@@ -1,8 +1,8 @@
-//! TLS 1.3 around calls. `docs/tls.md` is the guide.
+//! TLS 1.3 for RPC connections. `docs/tls.md` is the guide.
 //!
-//! A client with a token checks no certificate. The handshake of the token runs inside TLS, and its MACs cover the
-//! [`ChannelBinding`](citius_wire::ChannelBinding) of the session, so they prove that the holder of the token is the
-//! other end. Until then the session is as unauthenticated as a plain connection: nothing secret may be sent.
+//! A client with a token (a shared secret) does not verify the server's certificate. Instead, both sides prove inside
+//! TLS that they know the token. Their MACs cover the session's [`ChannelBinding`](citius_wire::ChannelBinding), which
+//! rules out a man in the middle. Until then the session is unauthenticated, and nothing secret may be sent.
 //!
 //! | file | contents |
 //! |---|---|

@@ -34,7 +34,8 @@ impl TlsMode {
     /// The environment variable with the mode of a process.
     pub const VARIABLE: &str = "CITIUS_TLS";
 
-    /// The mode of [`TlsMode::set_for_process`], or else of [`TlsMode::VARIABLE`]. An unknown value counts as `auto`.
+    /// Returns this process's TLS mode: the one passed to [`TlsMode::set_for_process`], or else the one in the
+    /// environment variable [`TlsMode::VARIABLE`]. An unknown value counts as `auto`.
     pub fn of_process() -> Self {
         let from_environment = || std::env::var(Self::VARIABLE).ok()?.parse().ok();
         OF_PROCESS.get().copied().or_else(from_environment).unwrap_or_default()

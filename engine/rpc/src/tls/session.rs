@@ -24,7 +24,7 @@ pub struct TlsSession {
     /// Encrypted bytes from the socket. Without this buffer, rustls would make one system call for every 4 KiB.
     received: Vec<u8>,
     unread: Range<usize>,
-    /// Bytes that are encrypted, and that the caller still counts as unsent.
+    /// The number of plaintext bytes that are already encrypted, but not yet reported to the caller as sent.
     unreported: usize,
 }
 
@@ -44,7 +44,7 @@ impl TlsSession {
         self.tls.export_keying_material([0; 32], BINDING_LABEL, Some(&[])).map(ChannelBinding).map_err(io::Error::other)
     }
 
-    /// The last certificate that the peer has sent, in DER. A server sends that of the cluster's authority last.
+    /// The last certificate of the peer's chain, in DER. For a Citius server, this is the cluster's CA certificate.
     pub fn peer_authority(&self) -> Option<&[u8]> {
         self.tls.peer_certificates()?.last().map(|certificate| &**certificate)
     }

@@ -12,8 +12,8 @@ use std::io::{self, IoSlice};
 
 /// A socket, and its TLS session if it has one. After a send had to wait, the next one must begin with the same bytes.
 ///
-/// The end of the socket is the end of the stream, without TLS's `close_notify`. Every message states its length, so a
-/// peer notices one that is cut off.
+/// Closing the socket ends the stream; TLS's `close_notify` is not used. Truncation is still detected, because every
+/// message states its length.
 #[derive(Debug)]
 pub struct Stream<S> {
     /// The socket below TLS.
@@ -70,7 +70,7 @@ impl<S: Socket> Stream<S> {
         Ok(Self { socket, tls: Some(tls) })
     }
 
-    /// The binding of the session; `None` for a plain connection.
+    /// The TLS channel binding, a value that only the two ends of this session know. `None` without TLS.
     ///
     /// # Errors
     /// If the handshake of the session is not complete.
@@ -104,7 +104,7 @@ fn is_not_tls(error: &io::Error) -> bool {
     matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidMessage(_)))
 }
 
-/// Runs `write` on the socket as a writer that never blocks.
+/// Calls `write` with a non-blocking `Write` adapter for the socket.
 fn poll_write<T>(
     socket: &mut dyn Socket,
     context: &mut Context<'_>,

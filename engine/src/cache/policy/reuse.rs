@@ -1,5 +1,5 @@
-//! Reuse: a block that returns after its eviction stays only if it is read more often than the block that it would
-//! displace.
+//! The `Reuse` eviction policy. A block that is fetched again after its eviction stays cached only if it is read more
+//! often than its *rival*, the block that it would displace. A *ghost* is the read history of an evicted block.
 //!
 //! ```text
 //!   new block --> once (FIFO, at least 10%) --read again--> main (LRU)
@@ -7,10 +7,10 @@
 //!   ghost returns ------------> returned (LRU, 2%) -----------+--otherwise--> evicted again
 //! ```
 //!
-//! Training reads each file once in every epoch, in a new order. If the files do not fit, the best that a cache can do
-//! is to keep any of them. Policies that admit a returning block evict files that the epoch has yet to read, for one
-//! that it will not read again. Between two reads of one file, epochs read another at most twice, so three reads tell a
-//! better block from an equal one.
+//! ML training reads each file once per epoch, in a new order. If the files do not all fit, the best strategy is to
+//! keep a fixed subset. Admitting every fetched block would evict files that the epoch has yet to read, in favour of
+//! one that it will not read again. In this workload, a file is read at most twice between two reads of another file.
+//! So three reads since the rival's last read show that a block really is more popular.
 //!
 //! Sources: the queues are those of 2Q (Johnson and Shasha, VLDB 1994). The comparison of two consecutive reuse
 //! distances with the age of a rival is from LIRS2 (Zhong, Zhao and Jiang, SYSTOR 2021).
@@ -34,7 +34,7 @@ const ONCE: usize = 0;
 const MAIN: usize = 1;
 const RETURNED: usize = 2;
 
-/// The times of the last three reads, oldest first. The first read stands in for missing ones.
+/// The times of a block's last three reads, oldest first. With fewer reads, the time of the first is repeated.
 type Reads = [u64; 3];
 
 pub(super) struct Reuse {

@@ -5,8 +5,8 @@
 //!  FilePart       shard 1   shard 0   shard 1
 //! ```
 //!
-//! No hole can be punched into a sealed memfd. So all of its pages stay granted until the last part is dropped, whose
-//! shard frees them.
+//! No hole can be punched into a sealed memfd. So all of its pages count against the cache's capacity until the last
+//! `FilePart` is dropped. The shard that drops that part frees them.
 
 use super::backing::{Backing, MADV_COLLAPSE};
 use super::error::MemError;
@@ -40,11 +40,11 @@ const SEAL_ATTEMPTS_MAX: usize = 20;
 /// From `asm-generic/fcntl.h`; the crate libc lacks it.
 const F_SETSIG: i32 = 10;
 
-/// The memfd of a joined file. Once a `FilePart` exists, a `FilePart` must hold the last reference, or the pages are
-/// never returned to the cache.
+/// One memfd that holds all blocks of a cached file. Once a `FilePart` exists, a `FilePart` must hold the last
+/// reference, or the pages are never returned to the cache.
 pub(crate) struct JoinedFile {
-    /// The only open file description that the worker and its keeper have. The lock keeps a shard from reopening the
-    /// file while another shard tests whether it is in use.
+    /// The worker's only open file description of the memfd, shared with the keeper process that preserves it across
+    /// restarts. The lock keeps a shard from reopening the memfd while another tests whether clients have it open.
     fd: Mutex<OwnedFd>,
     map: Mapping,
     length: usize,
@@ -65,7 +65,8 @@ pub(crate) enum JoinState {
     Abandoned,
 }
 
-/// Writes the blocks of a joined file, in order. Dropping it abandons the file. Its methods block the thread.
+/// Writes a file's blocks into its memfd, in order. If it is dropped before sealing the memfd, clients never get the
+/// memfd. Its methods block the thread.
 pub(crate) struct Filler {
     fd: OwnedFd,
     map: Mapping,
@@ -97,7 +98,7 @@ impl JoinedFile {
         Ok((file, Filler { fd, map, backing, rest: 0..length, is_sealed: sender }))
     }
 
-    /// Maps a sealed memfd that is open for reading only, and whose pages are granted.
+    /// Maps a sealed, read-only memfd whose pages are already counted against the cache's capacity.
     pub(super) fn open(fd: OwnedFd, held: Option<HeldMemfd>, backing: Backing) -> io::Result<Self> {
         let stat = fs::fstat(&fd)?;
         let length = stat.st_size as usize;
@@ -134,7 +135,7 @@ impl JoinedFile {
         self.granted_pages.fetch_add(pages, Ordering::Relaxed);
     }
 
-    /// Whether this system can tell when a joined file is no longer used.
+    /// Whether file leases work on this system. They are needed to detect that no client has a memfd open any more.
     pub(crate) fn is_supported() -> bool {
         Memfd::create(Backing::Small, "citius-probe", 0).is_ok_and(|memfd| is_open_elsewhere(memfd.fd()).is_ok())
     }
@@ -182,7 +183,7 @@ impl JoinedFile {
     }
 }
 
-/// The memory of a block in a joined file.
+/// The memory of one block, as a range of a memfd that holds the whole file.
 pub struct FilePart {
     pub(super) record: RefCell<Option<Record>>,
     /// `None` only during drop.
@@ -192,8 +193,8 @@ pub struct FilePart {
 }
 
 impl FilePart {
-    /// Creates the part for `range` of a joined file. These bytes must have been written, and the cache must have
-    /// granted their pages.
+    /// Creates a block's view of `range` in a whole-file memfd. These bytes must have been written, and their pages
+    /// must have been reserved from the cache.
     pub(crate) fn new(pool: &PagePool, file: Arc<JoinedFile>, range: Range<usize>) -> Rc<Self> {
         assert!(range.start.is_multiple_of(PAGE_BYTES) && range.end <= file.length, "{range:?} of {}", file.length);
         let part = Self { record: RefCell::default(), file: Some(file), range, pool: pool.clone() };
@@ -275,7 +276,7 @@ impl Filler {
     }
 }
 
-/// The number of a page in its file, its memory, and the bytes and checksums that it gets.
+/// One page to copy: its index in the file, the destination memory, and the source bytes with their checksums.
 type PageCopy<'a> = (usize, (&'a mut [u8], (&'a [u8], &'a [u32])));
 
 /// Copies and verifies the pages one by one, so that each page is still in the CPU cache when it is verified.
@@ -290,8 +291,8 @@ fn fill<'a>(
     let work = || -> io::Result<()> {
         while let Some((number, (page, (source, crcs)))) = next() {
             if backing == Backing::Collapsed {
-                // Allocate one byte first, because the kernel does not collapse an empty range. If no hugepage is
-                // available, small pages work too.
+                // Allocate one byte first, because `MADV_COLLAPSE` makes no hugepage from an empty range. If no
+                // hugepage is available, small pages work too.
                 let _ = fs::fallocate(fd, FallocateFlags::empty(), (number * PAGE_BYTES) as u64, 1);
                 let _ = advise(page, MADV_COLLAPSE);
             }
@@ -318,8 +319,8 @@ fn advise(bytes: &mut [u8], advice: i32) -> io::Result<()> {
 }
 
 /// Tests whether anybody else has the file open, by trying to take a write lease, which the kernel grants only to the
-/// sole opener. The lock that other blocks use would miss the files of FUSE passthrough, whose mappings outlive all
-/// descriptors.
+/// sole opener. A file lock, as used for single blocks, would miss mappings made through FUSE passthrough, which
+/// outlive all descriptors.
 fn is_open_elsewhere(fd: &OwnedFd) -> io::Result<bool> {
     // SAFETY: the descriptor is open, and these commands take an integer.
     let control = |command, argument: i32| match unsafe { libc::fcntl(fd.as_raw_fd(), command, argument) } {

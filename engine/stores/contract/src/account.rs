@@ -1,8 +1,7 @@
-//! Makes changes of a folder with the rights of a user of this machine.
+//! Impersonates a Unix user while changing files in a local-folder under-store.
 //!
-//! The master checks a path before it is changed, but whoever can write the folder may put another file there
-//! meanwhile. So the thread that makes the change takes the user's ids, and the kernel checks again at the moment of
-//! use.
+//! The master checks permissions before a change, but anyone who can write to the directory may swap the file after
+//! that check. So the thread that makes the change switches to the user's ids, and the kernel checks again.
 
 use std::{ffi::CString, sync::Arc};
 
@@ -17,8 +16,8 @@ tokio::task_local! {
     static USER: Option<Arc<str>>;
 }
 
-/// Runs `work`. The changes that it makes in folders with `permissions=folder` have the rights of this user, or those
-/// of this process for `None`. Other under-stores ignore it.
+/// Runs `work` on behalf of a user. Its changes to local-folder under-stores mounted with `permissions=folder` are made
+/// with that user's permissions, or with this process's for `None`. Other under-stores ignore the user.
 pub fn act_for<F: Future>(user: Option<&str>, work: F) -> impl Future<Output = F::Output> + use<F> {
     USER.scope(user.map(Arc::from), work)
 }
@@ -82,13 +81,13 @@ impl Drop for AsUser {
     }
 }
 
-/// The uid with which this thread [uses files](AsUser), or `None` if it is the uid of the process.
+/// The uid that this thread [impersonates](AsUser) for file access, or `None` if it uses the uid of the process.
 pub(crate) fn user_of_thread() -> Option<u32> {
     let id = unistd::setfsuid(Uid::from_raw(u32::MAX));
     (id != unistd::geteuid()).then(|| id.as_raw())
 }
 
-/// Makes a call with the rights of this process, on a thread that [uses files](AsUser) as another user.
+/// Runs `call` with this process's own permissions, on a thread that is [impersonating](AsUser) another user.
 pub(crate) fn as_process<T>(call: impl FnOnce() -> T) -> T {
     let user = unistd::setfsuid(unistd::geteuid());
     let result = call();
@@ -103,7 +102,7 @@ fn ids_of(name: &str) -> Option<(Uid, Gid, Vec<Gid>)> {
     Some((user.uid, user.gid, unistd::getgrouplist(&CString::new(name).ok()?, user.gid).ok()?))
 }
 
-/// Sets the ids with which this thread uses files. Returns whether it has all of them.
+/// Sets this thread's file system uid, gid and supplementary groups. Returns whether all of them were set.
 fn take_ids(uid: Uid, gid: Gid, groups: &[Gid]) -> bool {
     let groups: Vec<_> = groups.iter().map(|group| rustix::fs::Gid::from_raw(group.as_raw())).collect();
     let has_groups = rustix::thread::set_thread_groups(&groups).is_ok();

@@ -14,24 +14,27 @@ use bytes::Bytes;
 
 use crate::{Result, Stat, StorePath, VersionToken};
 
-/// The name of the tree of attributes. All names that begin with it are reserved.
+/// The name of the hidden directory in a bucket where Citius stores file attributes. All names that begin with it are
+/// reserved.
 pub const ATTRIBUTES_TREE: &str = ".citius-attributes";
-/// The largest attribute object, with room for more than a million entries.
+/// The maximum size of the hidden object that stores the attributes of one directory's entries. It is enough for more
+/// than a million entries.
 pub const ATTRIBUTES_BYTES_MAX: u64 = 256 << 20;
 /// The standard headers that stores keep with an object.
 pub const CONTENT_HEADERS: [&str; 6] =
     ["content-type", "content-encoding", "content-language", "content-disposition", "cache-control", "expires"];
-/// The beginning of the names of user metadata, whatever the store itself calls them.
+/// The prefix of user metadata names. Citius uses S3's prefix for every kind of object store.
 pub const USER_METADATA_PREFIX: &str = "x-amz-meta-";
-/// The name of the tags of an object. Its value is a query string.
+/// The metadata name under which an object's tags are passed. The value has the form of a URL query string.
 pub const TAGS: &str = "tags";
 /// The content type of an object that was given none.
 pub const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 
-/// Names and values: [`CONTENT_HEADERS`], user metadata and [`TAGS`]. The default content type is left out.
+/// An object's metadata as name-value pairs: [`CONTENT_HEADERS`], user metadata and [`TAGS`]. The default content type
+/// is left out.
 pub type ObjectMetadata = Vec<(String, String)>;
 
-/// The directories that have attribute objects.
+/// The directories that have an *attribute object*: a hidden object with the attributes of the directory's entries.
 #[derive(Debug, Clone, Default)]
 pub struct AttributeListing {
     /// Each directory, with the metadata of its attribute object.
@@ -40,7 +43,7 @@ pub struct AttributeListing {
     pub is_complete: bool,
 }
 
-/// The content of an attribute object.
+/// The content of the hidden object that stores the attributes of one directory's entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttributeObject {
     /// The bytes of the object.
@@ -52,8 +55,8 @@ pub struct AttributeObject {
 /// The calls that only an object store has; see [`UnderStore::bucket`](crate::UnderStore::bucket).
 #[async_trait]
 pub trait Bucket: Send + Sync {
-    /// Whether the store itself copies the ranges of [`Staged::append_copy`](crate::Staged::append_copy), as far as its
-    /// answers so far show.
+    /// Whether [`Staged::append_copy`](crate::Staged::append_copy) copies ranges on the server side, judging by the
+    /// store's responses so far.
     fn copies_ranges(&self) -> bool;
 
     /// Whether [`UnderStore::mkdir_missing`](crate::UnderStore::mkdir_missing) is known never to overwrite an object,
@@ -78,20 +81,22 @@ pub trait Bucket: Send + Sync {
     /// `NotSupported` if the store has no tags.
     async fn set_tags(&self, path: &StorePath, tags: &str) -> Result<()>;
 
-    /// Lists the directories at and below `top` that have attribute objects, with at most `pages_max` requests in a
-    /// row. The result is empty if the credentials may list the mount but not the attribute tree.
+    /// Lists the directories at and below `top` whose entries have attributes stored in hidden objects. Makes at most
+    /// `pages_max` sequential requests. The result is empty if the credentials may list the mount but not these
+    /// objects.
     async fn list_attributes(&self, top: &StorePath, pages_max: usize) -> Result<AttributeListing>;
 
-    /// Reads the attribute object of a directory. If `listed`, its metadata from a listing, is still current, one
-    /// request is saved.
+    /// Reads the hidden object with the attributes of a directory's entries. `listed` is the object's metadata from an
+    /// earlier listing; if it is still current, one request is saved.
     async fn read_attributes(&self, directory: &StorePath, listed: Option<&Stat>) -> Result<Option<AttributeObject>>;
 
-    /// Reads the attribute objects of the directories above the mount, if the mount uses the attribute tree of a parent
-    /// prefix. They are returned from the top down, each with the name of the entry that leads to the mount.
+    /// Reads the stored attributes of the bucket's directories above the mounted prefix, if this mount uses the hidden
+    /// attribute tree of a parent prefix. Returns one object for each directory, from the top down, with the name of
+    /// the child that leads towards the mount.
     async fn read_outer_attributes(&self) -> Result<Vec<(String, Bytes)>>;
 
-    /// Writes the attribute object of a directory, if its current version is `replaces`. With `None`, the object must
-    /// not exist yet.
+    /// Writes the hidden object with the attributes of a directory's entries. `replaces` is the version that the object
+    /// must have now, or `None` if it must not exist yet.
     ///
     /// # Errors
     /// `AlreadyExists` or `Conflict` if something else is there, `TooLarge` beyond [`ATTRIBUTES_BYTES_MAX`].
@@ -102,7 +107,7 @@ pub trait Bucket: Send + Sync {
         replaces: Option<&VersionToken>,
     ) -> Result<VersionToken>;
 
-    /// Deletes a version of the attribute object of a directory.
+    /// Deletes the hidden object with the attributes of a directory's entries, if it still has the version `token`.
     ///
     /// # Errors
     /// `Conflict` if it has another version.

@@ -1,4 +1,4 @@
-//! Keeps a change of an under-store from outliving the right to make it.
+//! Fencing: keeps a change to an under-store from taking effect after its paths have been given to another writer.
 //!
 //! ```text
 //!  lease held ──────────────▶│ ended
@@ -25,14 +25,15 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
 
 use crate::{Error, Result, UnderStore};
 
-/// How often a change that waits checks its lease, and how often a fence looks for the end of blocking calls.
+/// How often a pending under-store change checks its lease, and how often a fence checks whether blocking calls have
+/// returned.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 tokio::task_local! {
     static CURRENT: Fence;
 }
 
-/// The right to change an under-store.
+/// The state of the lease that allows this process to make a change in an under-store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
     /// The lease is valid, so nobody else may make the change now.
@@ -43,7 +44,8 @@ pub enum Lease {
     Ended,
 }
 
-/// The lease of a change, and the requests that the change has left without an answer. Clones share their state.
+/// Stops an under-store change when its lease ends, and tracks how long its unanswered requests may still take effect.
+/// Clones share their state.
 #[derive(Clone)]
 pub struct Fence(Arc<Shared>);
 
@@ -51,7 +53,7 @@ struct Shared {
     lease: Box<dyn Fn() -> Lease + Send + Sync>,
     /// Blocking calls that have not returned.
     calls: AtomicUsize,
-    /// The end of the lifetime of the last unanswered request; `None` if all were answered.
+    /// The time until which an unanswered request may still take effect; `None` if all were answered.
     unanswered_until: Mutex<Option<Instant>>,
     /// When the change last made progress.
     progressed_at: Mutex<Option<Instant>>,
@@ -89,8 +91,8 @@ impl Fence {
         .await
     }
 
-    /// Records that a request without an answer may take effect until `until`. A successor calls this for the requests
-    /// of its predecessor.
+    /// Records that an unanswered request may still take effect up to the given time. A process that takes over an
+    /// interrupted change calls this for the requests that the previous process may have sent.
     pub fn expect_requests_until(&self, until: Instant) {
         let mut known = self.0.unanswered_until.lock();
         *known = (*known).max(Some(until));
@@ -142,8 +144,8 @@ pub fn catch_up_time(request_lifetime: Duration) -> Duration {
     request_lifetime / 10
 }
 
-/// The time after which a request that expires at `until` can no longer take effect, given that the store has just
-/// answered.
+/// Returns when it is safe to assume that an unanswered request will not take effect: it has expired (`until`), and the
+/// store, which has just responded again, has had time to work off its queue.
 pub(crate) fn quiet_at(until: Instant, request_lifetime: Duration) -> Instant {
     until.max(Instant::now() + catch_up_time(request_lifetime))
 }
@@ -179,7 +181,8 @@ impl Drop for UnansweredRequest {
     }
 }
 
-/// The fence of a change on a blocking thread, which cannot be dropped like a future.
+/// Lets an under-store change on a blocking thread check whether it must stop. Unlike a future, such a change cannot be
+/// cancelled by dropping it.
 pub(crate) struct BlockingChange {
     fence: Option<Fence>,
     is_abandoned: Arc<AtomicBool>,
@@ -260,7 +263,7 @@ mod tests {
         assert_eq!((until - start).as_secs(), 28);
     }
 
-    /// A leader that was paused during `rm -r` once went on deleting on its blocking thread.
+    /// Regression test: a leader that was paused during `rm -r` went on deleting files after it had lost its lease.
     #[tokio::test]
     async fn a_deletion_in_a_folder_stops_with_its_lease() {
         const FILES: usize = 100;

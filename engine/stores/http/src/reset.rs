@@ -20,7 +20,8 @@ use rustix::{
 /// `fs.nr_open`.
 const DESCRIPTORS_MAX: u64 = 1 << 20;
 
-/// Sets `SO_LINGER` to zero on the socket of a new connection. Costs one system call for each lower descriptor.
+/// Sets `SO_LINGER` to zero on the socket of a new connection. The socket is found by trying descriptor numbers in
+/// ascending order, with one system call for each.
 pub(crate) fn reset_on_close<C: Connection>(connection: C) -> C {
     let mut extras = http::Extensions::new();
     connection.connected().get_extras(&mut extras);
@@ -51,7 +52,8 @@ pub(crate) fn reset_on_close<C: Connection>(connection: C) -> C {
 mod tests {
     use tokio::{io::AsyncReadExt, net::TcpListener};
 
-    /// An upload that was given up during a partition once arrived 42 s later, and replaced newer content.
+    /// Regression test: an upload that was abandoned during a network partition arrived 42 s later, and overwrote newer
+    /// content.
     #[tokio::test]
     async fn the_connection_of_a_dropped_request_is_reset() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -67,7 +69,7 @@ mod tests {
             stream = first_byte => stream,
         };
         let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
-        // After an orderly close the socket would stay half open, and keep its peer.
+        // Wait for `peer_addr` to fail, which proves a reset. After an orderly close it would keep succeeding.
         for _ in 0..6000 {
             if stream.peer_addr().is_err() {
                 return;

@@ -1,4 +1,4 @@
-//! Sends the requests to the Hub and interprets its errors, both in the same way as huggingface_hub 2.8.
+//! Sends requests to the Hugging Face Hub and interprets its errors, in the same way as huggingface_hub 2.8.
 
 use std::ops::Range;
 
@@ -46,8 +46,8 @@ impl Api {
         Self { client: ServiceClient::new(http, traffic, endpoint, &ADVICE, None), has_token }
     }
 
-    /// Checks the connection, the token and the name. Mirrors lack some of these calls, which is not treated as an
-    /// error.
+    /// Checks that the Hub is reachable, that it accepts the token, and that the mounted name exists. Mirrors of the
+    /// Hub lack some of these endpoints, which is not treated as an error.
     pub(crate) async fn check(&self, place: &Place) -> Result<()> {
         if self.has_token || !matches!(place, Place::Within(..)) {
             let url = format!("{}/api/whoami-v2", self.client.endpoint);
@@ -67,6 +67,8 @@ impl Api {
         }
     }
 
+    /// Resolves the repository's revision, such as a branch or a tag, to a commit.
+    ///
     /// # Errors
     /// `MissingBucket` if the Hub shows no such repository or revision.
     pub(crate) async fn commit_of(&self, repository: &Repository) -> Result<Commit> {
@@ -95,8 +97,8 @@ impl Api {
         if !is_complete {
             return Err(Error::store(&shown, format!("the listing of /{directory} has more than {PAGES_MAX} pages")));
         }
-        // Refuse a listing without hashes. Its files could not be verified, and the catalog would keep the listing for
-        // good.
+        // Refuse a listing without hashes. Its files could not be verified, and the master would store the listing
+        // permanently.
         if entries.iter().any(|entry| entry.kind == EntryType::File && !entry.has_valid_hash()) {
             return Err(self.gated(format!("the Hub hides the hashes of {}, which seems to be gated", repository.id())));
         }
@@ -130,7 +132,7 @@ impl Api {
         )
     }
 
-    /// Returns a successful answer of up to 8 MiB.
+    /// Sends a GET request, and returns a response of up to 8 MiB. An error status becomes an error that names `shown`.
     pub(crate) async fn get(&self, url: String, shown: &str, operation: Operation) -> Result<BufferedResponse> {
         let answer = self.client.send(&request(url, shown, operation)).await?;
         if answer.status.is_success() { Ok(answer) } else { Err(self.refusal(shown, &answer)) }

@@ -1,4 +1,4 @@
-//! Reads the URI and the options of a mount. Nothing is sent here.
+//! Parses the URI and the options of a Hugging Face Hub mount. This sends no request.
 
 use std::sync::Arc;
 
@@ -56,7 +56,8 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Arc<dyn UnderStore>> {
     Ok(Arc::new(HubStore::new(uri, top, Api::new(http, traffic, &endpoint, has_token))))
 }
 
-/// Whether a URL can be shown in errors, and be continued with a path.
+/// Whether this is an HTTP(S) URL without credentials, query or fragment. Such a URL is safe to show in errors, and a
+/// path can be appended to it.
 fn is_plain(url: &Url) -> bool {
     matches!(url.scheme(), "http" | "https") && !url.as_str().contains(['@', '?', '#'])
 }

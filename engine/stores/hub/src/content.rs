@@ -46,7 +46,7 @@ struct File<'a> {
     length: u64,
 }
 
-/// The version token of a file, which has all that a worker needs to read it.
+/// Builds a file's version token, `commit:hash:size`. A worker needs no other metadata to download the file.
 pub(crate) fn token_of(Listed { entry, commit }: &Listed) -> Result<VersionToken> {
     VersionToken::new(format!("{commit}:{}:{}", entry.hash(), entry.size).as_bytes())
 }

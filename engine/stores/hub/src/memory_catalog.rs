@@ -1,4 +1,4 @@
-//! The catalog of a store that is only checked, and not mounted yet.
+//! An in-memory catalog (the key-value cache of Hub metadata), used while a store is checked before it is mounted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,15 +1,16 @@
-//! Keeps each branch at the commit that it had at its first use, and remembers the listings of that commit.
+//! Pins each branch to the commit that it had when it was first used, and caches that commit's directory listings.
 //!
-//! | key in the catalog, where `·` is NUL | record, as JSON |
-//! |---|---|
-//! | `revision·OWNER/NAME@BRANCH·` | [`Revision`] |
-//! | `tree·OWNER/NAME@COMMIT·DIRECTORY·NAME` | [`Listed`] |
-//! | `tree·OWNER/NAME@COMMIT·DIRECTORY·` | the number of entries, once all of them are there |
+//! Both are stored as JSON in the *catalog*, a key-value map that the masters replicate. With `·` for NUL:
 //!
-//! A commit never changes, so no record expires. If the catalog is full, the largest tree goes: a walk of a huge data
-//! set must not push out the models that others serve. Revisions are never dropped.
+//! - `revision·OWNER/NAME@BRANCH·` holds the branch's pinned commit, a [`Revision`].
+//! - `tree·OWNER/NAME@COMMIT·DIRECTORY·NAME` holds one directory entry, a [`Listed`].
+//! - `tree·OWNER/NAME@COMMIT·DIRECTORY·` holds the directory's entry count, once all of its entries are stored.
 //!
-//! Budget: two requests and one log entry for the first use of a revision; one of each for 1,000 listed entries.
+//! A commit never changes, so nothing expires. If the catalog is full, the listings of the largest commit are evicted,
+//! so that walking a huge data set does not push out models that are being served. Pins are never evicted.
+//!
+//! Budget: the first use of a revision costs two requests and one Raft log entry. Listing costs one request and one log
+//! entry per 1,000 directory entries.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -39,7 +40,7 @@ pub(crate) struct Revisions {
     hasher: RandomState,
 }
 
-/// The commit at which a branch or a tag is kept.
+/// The commit to which a branch or a tag is pinned.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Revision {
     pub(crate) commit: String,
@@ -73,7 +74,7 @@ impl Revisions {
         *self.catalog.write() = catalog;
     }
 
-    /// The revisions that have been used and whose directories begin with `prefix`.
+    /// Returns the repository revisions that have been accessed so far and whose directory paths begin with `prefix`.
     pub(crate) fn known(&self, prefix: &str) -> impl Iterator<Item = Repository> + use<> {
         self.catalog().keys(&format!("{REVISIONS}{prefix}")).into_iter().filter_map(|key| {
             match Place::parse(key.split('\0').nth(1)?)? {
@@ -83,7 +84,7 @@ impl Revisions {
         })
     }
 
-    /// A branch or a tag that is fixed at the commit that `repository` names. `main` is preferred.
+    /// Finds a branch or tag that is pinned to the commit named in `repository`. Prefers `main` if there are several.
     pub(crate) fn branch_at(&self, repository: &Repository) -> Option<String> {
         let branches = self.known(&repository.at(BRANCH_DEFAULT).to_string());
         let mut branches = branches.filter(|branch| branch.name == repository.name && !is_object_id(&branch.revision));
@@ -92,7 +93,7 @@ impl Revisions {
         Some(branches.find(|branch| commit_of(branch).as_ref() == Some(&repository.revision))?.revision)
     }
 
-    /// The commit of a revision, which is chosen now if this is its first use.
+    /// Returns the commit to which a revision is pinned. The first use of a revision pins it to its current commit.
     pub(crate) async fn resolve(&self, repository: &Repository) -> Result<Revision> {
         let key = revision_key(repository);
         if let Some(revision) = self.record(&key) {
@@ -132,7 +133,8 @@ impl Revisions {
         self.change(std::slice::from_ref(&key), &[encode(key.clone(), &newest)]).await.map(|()| true)
     }
 
-    /// The entry at a path other than the root. A missing name costs no request, because its directory is listed.
+    /// Looks up a path other than the repository's root. The lookup uses the parent's cached listing, so a missing name
+    /// costs no extra request.
     pub(crate) async fn entry(&self, repository: &Repository, revision: &Revision, path: &str) -> Result<Listed> {
         let mut found: Option<Listed> = None;
         for end in path.match_indices('/').map(|(slash, _)| slash).chain([path.len()]) {
@@ -179,8 +181,8 @@ impl Revisions {
         Ok(entries)
     }
 
-    /// The entries of a directory from the catalog, or `None` if any is missing. A full catalog may have dropped some
-    /// while the others were added.
+    /// Returns a directory's cached entries, or `None` if any is missing. A full cache may have evicted some entries
+    /// while the rest were being added.
     fn kept_entries(&self, directory_key: &str) -> Option<Vec<Listed>> {
         let count: usize = self.record(directory_key)?;
         let keys = self.catalog().keys(directory_key);
@@ -195,7 +197,8 @@ impl Revisions {
         directory: &str,
     ) -> Result<Vec<Listed>> {
         let mut entries = Vec::new();
-        // Whether the Hub still has each earlier commit: owners squash their histories to save space.
+        // Remembers whether each earlier commit still exists on the Hub. Unchanged files are read from their earlier
+        // commit, but a repository's owner may have squashed it away.
         let mut earlier_commits = BTreeMap::new();
         for entry in self.api.entries_of(&repository.at(&revision.commit), directory).await? {
             let (parent, name) = split(&entry.path);
@@ -223,7 +226,8 @@ impl Revisions {
         })
     }
 
-    /// Changes the catalog. While it is full, the listings of the largest commit are dropped to make room.
+    /// Removes and adds entries in the catalog, the cache of Hub metadata. While the catalog is full, the listings of
+    /// the largest commit are evicted to make room.
     async fn change(&self, removed: &[String], added: &[(String, Vec<u8>)]) -> Result<()> {
         let catalog = self.catalog();
         loop {

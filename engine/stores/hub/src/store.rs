@@ -1,7 +1,7 @@
-//! Implements the under-store contract for a part of the Hub.
+//! Implements the `UnderStore` trait for a subtree of the Hugging Face Hub.
 //!
-//! The Hub is too large to list. Each possible name of an owner is a directory, but a listing shows only the owners and
-//! the revisions that have been used.
+//! The Hub is too large to list. Any valid owner name (a user or an organization) can be opened as a directory, but
+//! listings show only the owners and revisions that have been accessed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -199,7 +199,7 @@ impl UnderStore for HubStore {
                 Ok(true) => moved.push(StorePath::parse(&top.path_of(&repository).unwrap_or_default())?),
                 Ok(false) => {}
                 Err(error) if error.is_transient() => return Err(error),
-                // A repository that was deleted or closed does not hold up the others.
+                // Keep updating the other repositories if this one was deleted or made private.
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }

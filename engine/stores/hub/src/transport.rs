@@ -1,9 +1,9 @@
-//! Follows the Hub's redirects: to the new name of a repository, and to the servers that have its large files.
+//! Follows the Hub's HTTP redirects, which lead to renamed repositories and to the download servers for large files.
 //!
-//! Invariant: the token is added here, to each single request whose origin is the Hub's. No other request has it.
+//! Invariant: the access token is added here, and only to requests that go to the Hub's own origin.
 //!
-//! Budget: the Hub's rate limit counts each redirect, and a large model has thousands of ranges. So the signed URL of a
-//! file is used until it fails.
+//! Budget: each redirect counts against the Hub's rate limit, and a large model takes thousands of range requests. So a
+//! file's signed download URL is reused until it stops working.
 
 use std::num::NonZeroUsize;
 

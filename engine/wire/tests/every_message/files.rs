@@ -49,7 +49,7 @@ pub(super) fn directory_info() -> FileInfo {
     }
 }
 
-/// The attributes and terms that come with a create, a close and a mkdir.
+/// Adds samples of the create, close and mkdir messages that carry attributes or `WriteTerms`.
 pub(super) fn samples(s: &mut super::Samples) {
     let file = FileKey([2; 16]);
     let write_type = WriteType::Through;

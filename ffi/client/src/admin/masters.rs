@@ -53,7 +53,8 @@ impl AsyncClient {
         }
     }
 
-    /// Lets workers and masters delete the data that a restored or recovered state does not know.
+    /// Ends a restore or recovery, which lets workers and masters delete data that the restored state does not refer
+    /// to.
     ///
     /// # Errors
     /// `PermissionDenied` with a client token.

@@ -14,7 +14,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub struct TrafficMeter(Mutex<InterfaceTraffic>);
 
 impl TrafficMeter {
-    /// Creates a meter. A server that gives its URL needs the cluster's token, and sends reports even while it is idle.
+    /// Creates a meter. If `url` is given, reports advertise it as the server's address. Such reports require the
+    /// cluster's token, and are sent even while the server is idle.
     pub fn new(interface: Interface, url: Option<String>) -> Self {
         Self(Mutex::new(InterfaceTraffic { urls: Vec::from_iter(url), ..InterfaceTraffic::none(interface) }))
     }
@@ -59,7 +60,7 @@ impl TrafficMeter {
         self.0.lock().buffers = Some((size, usage.users().collect()));
     }
 
-    /// Records, for the next report, the largest users of a mount's spool.
+    /// Records, for the next report, who uses the most of a FUSE mount's spool (its disk space for unpublished writes).
     pub fn note_spool(&self, spool: &SpoolSpace) {
         self.0.lock().spool = spool.largest_uses();
     }

@@ -118,8 +118,8 @@ impl AsyncClient {
         self.operate_access(AccessOperation::ChangeAcl(parse_path(path)?.into_string(), change)).await.map(drop)
     }
 
-    /// Returns how much of each shared limit `user` takes up, or the largest users of each limit if `user` is `None`.
-    /// Superusers have no shares.
+    /// Returns `user`'s usage of each limited cluster resource, or each resource's largest users if `user` is `None`.
+    /// Superusers are not tracked individually.
     ///
     /// # Errors
     /// `NotFound`; `PermissionDenied` if a caller who is not an administrator asks about other users.

@@ -30,7 +30,7 @@ impl AsyncClient {
         }
     }
 
-    /// Declares a worker permanently gone. A pending file is lost if only removed workers hold one of its blocks.
+    /// Declares a worker permanently gone. An unpersisted file is lost if only removed workers hold one of its blocks.
     ///
     /// # Errors
     /// `PermissionDenied` with a client token; `Conflict` if the worker runs.

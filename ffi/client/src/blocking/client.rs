@@ -15,7 +15,7 @@ use core::task::{Poll, ready};
 use core::time::Duration;
 use futures::{FutureExt as _, StreamExt as _, future, stream};
 
-/// How often a load asks for further paths while it waits for workers.
+/// How often `load_all` polls its callback for more paths while it waits for workers to load files.
 const NEXT_PATH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A connection to one Citius cluster. Every call blocks the calling thread, which may be any thread.

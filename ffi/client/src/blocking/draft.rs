@@ -1,4 +1,4 @@
-//! A draft for blocking code.
+//! A blocking wrapper for `Draft`, an open file whose changes stay private until they are published.
 
 use super::{Client, Writer, wait};
 use crate::{Attributes, CreateOptions, Draft, Error, OpenMode, SpoolSpace};
@@ -57,7 +57,7 @@ impl BlockingDraft {
 }
 
 impl Drop for BlockingDraft {
-    /// Waits until the path is free, as a [`Writer`] does.
+    /// Aborts any write in progress, and waits until other writers can use the path, as dropping a [`Writer`] does.
     fn drop(&mut self) {
         drop(self.0.take_writer().map(Writer::from));
     }

@@ -1,4 +1,4 @@
-//! Lets a program end the calls of a thread early, as Python does at Ctrl-C.
+//! Lets a program interrupt a thread's blocking client calls, as Python does on Ctrl-C.
 //!
 //! An interruption cancels the future of the call. The client stays usable.
 
@@ -51,7 +51,7 @@ pub fn is_interrupted() -> bool {
     was_interrupted()
 }
 
-/// As [`is_interrupted`], without asking the program.
+/// Like [`is_interrupted`], but only reads the stored state and does not call the `should_stop` callback.
 pub(super) fn was_interrupted() -> bool {
     matches!(STATE.get(), State::Interrupted)
 }

@@ -30,8 +30,8 @@ pub fn wait<T>(call: impl Future<Output = T>) -> Result<T, Error> {
     output.ok_or_else(|| Error::new(Status::TimedOut, "the call was interrupted; a change may still take effect"))
 }
 
-/// Defines methods that call the method of the same name on `self.0`, an `$inner`. Those that are marked `async` wait
-/// for its future, and return a `Result`.
+/// Generates blocking wrappers that call the method of the same name on `self.0`, whose type is `$inner`. A wrapper
+/// marked `async` blocks on the returned future, and returns a `Result`.
 macro_rules! forward {
     ($inner:ident:) => {};
     ($inner:ident: async fn $name:ident($($argument:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {

@@ -1,4 +1,4 @@
-//! Reads with completions, for programs that keep many in flight and have no async runtime.
+//! A submission and completion queue for reads, for programs that keep many reads in flight without an async runtime.
 //!
 //! ```text
 //! submit ──in turn──► a few threads, each with any number of reads in flight ──► completed ──► wait
@@ -137,7 +137,7 @@ impl<B: AsMut<[u8]>> Shared<B> {
         let result = result.unwrap_or_else(|payload| Err(Error::from_panic(&*payload)));
         let mut state = self.state.lock();
         if state.completed.is_empty() {
-            // The counter is 0 here, so this cannot fail.
+            // The eventfd's counter is 0 here, so this write cannot overflow it and fail.
             let _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
         }
         state.completed.push_back((read, result));

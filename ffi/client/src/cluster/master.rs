@@ -1,4 +1,4 @@
-//! Calls to the master, with retries, and the rings that it hands out.
+//! Sends requests to the master with retries, and fetches the hash rings that map blocks to workers.
 
 use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
@@ -12,12 +12,13 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The first log format whose masters support attributes and write terms in a create, a close or a mkdir.
+/// The first Raft log format version whose masters accept attributes and `WriteTerms` in a create, a close or a mkdir.
 const TERMS_FORMAT: u32 = 2;
 
 impl ClientInner {
-    /// Fails if the master is too old to support write terms. It would ignore them, and a file meant to be private
-    /// would be readable by others. The check uses the connection's handshake and sends no request.
+    /// Fails if the master is too old to support `WriteTerms`, which carry a new file's permissions. Such a master
+    /// would ignore them, leaving a private file readable by others. The check uses the connection's handshake and
+    /// sends no request.
     #[boxed]
     pub(crate) async fn check_master_knows_terms(&self) -> Result<(), Error> {
         let mut retry = Retry::new(self.deadline(), self);
@@ -65,11 +66,11 @@ impl ClientInner {
         }
     }
 
-    /// Executes one operation. Retries keep the serial, so the master executes a change only once. The future is boxed,
-    /// because nearly every other future would contain it.
+    /// Executes one operation on the master. Retries reuse the request's serial number, so a mutation is applied only
+    /// once. The future is boxed to keep the futures of its many callers small.
     pub(crate) fn execute(&self, operation: Operation, deadline: Deadline) -> BoxFuture<'_, Result<Outcome, Error>> {
-        // Only mutations use up a serial. Otherwise reads would leave gaps between the serials of mutations, which
-        // could then not share a batch.
+        // Only mutations consume a serial number. A batch needs consecutive numbers, so gaps left by reads would keep
+        // mutations from being batched together.
         let serial = self.reserve_serials(usize::from(operation.is_mutation()));
         self.execute_retrying(serial, operation, deadline, Status::is_retryable)
     }
@@ -127,12 +128,12 @@ impl ClientInner {
         }
     }
 
-    /// The ring of an epoch, from memory or else from the master.
+    /// Returns version `epoch` of the workers' hash ring, from the cache or else from the master.
     pub(crate) async fn routes_of_epoch(&self, epoch: Epoch, deadline: Deadline) -> Result<Arc<Routes>, Error> {
         self.known_or_fetched(|| self.rings.of_epoch(epoch), epoch, deadline).await
     }
 
-    /// The newest known ring, or the master's if that ring is older than `epoch`.
+    /// Returns the newest cached hash ring if its version is at least `epoch`. Otherwise fetches the current ring.
     pub(crate) async fn routes_since(&self, epoch: Epoch, deadline: Deadline) -> Result<Arc<Routes>, Error> {
         self.known_or_fetched(|| self.rings.newest().filter(|routes| routes.epoch() >= epoch), Epoch(0), deadline).await
     }
@@ -177,7 +178,7 @@ impl ClientInner {
         self.rings.newest().is_some_and(|newest| newest.lacks(routes, owner))
     }
 
-    /// Adds a ring to the known ones. Requests are routed by the newest.
+    /// Caches a version of the workers' hash ring. Requests are routed by the newest cached version.
     pub(crate) fn install_ring(&self, ring: Ring) -> Arc<Routes> {
         let routes = self.rings.insert(Routes::new(ring, self.config.local, &self.host));
         self.peers.remove_unused();

@@ -35,10 +35,11 @@ pub enum Identity {
     IdToken {
         /// The file that contains the ID token. It is read again for each renewal.
         file: PathBuf,
-        /// The output of `citius tls ca`. The ID token is sent only to servers of that cluster.
+        /// The file with the cluster's CA certificate, as `citius tls ca` prints it. The ID token is sent only to
+        /// servers that this CA has certified.
         ca_file: PathBuf,
     },
-    /// The uid of this process, as the worker with this `--sign-in-socket` sees it.
+    /// The path of a worker's `--sign-in-socket`. The worker identifies this process by its uid on that Unix socket.
     Socket(PathBuf),
 }
 
@@ -108,7 +109,7 @@ impl Endpoint {
         block_on(identity.sign_in(master, &Config { interface: "", ..Config::default() }))
     }
 
-    /// Signs in on behalf of a server's client. This endpoint must have the cluster's token.
+    /// Forwards a sign-in request that a server has received to the leader. `self` must have the cluster's token.
     ///
     /// # Errors
     /// As [`Endpoint::sign_in`].

@@ -1,4 +1,4 @@
-//! Tells the program why a call waits, and lets it give up.
+//! Reports to the application why a client call is blocked, and lets the application cancel the call.
 
 use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// How long a master or worker may be silent before it is asked why, and the interval between such questions.
+/// How long a request may go unanswered before the client asks the server for the reason, and how often it asks again.
 pub(crate) const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a master or worker may take to answer why a request waits.
 const QUESTION_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,11 +43,12 @@ impl WaitObserver {
         Self(Arc::new(callback))
     }
 
-    /// Passes a line to `report` now and then while calls wait for their turn: after 2 s, and then every 10 s.
+    /// Creates an observer that passes a status line to `report` while calls are queued for a busy resource: after 2 s,
+    /// and then every 10 s.
     pub fn reporting(report: impl Fn(String) + Send + Sync + 'static) -> Self {
         let reported_at = Mutex::new(None::<Instant>);
         let take_turn = move || {
-            // Never waits: after a fork, the thread that holds the lock no longer exists.
+            // Use `try_lock`, because after a fork the lock may be held by a thread that no longer exists.
             let mut at = reported_at.try_lock().filter(|at| at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL))?;
             Some(at.replace(Instant::now()))
         };
@@ -74,14 +75,14 @@ impl Config {
     }
 }
 
-/// A request to the master that may take long: it waits for the lock on a path, or an under-store works through a large
-/// tree.
+/// Monitors a slow request to the master, and finds out why it is slow. The request may be waiting for a path lock, or
+/// for an under-store to work through a large tree.
 pub(crate) struct MasterWait<'a> {
     client: &'a ClientInner,
     request: Awaited<'a>,
     /// The deadline of the request, which is renewed whenever the request makes progress.
     deadline: Deadline,
-    /// When the master was first found silent.
+    /// When the request was first noticed to be unanswered.
     since: Option<Instant>,
     /// The reason for the wait that the master last gave.
     reason: Option<Error>,
@@ -97,7 +98,8 @@ pub(crate) enum Awaited<'a> {
 }
 
 impl Awaited<'_> {
-    /// Builds a batch that asks why each operation waits, using the same serials. `None` if the request names no path.
+    /// Builds a batch of `WaitReason` queries, one per awaited operation and with that operation's serial number.
+    /// Returns `None` if the request names no path.
     fn questions(self) -> Option<Batch> {
         let question = |path: &str| Operation::WaitReason { path: path.to_owned() };
         match self {
@@ -121,7 +123,8 @@ impl<'a> MasterWait<'a> {
         self.deadline
     }
 
-    /// Runs beside the request, and fails when the call must end: at the deadline, or when the program gives up.
+    /// Runs concurrently with the request, and returns an error when the deadline passes or the application's `on_wait`
+    /// callback cancels the call.
     pub(crate) async fn watch<T>(&mut self, leader: &Arc<Peer>) -> Result<T, Fault> {
         loop {
             let silence = self.deadline.at_most(QUESTION_INTERVAL).limit(pending()).await;
@@ -151,7 +154,8 @@ impl<'a> MasterWait<'a> {
         !self.is_given_up
     }
 
-    /// As [`Retry::wait_after`], unless the program has given up. Adds the reason to a timeout.
+    /// Waits before a retry like [`Retry::wait_after`], unless the application has cancelled the call. A timeout error
+    /// is extended with the master's last explanation for the delay.
     pub(crate) async fn before_retry(&self, retry: &mut Retry<'_>, fault: Fault, was_idle: bool) -> Result<(), Error> {
         let waited = match self.reason.clone().filter(|_| self.is_given_up) {
             Some(reason) => Err(reason),
@@ -185,8 +189,8 @@ pub(crate) async fn lack_of_memory(client: &ClientInner, first_shard: &Arc<Peer>
 /// Counts the queries for wait reasons that are in flight: each holds a clone of this `Arc`.
 pub(crate) type Questions = Arc<()>;
 
-/// Sends a question on a separate connection, because the peer may have stopped reading from connections with waiting
-/// requests.
+/// Asks a server why a request is waiting. This uses a separate connection, because the server may have stopped reading
+/// from connections that have waiting requests.
 async fn ask<R: Request>(client: &ClientInner, peer: &Arc<Peer>, question: &R, deadline: Deadline) -> Option<R::Reply> {
     let _turn = Some(Arc::clone(&client.questions)).filter(|turn| Arc::strong_count(turn) <= QUESTIONS_MAX + 1)?;
     let deadline = deadline.at_most(QUESTION_TIMEOUT);

@@ -1,10 +1,10 @@
-//! Decides whether a draft retries with a new writer after a writer has failed. This module reads no clock and does no
-//! I/O.
+//! Decides whether to restart the upload of a draft (an open file with unpublished changes) after its writer has
+//! failed. This module reads no clock and does no I/O.
 
 use citius_wire::Status;
 use core::time::Duration;
 
-/// How many writers one call may lose to worker restarts, or to renames by other clients, before it fails.
+/// How often one call may restart its upload, after a worker restart or another client's rename, before it fails.
 const LOST_WRITERS_MAX: u32 = 8;
 /// The first pause between retries during an outage. Each further pause doubles, up to `PAUSE_MAX`.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -18,7 +18,7 @@ enum Setback {
     Outage,
 }
 
-/// The attempts of one call. Times count from the start of that call.
+/// The retry state of one call on a draft. All times are measured from the start of that call.
 pub(super) struct Attempts {
     time_limit: Duration,
     lost_writers: u32,

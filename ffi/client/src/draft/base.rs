@@ -15,14 +15,16 @@ const SERIES_PROPERTY: &str = "appended-to";
 /// A chain of versions, each made by appending to the one before.
 #[derive(Clone, Copy)]
 pub(super) struct Series {
-    /// The key of the first version. It is not unique, because an object store yields the same key for the same bytes.
+    /// The version id of the first version. It cannot identify the series, because an object store gives identical
+    /// content the same version id.
     root: FileKey,
-    /// The unique id of the series: a hash of the key of the first write that appended.
+    /// The unique id of the series, computed by hashing the id of its first appending write.
     id: u64,
 }
 
 impl Series {
-    /// Returns the series of a write that appends to the version `base`, which is open as `file`.
+    /// Returns the series (chain of appended versions) to which `write` belongs when it appends to the version `base`.
+    /// `file` is an open handle to `base`.
     pub(super) fn after(base: FileVersion, file: &AsyncFile, write: FileKey) -> Self {
         Self { root: Self::of(file).map_or(base.key, |series| series.root), id: base.series_after(write) }
     }
@@ -41,34 +43,34 @@ impl Series {
 /// Identifies the content of a file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileVersion {
-    /// The key of the version.
+    /// The id of the version.
     pub key: FileKey,
     /// The length of the version in bytes.
     pub length: u64,
-    /// The id of its series, if it was made by adding bytes to another version.
+    /// If this version was made by appending to another, the id that all versions in that chain of appends share.
     pub series: Option<u64>,
 }
 
 impl FileVersion {
-    /// The version that a file has open.
+    /// Returns the version that the open `file` reads.
     pub fn of(file: &AsyncFile) -> Self {
         Self { key: file.info().version, length: file.len(), series: Series::of(file).map(|series| series.id) }
     }
 
-    /// Whether a file has this content, perhaps under the key that it got when it was persisted.
+    /// Whether `file` reads this version, even if the version has since been persisted and got a new id.
     #[boxed]
     pub async fn is(self, file: &AsyncFile) -> bool {
         file.len() == self.length && file.has_content_of(self.key).await
     }
 
-    /// Whether a file is known to begin with this content.
+    /// Whether this version's content is known to be a prefix of `file`'s content.
     pub async fn is_start_of(self, file: &AsyncFile) -> bool {
         let client = &file.0.client;
         match Series::of(file) {
             _ if file.len() < self.length => false,
             _ if self.length == 0 => true,
             Some(Series { id, .. }) if self.series == Some(id) => true,
-            // Compare the content if the keys differ, because a version can get a new key when it is persisted.
+            // Different version ids can still mean the same content, because persisting a version can change its id.
             Some(Series { root, .. }) => {
                 root == self.key || is_same_content(client, self.key, root, client.deadline()).await
             }
@@ -76,7 +78,7 @@ impl FileVersion {
         }
     }
 
-    /// Returns the series id for a write that appends to this version.
+    /// Returns the id of the chain of appends that `write` continues, or starts, by appending to this version.
     pub(super) fn series_after(self, write: FileKey) -> u64 {
         self.series.unwrap_or_else(|| stable_hash("", &write.0))
     }

@@ -1,5 +1,5 @@
-//! The draft operations that a mount needs for POSIX file descriptors: surviving failures and deletes, switching to
-//! newer versions, and setting attributes. They return the same errors as other draft operations.
+//! The `Draft` methods with which a FUSE mount implements POSIX file descriptors: surviving failures and deletes,
+//! switching to newer versions, and setting attributes. They return the same errors as the other `Draft` methods.
 
 use super::base::{Base, FileVersion};
 use super::spool::Need;
@@ -10,12 +10,13 @@ use citius_rpc::boxed;
 use citius_wire::ClientId;
 
 impl Draft {
-    /// Creates an unchanged draft without contacting the cluster. `holder` identifies the mount across its restarts.
+    /// Creates a draft without changes for a file opened on a FUSE mount. No request is sent. `holder` identifies the
+    /// mount across its restarts.
     pub fn of_mount(file: TrackedFile, write_type: WriteType, space: SpoolSpace, holder: ClientId) -> Self {
         Self::new(file, CreateOptions { write_type, ..CreateOptions::default() }, space, Owner::Mount(holder))
     }
 
-    /// Counts the draft against the share of another user from now on.
+    /// Counts the local disk space for this draft's unpublished writes against another user's quota from now on.
     pub fn switch_space(&mut self, space: SpoolSpace) {
         self.spool.switch_space(space);
     }
@@ -26,7 +27,7 @@ impl Draft {
         self.take_path(false).await
     }
 
-    /// The file in the cluster.
+    /// Returns the file in the cluster that this draft edits.
     pub fn file(&self) -> &TrackedFile {
         &self.file
     }
@@ -36,7 +37,7 @@ impl Draft {
         &mut self.file
     }
 
-    /// Discards the changes.
+    /// Discards the unpublished changes, and returns the underlying file.
     pub fn into_file(self) -> TrackedFile {
         self.file
     }
@@ -46,7 +47,7 @@ impl Draft {
         self.is_dirty() || self.state.is_unlinked()
     }
 
-    /// Whether the draft has an open writer, for which the master keeps other writers off the path.
+    /// Whether the draft has a write in progress, during which the master refuses other writers of the same path.
     pub fn holds_path(&self) -> bool {
         self.writer.is_some()
     }
@@ -66,7 +67,7 @@ impl Draft {
         self.file.newer_version().await
     }
 
-    /// Makes a [newer version](Draft::newer_version) the base of the draft.
+    /// Moves the draft onto a [newer version](Draft::newer_version) of the file, keeping any unpublished appends.
     pub fn switch_to(&mut self, file: AsyncFile) -> Result<(), Error> {
         if !self.has_only_appended() {
             self.attributes = Attributes::default();
@@ -87,8 +88,8 @@ impl Draft {
         self.attributes = Attributes::default();
     }
 
-    /// Sets attributes at once. Attributes of an unpublished file, and a modification time that the next publication
-    /// would overwrite, are kept for that publication instead.
+    /// Sets the file's attributes, normally at once. Two kinds are deferred until the content is next published: the
+    /// attributes of a file that was never published, and an mtime that publishing would overwrite.
     #[boxed]
     pub async fn set_attributes(&mut self, mut change: Attributes) -> Result<(), Error> {
         if self.file.version().is_none() || self.state.is_unlinked() {
@@ -116,8 +117,8 @@ impl Draft {
         self.store_attributes(self.attributes.clone().take_rights()).await.map(|()| true)
     }
 
-    /// Publishes a new, empty draft as a copy of a file. The under-store copies it if it can. `on_create` gets the key
-    /// of the write.
+    /// Publishes a copy of another file as the content of this new, empty draft, using a server-side copy if the
+    /// under-store can. `on_create` is called with the id of the new write.
     #[boxed]
     pub async fn publish_copy(
         &mut self,
@@ -140,7 +141,8 @@ impl Draft {
         self.end(result)
     }
 
-    /// Copies the base into the spool, so that the file can be read after it is deleted. Can be cancelled.
+    /// Downloads the file's unmodified ranges into the local spool file, so that open descriptors can still read them
+    /// after the file is deleted. It is safe to cancel.
     #[boxed]
     pub async fn spool_base(&mut self) -> Result<(), Error> {
         let gaps = self.spool.gaps(0..self.state.kept());
@@ -158,7 +160,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Marks the file as deleted. From now on, its changes stay in the spool and are never published.
+    /// Marks the file as deleted. From now on, its changes stay in the local spool file and are never published.
     #[boxed]
     pub async fn unlink(&mut self) {
         self.file.forget_path();

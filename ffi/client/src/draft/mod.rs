@@ -1,4 +1,5 @@
-//! An open file that can be changed anywhere, and is published as a whole.
+//! A *draft* is an open file that accepts writes at any offset, and is *published* atomically as a new version. Its
+//! *base* is the version that it started from, and its *spool* is a local file with the bytes written since.
 //!
 //! ```text
 //!  spool        ███       ██████         what was written
@@ -10,16 +11,14 @@
 //! the spool keeps a spare copy while it has room. If streamed bytes are overwritten, a new writer starts again from
 //! that copy. Without the copy, the file can still grow to any length.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `state`, `attempts` | the decisions, as pure state machines: about changes and conflicts; about retries |
-//! | `publishing` | carries them out on a writer: takes the path, starts again, publishes |
-//! | `streaming` | gives the writer the content, and reuses what has not changed |
-//! | `tracked`, `base` | the file in the cluster, which readers use too; its version |
-//! | `descriptors` | the further calls that a mount needs for POSIX descriptors |
-//! | `write_back` | a new file that is published after its close |
-//! | `spool`, `spool_file`, `saved` | the written bytes; their file; a draft as the next process finds it |
-//! | `spool_usage` | the shares of users and volumes in a spool |
+//! - `state` and `attempts` are pure state machines. The first handles changes and conflicts, the second retries.
+//! - `publishing` carries out their decisions: it opens a writer for the path, restarts it, and publishes the file.
+//! - `streaming` sends the content to the writer, reusing unchanged ranges of the base.
+//! - `tracked` follows the file in the cluster, also for readers, and `base` identifies its version.
+//! - `descriptors` has the extra methods that a FUSE mount needs for POSIX file descriptors.
+//! - `write_back` publishes a new file after its close has returned.
+//! - `spool` and `spool_file` store the written bytes, and `saved` preserves a draft across a restart.
+//! - `spool_usage` divides the spool's disk space among users and volumes.
 //!
 //! Invariants:
 //! - After a change has failed or was cancelled, nothing is published.
@@ -29,8 +28,8 @@
 //! - A draft with a stable id never changes, or switches to, another file that has taken its path.
 //!
 //! Budget: a new file costs as much as a plain write by the client. A later publication transfers about the changed
-//! bytes if the bucket can copy the rest or the base is pending, and otherwise the whole file. A publication that only
-//! appends also costs a log entry for its series.
+//! bytes if the bucket can copy the rest or the base is not persisted yet, and otherwise the whole file. A publication
+//! that only appends also costs a Raft log entry, which marks the new version as an append.
 
 mod attempts;
 mod base;
@@ -79,8 +78,8 @@ pub enum OpenMode {
 #[derive(Clone, Copy)]
 enum Owner {
     Program,
-    /// A mount owns the draft. Its open descriptors can still write after a chmod, and its exclusive creates reserve
-    /// their names under this id.
+    /// A FUSE mount with this id owns the draft. Its open descriptors can still write after a chmod, and the names of
+    /// its `O_EXCL` creates are reserved for this id.
     Mount(ClientId),
 }
 
@@ -93,23 +92,23 @@ pub struct Draft {
     spool: Spool,
     /// The write in progress. While it exists, other clients cannot write the path.
     writer: Option<Box<AsyncWriter>>,
-    /// The attributes to set with the next publication.
+    /// The attributes to set when the draft is next published.
     attributes: Attributes,
     /// The attributes passed to [`Draft::create`]. Each writer of the new file is created with them.
     created_with: Attributes,
     /// See [`Draft::keep_rights`].
     rights: Attributes,
-    /// The metadata of the base, which the writer has been given.
+    /// The object metadata of the version being edited. It was passed to the writer, so that the new version keeps it.
     metadata: Properties,
     /// The options for new writers. Their `overwrite` field is ignored, because `state` decides that.
     options: CreateOptions,
     owner: Owner,
     /// See [`Draft::hold_back_temporary`].
     may_hold_back: bool,
-    /// Whether a writer may reuse unchanged bytes of the base. After such a writer fails, this is false until the next
-    /// base.
+    /// Whether a writer may reuse unchanged ranges of the previous version instead of uploading them again. If such a
+    /// writer fails, this stays false until the draft moves to a new version.
     may_reuse: bool,
-    /// The key of the last write by [`Draft::try_to_publish`], if the write returned an error but may have succeeded.
+    /// The id of the last write by [`Draft::try_to_publish`], if the write returned an error but may have succeeded.
     unanswered: Option<FileKey>,
     /// See [`Draft::take_rebased`].
     is_rebased: bool,
@@ -141,8 +140,8 @@ impl Draft {
         Ok(draft)
     }
 
-    /// As [`Draft::open`] with [`OpenMode::Create`], for a file that appears with these attributes. It has no spool, so
-    /// it takes its bytes in order.
+    /// Like [`Draft::open`] with [`OpenMode::Create`], but the new file gets `attributes`. The draft keeps no local
+    /// copy of its bytes, so they must be written sequentially.
     ///
     /// # Errors
     /// As [`AsyncClient::create_with`].
@@ -163,31 +162,33 @@ impl Draft {
         self.state.length()
     }
 
-    /// Reads the content with all changes. Returns the number of bytes, which is less than `buffer` holds only at the
-    /// end.
+    /// Reads the file, including unpublished changes. Returns the number of bytes read, which is short only at the end
+    /// of the file.
     ///
     /// # Errors
-    /// `NoSpace` for written bytes that the spool had no room for. Otherwise as [`AsyncFile::read_at`].
+    /// `NoSpace` if the range has unpublished bytes that did not fit into the local spool file. Otherwise as
+    /// [`AsyncFile::read_at`].
     pub async fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Error> {
         self.check()?;
         let count = self.length().saturating_sub(offset).min(buffer.len() as u64) as usize;
         self.fill(&mut buffer[..count], offset).await.map(|()| count).map_err(|error| error.with_path(&self.file.path))
     }
 
-    /// Writes all of `bytes` at an offset, or at the end if that is `None`. A gap before them reads as zeros.
+    /// Writes all of `bytes` at `offset`, or appends them if `offset` is `None`. A gap before them reads as zeros.
     ///
     /// # Errors
-    /// `NoSpace` if they are out of order and the spool is full. Otherwise as [`Draft::publish`].
+    /// `NoSpace` if the write is not sequential and the local spool file is full. Otherwise as [`Draft::publish`].
     pub async fn write(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<(), Error> {
         self.begin(Step::Changing)?;
         let result = if bytes.is_empty() { Ok(()) } else { self.write_bytes(bytes, offset).await };
         self.end(result)
     }
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors
-    /// `InvalidArgument` for more than 16 TiB; `NoSpace` if it cuts written bytes that the spool had no room for.
+    /// `InvalidArgument` for more than 16 TiB. `NoSpace` when truncating unpublished bytes that did not fit into the
+    /// local spool file.
     #[boxed]
     pub async fn set_length(&mut self, length: u64) -> Result<(), Error> {
         self.begin(Step::Changing)?;
@@ -207,8 +208,8 @@ impl Draft {
         self.publish_with(|_, _| {}).await
     }
 
-    /// As [`Draft::publish`]. `before_close` gets the key and the length of each write before the write can take
-    /// effect.
+    /// Like [`Draft::publish`], but calls `before_close` with the write's id and the file's length before each attempt
+    /// can take effect.
     pub async fn publish_with(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin(Step::Publishing)?;
         let has_appended = self.has_only_appended();
@@ -217,9 +218,9 @@ impl Draft {
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }
 
-    /// From now on, a `cache-through` draft is published as `async-through` while it has a [temporary
-    /// name](AsyncClient::can_hold_back). The caller that renames the file must [wait](AsyncClient::wait_for_uploads)
-    /// for its upload.
+    /// Delays the upload while the file has a [temporary name](AsyncClient::can_hold_back), by publishing it as
+    /// `async-through` instead of `cache-through`. That saves a copy in the bucket at the rename. The caller that
+    /// renames the file must then [wait](AsyncClient::wait_for_uploads) for the upload.
     pub fn hold_back_temporary(&mut self) {
         self.may_hold_back = self.options.write_type == WriteType::CacheThrough;
     }
@@ -293,8 +294,9 @@ impl Draft {
         self.spool.clear();
     }
 
-    /// Moves the appended bytes to the end of another version, or to a new file. All of them are still in the spool:
-    /// had a writer streamed them, it would have kept other clients from changing the file.
+    /// Moves the unpublished appends to the end of `file`, another client's version, or to a new file if that is
+    /// `None`. The local spool file still has all of them: if their upload had begun, it would have locked other
+    /// writers out.
     fn rebase(&mut self, file: Option<AsyncFile>) -> Result<(), Error> {
         let appended = self.state.rebase(file.as_ref().map(AsyncFile::len));
         let old_spool = self.spool.take();
@@ -316,7 +318,7 @@ impl Draft {
         if !self.state.is_spooled() && offset < self.streamed() {
             return Err(self.spool.full());
         }
-        // Read all gaps from the base in one request, and then copy the written ranges over the result.
+        // Read the unmodified ranges from the published version in one request, and then overlay the local changes.
         let gaps = self.spool.gaps(offset..offset + buffer.len() as u64);
         if let Some((first, last)) = gaps.first().zip(gaps.last()) {
             let span = &mut buffer[(first.start - offset) as usize..(last.end - offset) as usize];
@@ -350,8 +352,9 @@ impl Draft {
                 }
                 start = self.stream_until_done(bytes, offset).await?;
                 if self.state.is_spooled() && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
-                    // Without a spare copy, the draft cannot restart after a full journal or a refused server-side
-                    // copy. So switch now to a writer that depends on neither.
+                    // The spool is about to lose its full copy of the written bytes, after which the upload cannot be
+                    // restarted. So switch now to a plain upload, which a full worker journal or a refused server-side
+                    // copy cannot fail.
                     if self.restart_if_held_back().await || self.restart_if_reusing().await {
                         start = self.stream_until_done(bytes, offset).await?;
                     }

@@ -1,5 +1,6 @@
-//! Manages the writer of a draft, which takes the path, receives the bytes in order and publishes them. If a writer
-//! fails, a new one starts again from the spool.
+//! Publishes a draft (an open file's local changes) as a new version of the file. A writer gets exclusive write access
+//! to the path, sends the bytes in order and commits them. If it fails, a new writer starts again from the spool, the
+//! local copy of the changes.
 
 use super::attempts::Attempts;
 use super::base::{Base, FileVersion, Series, lasting_metadata};
@@ -25,14 +26,14 @@ impl Retries {
 }
 
 impl Draft {
-    /// Begins a new file, and takes its path at once.
+    /// Starts a new file, and immediately acquires the writer lease on its path to keep other writers out.
     pub(super) async fn take_path(&mut self, overwrite: bool) -> Result<(), Error> {
         self.state = State::created(overwrite);
         self.writer = Some(self.create_writer(overwrite, &self.created_with.clone().into()).await?);
         Ok(())
     }
 
-    /// Creates a file that was missing just now. Another client may be doing the same.
+    /// Creates a file that an open has just found missing. Another client may be creating the same file concurrently.
     ///
     /// # Errors
     /// As [`Draft::open`].
@@ -48,8 +49,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Gets a stable id, so that appends follow the file through renames. If the file has just left its path, the
-    /// appends go to the next file at that path.
+    /// Gets a stable id for the file, so that appends still reach it after a rename. If the file has just been renamed
+    /// or deleted, the appends go to the next file created at its old path.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -71,7 +72,7 @@ impl Draft {
         self.writer().await.map(drop)
     }
 
-    /// Ends the writer, and gives the path up.
+    /// Aborts the writer, and releases the path so that other clients can write it.
     #[boxed]
     pub(super) async fn abort_writer(&mut self) {
         if let Some(writer) = self.writer.take() {
@@ -79,7 +80,7 @@ impl Draft {
         }
     }
 
-    /// Ends the writer. A reserved name stays reserved for the next one.
+    /// Aborts the writer before a retry. The name of an exclusive create stays reserved for this draft's next writer.
     #[boxed]
     pub(super) async fn abort_writer_for_restart(&mut self) {
         if self.holder().is_some()
@@ -123,9 +124,9 @@ impl Draft {
         Ok(())
     }
 
-    /// Publishes the content so far, so that other clients can see it. The program has not asked for this, so it should
-    /// not be delayed: the call tries once, and uses `async-through` instead of waiting for the under-store. If the
-    /// draft's own write type is more durable, the draft stays dirty.
+    /// Publishes the content written so far, so that other clients can see it while the file is still open. The
+    /// application has not asked for a sync and should not be delayed, so this call tries once and does not wait for
+    /// the under-store (`async-through`). If the draft's own write type is more durable, the draft stays dirty.
     ///
     /// # Errors
     /// As [`Draft::publish`]. The draft keeps its changes, unless the spool lacks some, or the masters are away and
@@ -169,8 +170,8 @@ impl Draft {
         }
     }
 
-    /// Aborts the writer if it is `async-through` only because the file has a temporary name, and returns whether it
-    /// did. The next writer uses the draft's own write type.
+    /// Aborts the writer if it was set up to delay the upload (`async-through`) only because the file has a temporary
+    /// name. Returns whether it was aborted. The next writer uses the draft's own write type.
     pub(super) async fn restart_if_held_back(&mut self) -> bool {
         let is_held_back = self.end_holding_back();
         if is_held_back {
@@ -184,9 +185,10 @@ impl Draft {
         is_held_back && core::mem::take(&mut self.may_hold_back)
     }
 
-    /// Turns an error into the retryable `Aborted` if a new writer can avoid it. A file that does not fit into the
-    /// journals can go straight to its bucket. Appends can follow the bytes that another program has just written.
-    /// Bytes that could not be reused from the base can be sent instead.
+    /// Turns an error into the retryable `Aborted` if a new writer can avoid it:
+    /// - A file that does not fit into the workers' journals can be written straight to its bucket.
+    /// - An append that raced with another program's write can be repeated at the new end of the file.
+    /// - Bytes that could not be copied from the previous version can be sent instead.
     fn soften(&mut self, error: Error) -> Error {
         let can_go_on = match error.status() {
             status if status != Status::TimedOut && self.end_reusing() => true,
@@ -197,13 +199,14 @@ impl Draft {
         if can_go_on { Error::new(Status::Aborted, error.message()) } else { error }
     }
 
-    /// Whether the spool has all that another writer needs.
+    /// Whether the write can be restarted with a new writer, which requires all changed bytes to be in the local spool.
     pub(super) fn can_start_over(&self) -> bool {
         let is_spooled = self.state.is_spooled() && (self.spool.bytes() > 0 || self.spool.has_room(1));
         is_spooled && !self.state.has_failed() && self.is_dirty()
     }
 
-    /// Returns the draft's new base after `write` was published with this key and length.
+    /// Describes the version that `write` has just published. That version becomes the base for the draft's next
+    /// changes.
     pub(super) fn published_as(&self, write: FileKey, key: FileKey, length: u64) -> Base {
         Base::new(FileVersion { key, length, series: self.extended_version().map(|base| base.series_after(write)) })
     }
@@ -216,7 +219,7 @@ impl Draft {
         }
     }
 
-    /// The base, if bytes were only added to it.
+    /// Returns the version that the draft started from, if the draft has only added bytes at its end.
     fn extended_version(&self) -> Option<FileVersion> {
         self.file.version().filter(|base| self.state.extends(base.length))
     }
@@ -250,8 +253,9 @@ impl Draft {
         Ok(self.writer.insert(writer))
     }
 
-    /// Starts a writer, following the file if it has moved. The master checks the write terms when it grants the path.
-    /// After that, another file can take the path only by aborting the writer.
+    /// Starts a writer at the file's current path, following renames. The master checks the write's precondition when
+    /// it grants the writer lease. The condition then stays true, because putting another file at the path aborts the
+    /// writer.
     #[boxed]
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
         while self.file.path().is_some() {
@@ -284,8 +288,8 @@ impl Draft {
         }
     }
 
-    /// Updates the draft after the master has refused its write terms: the file may have been renamed, or its content
-    /// may have a new key. Returns `Ok` if a retry is worthwhile.
+    /// Refreshes the draft after the precondition of its write has failed: the file may have been renamed, or the same
+    /// content may have a new version key. Returns `Ok` if a retry is worthwhile.
     #[boxed]
     async fn catch_up(&mut self, refused: &WriteTerms, refusal: Error) -> Result<(), Error> {
         if !matches!(refusal.status(), Status::NotFound | Status::VersionChanged) {
@@ -309,8 +313,8 @@ impl Draft {
         }
     }
 
-    /// Prepares a write to take the place of the version that is at the path now. An append or an edit keeps its
-    /// metadata.
+    /// Prepares `writer` to replace the version that is at the path now. For an append or an edit, that version's
+    /// metadata is carried over to the new one.
     async fn take_over(&mut self, writer: &mut AsyncWriter) -> Result<(), Error> {
         self.metadata.clear();
         self.follow_other_clients().await?;
@@ -319,8 +323,8 @@ impl Draft {
         }
         let Some(file) = self.file.content().await? else { return Ok(()) };
         self.metadata = match lasting_metadata(file).await {
-            // The version has just left the path. This write will be aborted or conflict, and the next writer checks
-            // again.
+            // That version has just been replaced or removed. This write will be aborted or conflict, and the next
+            // writer reads the metadata again.
             Err(error) if error.status() == Status::VersionChanged => return Ok(()),
             metadata => metadata?,
         };
@@ -391,13 +395,15 @@ impl Draft {
             self.attributes = Attributes::default();
             return Ok(());
         }
-        // Another client has created the file too, and this draft has no bytes to add, so only its time is stored.
+        // Another client has created the same file, and this draft has no bytes to add. Store only the modification
+        // time.
         self.abort_writer().await;
         let modified = core::mem::take(&mut self.attributes).modified;
         self.store_attributes(Attributes { modified, ..Attributes::default() }).await
     }
 
-    /// Marks the write as an append, so that readers of the base can follow it. If that fails, they see a replacement.
+    /// Marks the write as an append, so that clients with the previous version open can read the added bytes. If
+    /// marking fails, the file looks replaced to them.
     #[boxed]
     async fn name_series(&mut self, write: FileKey) {
         let Some(base) = self.extended_version() else { return };

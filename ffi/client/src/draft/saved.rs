@@ -9,11 +9,12 @@ use citius_rpc::boxed;
 use citius_wire::{Layout, append_archive, read_archive};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Marks a header that is encoded with `Layout::WithTable`. A plain header cannot start with these bytes, because it
-/// starts with a name or with the file mode in the owner's note.
+/// The magic prefix of a header that is encoded with `Layout::WithTable`. A header in the plain encoding starts with a
+/// name or a file mode, so it never starts with these bytes.
 const TABLE_MARK: [u8; 4] = [0xff; 4];
 
-/// A draft without its bytes, and without its [`TrackedFile`](super::TrackedFile), which its owner keeps.
+/// The saved metadata of a draft. It excludes the content, and the [`TrackedFile`](super::TrackedFile), which the mount
+/// saves separately.
 #[derive(Archive, Serialize, Deserialize)]
 struct Header {
     state: State,
@@ -40,7 +41,7 @@ impl Header {
     }
 }
 
-/// The changes that an earlier process has saved.
+/// The unpublished changes to an open file, as saved on disk by an earlier process of the mount.
 pub struct SavedDraft {
     header: Header,
     spool: Spool,
@@ -70,11 +71,12 @@ impl SavedDraft {
 }
 
 impl Draft {
-    /// Saves the draft's changes together with a note from its owner, and returns the number of the saved file. Returns
-    /// `None` if there are no changes, if there is no note, or if the spool lacks some of the changes.
+    /// Saves the draft's changes for the mount's next process, together with `note`, opaque bytes from the caller.
+    /// Returns the number that names the saved file. Returns `None` if there are no changes, there is no note, or the
+    /// spool lacks some of the changes.
     ///
-    /// The number changes with each new base. The owner first records the new number and base, and then removes the old
-    /// file.
+    /// The number changes whenever the draft gets a new base version. The caller must record the new number and base
+    /// before it removes the old saved file.
     pub fn save(&mut self, note: impl FnOnce() -> Option<Vec<u8>>) -> Option<u64> {
         let is_needed = self.is_private() || self.spool.bytes() > 0;
         let has_lost_base = self.state.is_unlinked() && !self.spool.gaps(0..self.state.kept()).is_empty();
@@ -113,11 +115,12 @@ impl Draft {
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }
 
-    /// Takes the path of a new file again after a restart. The path of an exclusive create has stayed reserved. Any
-    /// other path may have been taken by another host, which is resolved when the draft is published.
+    /// Reacquires the writer lease for a new file after the mount's process has restarted. For an exclusive create, the
+    /// master has kept the name reserved. Otherwise another host may have created the file meanwhile, which is resolved
+    /// when the draft is published.
     ///
     /// # Errors
-    /// As [`AsyncClient::create`](crate::AsyncClient::create). The draft goes on.
+    /// As [`AsyncClient::create`](crate::AsyncClient::create). The draft stays usable.
     #[boxed]
     pub async fn take_path_again(&mut self) -> Result<(), Error> {
         if self.file.version().is_none() && self.is_dirty() && self.file.path().is_some() {

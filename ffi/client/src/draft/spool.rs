@@ -1,5 +1,5 @@
-//! The bytes of a draft that differ from its published version: a sparse file, in memory while it is short and not
-//! saved.
+//! The spool: a sparse local file with the bytes that were written to an open file but are not published yet. A small
+//! spool stays in memory, unless it must be saved to survive a restart.
 
 use super::spool_file::{DraftFolder, Loaded, SpoolFile, descriptors_max};
 use super::spool_usage::{Holder, Usage};
@@ -51,9 +51,11 @@ impl Space {
 pub(super) enum Need {
     /// The spool holds the only copy of the bytes.
     OnlyCopy,
-    /// The bytes can be streamed to the cluster instead. Spare copies may fill only three quarters of the space.
+    /// The bytes can also be streamed to the cluster, so the local copy is optional. Such copies may fill only three
+    /// quarters of the spool space.
     SpareCopy,
-    /// The bytes were already spooled at another offset. They are accepted even if their holder's share has shrunk.
+    /// The bytes are being moved from another offset of the spool. They are accepted even if the user or volume is now
+    /// over its quota.
     Moved,
 }
 
@@ -72,7 +74,7 @@ impl SpoolSpace {
         Self::new(std::env::temp_dir(), None)
     }
 
-    /// No space, for drafts that are written in order and not read.
+    /// Creates a spool space of zero bytes, which is enough for files that are written sequentially and not read back.
     pub fn none() -> Self {
         Self::new(PathBuf::new(), Some(0))
     }
@@ -87,24 +89,27 @@ impl SpoolSpace {
         Ok(Self { saved: Some(Arc::new(DraftFolder::open(folder).map_err(named)?)), ..self.clone() })
     }
 
-    /// Returns a handle that charges drafts to one user of a mount. Root may use all of the mount's space.
+    /// Returns a handle whose spooled bytes count against the quota of user `uid`. Root may use all of the mount's
+    /// space.
     #[must_use]
     pub fn for_user(&self, uid: u32) -> Self {
         if uid == 0 { self.clone() } else { Self { holder: Holder::User(uid), ..self.clone() } }
     }
 
-    /// Returns a handle that charges drafts to one volume of a node. All mounts of the same path use the same share.
+    /// Returns a handle whose spooled bytes count against the quota of one CSI volume. All mounts of the same path
+    /// share that quota.
     #[must_use]
     pub fn for_volume(&self, path: &str) -> Self {
         Self { holder: Holder::Volume(path.into()), ..self.clone() }
     }
 
-    /// Whether a draft could keep a spare copy of this many further bytes.
+    /// Whether there is room to spool this many more bytes as an optional local copy of streamed data.
     pub fn has_spare_room(&self, bytes: u64) -> bool {
         self.has_room(bytes, Need::SpareCopy)
     }
 
-    /// Returns the usage of the largest users. On the handle of a volume, returns only the usage of that volume.
+    /// Reports the spool usage of the users who occupy the most space. A handle from `for_volume` reports only its own
+    /// volume.
     pub(crate) fn largest_uses(&self) -> Vec<LimitUse> {
         let is_own = |holder: &Holder| match self.holder {
             Holder::Volume(_) => *holder == self.holder,
@@ -113,7 +118,7 @@ impl SpoolSpace {
         self.shared.bytes.lock().largest_uses(is_own, self.shared.bytes_max)
     }
 
-    /// The numbers of the saved drafts.
+    /// Lists the drafts that are saved on disk, by the numbers that name their files.
     pub fn saved(&self) -> Vec<u64> {
         self.saved.iter().flat_map(|folder| folder.numbers()).flatten().collect()
     }
@@ -150,7 +155,7 @@ impl SpoolSpace {
 pub(super) struct Spool {
     space: SpoolSpace,
     ranges: RangeSet<u64>,
-    /// The total length of `ranges`, which is charged to the space.
+    /// The total length of `ranges`, which counts against the spool space limit.
     bytes: u64,
     /// The content while the spool is in memory. Empty after the spool has moved to a file.
     memory: Vec<u8>,
@@ -172,7 +177,7 @@ impl Spool {
         Some((spool, state))
     }
 
-    /// Charges the spool to another holder of the same space, even if that exceeds the holder's share.
+    /// Transfers this spool's usage to the user or volume that `space` belongs to, even if that exceeds their quota.
     pub(super) fn switch_space(&mut self, space: SpoolSpace) {
         assert!(Arc::ptr_eq(&self.space.shared, &space.shared), "a spool stays in its folder");
         self.count_with(Usage::remove);
@@ -274,7 +279,7 @@ impl Spool {
         core::mem::replace(self, Self::new(self.space.clone()))
     }
 
-    /// The error for a call that needs more room.
+    /// Builds the error that reports that the spool space is full.
     pub(super) fn full(&self) -> Error {
         let Space { folder, bytes_max, bytes, .. } = &*self.space.shared;
         let usage = bytes.lock().describe(&self.space.holder, *bytes_max);
@@ -286,7 +291,8 @@ impl Spool {
         Error::new(Status::NoSpace, text)
     }
 
-    /// Applies `change` to add the spool's bytes and file to its holder's usage, or to remove them.
+    /// Updates the byte count and file count of this spool's user or volume. `change` is the function that adds or
+    /// subtracts.
     fn count_with(&self, change: fn(&mut Usage, &Holder, u64)) {
         let SpoolSpace { shared, holder, .. } = &self.space;
         change(&mut shared.bytes.lock(), holder, self.bytes);
@@ -423,7 +429,7 @@ mod tests {
         });
         assert_eq!(spools.each_ref().map(Spool::bytes), [28, 0, 14, 7, 3, 2, 1, 0, 9]);
 
-        // The first user is now beyond its share, and can still overwrite and move its bytes.
+        // The first user is now over quota, but can still overwrite and move the bytes already spooled.
         spools[0].write(0, &[2; 28], Need::OnlyCopy).unwrap();
         spools[0].clear();
         spools[0].write(100, &[2; 28], Need::Moved).unwrap();

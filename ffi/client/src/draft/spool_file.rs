@@ -33,7 +33,7 @@ const CONTENT_START: u64 = 64 << 20;
 const ENTRIES_MAX: u64 = (CONTENT_START - PAGE_BYTES as u64) / ENTRY_BYTES as u64;
 const TRUNCATION: u64 = u64::MAX;
 
-/// The folder with the saved drafts of one mount. Their names are numbers.
+/// The local directory with the saved drafts of one mount. Each draft is a file whose name is a number.
 pub(super) struct DraftFolder {
     dir: OwnedFd,
     number_next: AtomicU64,
@@ -60,8 +60,8 @@ impl DraftFolder {
         Ok(entries.iter().filter_map(|entry| entry.file_name().to_str().ok()?.parse().ok()).collect())
     }
 
-    /// Removes a saved draft. Errors are ignored: a leftover file is harmless, because only the files that the mount's
-    /// node table names are restored.
+    /// Deletes the file of a saved draft. Errors are ignored: after a restart the mount restores only the drafts that
+    /// its inode table refers to, so a leftover file is harmless.
     pub(super) fn remove(&self, number: u64) {
         let _ = rustix::fs::unlinkat(&self.dir, number.to_string(), AtFlags::empty());
     }
@@ -177,8 +177,8 @@ impl SpoolFile {
         Ok(())
     }
 
-    /// Stores the state of the draft together with the ranges, which end at `content_end`. Returns the number of the
-    /// file. The first failure is final.
+    /// Saves the draft's state and the list of written ranges, the last of which ends at `content_end`. Returns the
+    /// number that names the file. After one failure, the file is never saved again.
     pub(super) fn save(&mut self, state: &[u8], content_end: u64) -> Option<u64> {
         let mut name = self.name.take()?;
         let newest = name.unlogged.pop().unwrap_or_default();
@@ -216,7 +216,7 @@ impl Drop for Name {
     }
 }
 
-/// The descriptors that the files of spools may take: half of those of the process.
+/// The most file descriptors that spool files may use: half of the process's limit.
 pub(super) fn descriptors_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 2
 }

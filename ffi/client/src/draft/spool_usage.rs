@@ -1,6 +1,7 @@
-//! How the users of a mount, or the volumes of a node, share a limit of their spool.
+//! Divides the local spool space fairly among its *holders*: the users of a mount, or the CSI volumes of a node.
 //!
-//! Shares follow the rule of [`citius_wire::FairShare`], but their holders need not be users of the cluster.
+//! Each holder's quota follows the rule of [`citius_wire::FairShare`], although a holder need not be a user of the
+//! cluster.
 
 use citius_wire::LimitUse;
 use core::cmp::Reverse;
@@ -8,10 +9,10 @@ use core::fmt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The number of holders that an error lists.
+/// The most users or volumes that a "spool is full" error lists.
 const LISTED_HOLDERS_MAX: usize = 5;
 
-/// The party that a draft counts against.
+/// The user or volume whose spool quota a draft uses.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
     /// Root on a shared mount, or the only user of a spool.
@@ -30,7 +31,7 @@ impl fmt::Display for Holder {
     }
 }
 
-/// The bytes, or the files, that are in use.
+/// Tracks the use of one spool resource (bytes or open files), in total and per user or volume.
 #[derive(Default)]
 pub(super) struct Usage {
     total: u64,
@@ -39,8 +40,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Whether `amount` more fits into a holder's share. Zero always fits, so a holder above its share can still
-    /// overwrite bytes.
+    /// Whether `holder` can use `amount` more within its fair share of `limit`. Zero always fits, so a user who is over
+    /// quota can still overwrite bytes.
     pub(super) fn has_room(&self, holder: &Holder, amount: u64, limit: u64) -> bool {
         amount <= self.share(holder, limit).saturating_sub(self.held_by(holder))
     }
@@ -70,7 +71,7 @@ impl Usage {
         }
     }
 
-    /// Describes a holder's usage and share, and the usage of the largest other holders, for an error message.
+    /// Formats the usage and quota of `holder`, and the usage of the largest other consumers, for an error message.
     pub(super) fn describe(&self, holder: &Holder, limit: u64) -> String {
         let own = format!("{holder} uses {} and may use {}", self.held_by(holder), self.share(holder, limit));
         let others = self
@@ -80,7 +81,7 @@ impl Usage {
         [own].into_iter().chain(others).collect()
     }
 
-    /// Returns the usage of the largest holders that `is_chosen` accepts.
+    /// Reports the users or volumes that use the most, among those that pass the filter `is_chosen`.
     pub(super) fn largest_uses(&self, is_chosen: impl Fn(&Holder) -> bool, limit: u64) -> Vec<LimitUse> {
         let mut chosen: Vec<_> = self.by_holder.iter().filter(|(holder, _)| is_chosen(holder)).collect();
         chosen.sort_by_key(|(_, amount)| Reverse(**amount));

@@ -1,4 +1,5 @@
-//! The decisions of a draft, as a state machine without I/O. It has lengths and offsets, but no bytes.
+//! The state machine of a draft: an open file with unpublished changes on top of a *base* version. It tracks only
+//! lengths and offsets, and does no I/O.
 //!
 //! ```text
 //!            append            write at an offset, cut        cut to nothing
@@ -24,7 +25,8 @@ pub const FILE_BYTES_MAX: u64 = 1 << 44;
 /// early, which would restart the stream.
 const UNSTREAMED_BYTES_MAX: u64 = 4 << 20;
 
-/// How a draft differs from its base. A change never leads to an earlier phase.
+/// How a draft differs from its base, the file version that it started from. Writes and truncations only move a draft
+/// down this list.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Clean,
@@ -42,17 +44,17 @@ pub(super) enum Phase {
 /// The relation of a draft to the file at its path.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The draft has no base, and no other client may create the file.
+    /// The file is new and created exclusively: no other client may create it.
     Exclusive,
-    /// The draft has no base. Another client may create the file too.
+    /// The file is new, and another client may be creating it at the same time.
     New,
-    /// The draft has a base, but follows the path and not the file. If the base is renamed or deleted, the appended
+    /// The draft appends to whichever file is at the path. If the existing file is renamed or deleted, the appended
     /// bytes become a new file at the path.
     Joined,
-    /// The draft will be the next version of its base.
+    /// The draft will become the next version of an existing file.
     Existing,
-    /// Like `Existing`, but the base was published without the program asking for it. Changes by other clients
-    /// therefore cause no conflict: as on a local disk, writes go to their offsets in the current version.
+    /// Like `Existing`, for a redirected standard output that the mount has published in the background. Changes by
+    /// other clients cause no conflict: as on a local disk, writes go to their offsets in the current version.
     Output,
 }
 
@@ -61,7 +63,7 @@ pub(super) enum Origin {
 enum Order {
     /// All writes had ascending offsets, so they can be streamed. The last write ended at `end`.
     Ascending { end: u64 },
-    /// Like `Ascending`, but the spool ran out of room, so only the writer has the streamed bytes.
+    /// Like `Ascending`, but the spool ran out of room, so there is no local copy of the streamed bytes.
     Unspooled { end: u64 },
     /// The written bytes wait in the spool until the draft is published.
     Scattered,
@@ -69,7 +71,8 @@ enum Order {
     Unlinked,
 }
 
-/// The call that is running. A cancelled call leaves its step behind, which counts as a failure.
+/// The operation in progress on the draft. A cancelled operation never resets this to `Idle`, and the next one treats
+/// that as a failure.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Step {
     #[default]
@@ -84,7 +87,7 @@ pub(super) enum Step {
 /// Where the written bytes are so far.
 #[derive(Clone, Copy)]
 pub(super) struct Progress {
-    /// The position of the writer.
+    /// The file offset up to which content has been streamed to the cluster.
     pub(super) streamed: u64,
     pub(super) spooled_bytes: u64,
 }
@@ -113,7 +116,7 @@ pub(super) enum Resize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     TooLong,
-    /// The change needs bytes that the spool had no room for.
+    /// The change requires resending bytes that have no local copy, because the spool was full.
     NotSpooled,
 }
 
@@ -129,9 +132,9 @@ pub(super) enum Found {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Proceed,
-    /// The found file becomes the base, and the appended bytes move to its end.
+    /// Use the file now at the path as the base version, and move the draft's appended bytes to its end.
     Rebase,
-    /// The found file becomes the base, and the written bytes stay where they are.
+    /// Use the file now at the path as the base version, and apply the draft's writes at their original offsets.
     Overlay,
     Conflict,
 }
@@ -202,7 +205,7 @@ impl State {
         !self.is_unlinked() && (!self.has_base() || self.phase > Phase::Emptied)
     }
 
-    /// Whether the base is not empty, and the draft still begins with all `base_length` bytes of it.
+    /// Whether the draft only extends a non-empty base version, leaving all `base_length` bytes of it unchanged.
     pub(super) fn extends(&self, base_length: u64) -> bool {
         base_length > 0 && self.intact == base_length
     }
@@ -249,7 +252,7 @@ impl State {
         self.validate();
     }
 
-    /// Ends a failed call without failing the draft.
+    /// Ends a call that has failed, but keeps the draft usable.
     pub(super) fn survive(&mut self) {
         self.step = Step::Idle;
     }
@@ -339,9 +342,9 @@ impl State {
         self.phase == Phase::Editing && self.kept > 0
     }
 
-    /// Decides whether the draft may replace the file that its writer has found. A publication must never drop another
-    /// client's changes. The exceptions are a draft that was emptied first, and an `Origin::Output` that writes at the
-    /// same offsets.
+    /// Decides whether the draft may replace the file that is now at its path. Publishing must not lose another
+    /// client's changes, unless this draft has truncated the file to zero, or is a redirected output (`Origin::Output`)
+    /// that overwrites the same offsets.
     pub(super) fn meet(&self, found: Found, has_stable_id: bool) -> Verdict {
         let can_move = self.phase <= Phase::Appending;
         match found {
@@ -357,7 +360,8 @@ impl State {
         }
     }
 
-    /// Switches to another base, or to none, and moves the appended bytes to its end. Returns their old range.
+    /// Switches to another base version (`None` if there is no file), and moves the appended bytes to the end of it.
+    /// Returns the range that those bytes occupied before.
     pub(super) fn rebase(&mut self, base_length: Option<u64>) -> Range<u64> {
         assert!(self.phase <= Phase::Appending, "other changes depend on their base");
         let appended = self.kept..self.length;
@@ -394,7 +398,8 @@ impl State {
         }
     }
 
-    /// Records that a publication may have succeeded unnoticed, so that its bytes are not appended a second time.
+    /// Records that the outcome of a publication is unknown. The draft then counts as an edit at fixed offsets, so that
+    /// a retry cannot append the same bytes twice.
     pub(super) fn doubt_publication(&mut self) {
         self.phase = self.phase.max(Phase::Editing);
     }
@@ -405,7 +410,7 @@ impl State {
         *self = Self { order, step: core::mem::take(&mut self.step), ..Self::clean(base_length) };
     }
 
-    /// As [`State::reset`], after a failure.
+    /// Drops all changes as [`State::reset`] does, and also clears a recorded failure.
     pub(super) fn revert(&mut self, base_length: Option<u64>) {
         self.step = Step::Idle;
         self.reset(base_length);
@@ -450,7 +455,8 @@ mod tests {
         Resize(u64),
     }
 
-    /// Applies a change to the state, and to a model that says of each byte whether it is still that of the base.
+    /// Applies a change to the state and to a reference model, which records for each byte whether it is unchanged from
+    /// the base version.
     fn apply(state: &mut State, is_of_base: &mut Vec<bool>, change: Change) {
         state.begin(Step::Changing).unwrap();
         match change {

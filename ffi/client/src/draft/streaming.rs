@@ -1,4 +1,5 @@
-//! Gives the writer of a draft its content in order. Long unchanged parts of the base are reused if the writer can.
+//! Streams a draft's content to its writer in file order. Where possible, long ranges that are unchanged from the
+//! previous version (the base) are copied on the server side instead of being sent.
 
 use super::{CHUNK_BYTES, Draft};
 use crate::{AsyncFile, Error};
@@ -37,13 +38,14 @@ impl Draft {
         self.writer().await?.flush_patches().await
     }
 
-    /// Turns off the reuse of base bytes for later writers if the current writer has reused any. Returns whether it
-    /// did.
+    /// If the current writer has copied bytes from the previous version instead of sending them, disables that
+    /// optimization for later writers. Returns whether this call disabled it.
     pub(super) fn end_reusing(&mut self) -> bool {
         self.writer.as_ref().is_some_and(|writer| writer.has_reused()) && core::mem::take(&mut self.may_reuse)
     }
 
-    /// Ends a writer that has reused bytes, and returns whether there was one.
+    /// Aborts the writer if it has copied bytes from the previous version, so that the next writer sends all bytes.
+    /// Returns whether it was aborted.
     pub(super) async fn restart_if_reusing(&mut self) -> bool {
         let has_reused = self.end_reusing();
         if has_reused {
@@ -78,7 +80,8 @@ impl Draft {
         writer.append_copy(&base, range).await.map(|()| true)
     }
 
-    /// The bytes of the base from the writer's position to the next change, if they fill at least one upload part.
+    /// Returns the unchanged range from the writer's position to the next modified byte, if it fills at least one part
+    /// of a multipart upload.
     fn unchanged_parts(&self, end: u64) -> Option<Range<u64>> {
         let start = self.streamed();
         let gaps = self.spool.gaps(start..end.min(self.state.kept()).min(start + SEARCH_BYTES_MAX));
@@ -88,7 +91,8 @@ impl Draft {
         (end - start >= PART_BYTES).then_some(start..end)
     }
 
-    /// Writes a block as a patch of the base's block. Returns false if too much of the block has changed.
+    /// Writes a block by sending only its differences from the previous version. Returns false if too much of the block
+    /// has changed.
     async fn patch_block(&mut self, base: &AsyncFile, block: Range<u64>) -> Result<bool, Error> {
         let changed = self.spool.written(block.clone());
         let count = changed.iter().map(|range| range.end - range.start).sum::<u64>() as usize;

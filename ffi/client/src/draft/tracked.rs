@@ -1,4 +1,5 @@
-//! Tracks the version of an open file, and its path after renames. A file that is only read needs this but no draft.
+//! Tracks which version of an open file is being read, and the file's path after renames. Files that are open read-only
+//! need only this state, and no draft.
 
 use super::base::{Base, FileVersion, open_if_there};
 use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, none_if_missing};
@@ -28,17 +29,17 @@ pub struct TrackedFile {
 }
 
 impl TrackedFile {
-    /// A file that does not exist yet.
+    /// Tracks a file that does not exist yet.
     pub fn new(client: &AsyncClient, path: &str) -> Self {
         Self::resumed(client, path, None, None)
     }
 
-    /// A file that has just been opened at this path.
+    /// Tracks a file that has just been opened at this path.
     pub fn opened(client: &AsyncClient, path: &str, file: AsyncFile) -> Self {
         Self { base: Some(Base::of(file)), ..Self::new(client, path) }
     }
 
-    /// A file that an earlier process had open.
+    /// Resumes tracking a file that was open before the mount's process restarted.
     pub fn resumed(
         client: &AsyncClient,
         path: &str,
@@ -102,8 +103,8 @@ impl TrackedFile {
         core::mem::take(&mut self.has_moved)
     }
 
-    /// Gets a stable id, so that the file can be followed when another client renames it, as in log rotation. A file
-    /// that has already left its path gets no id.
+    /// Gets a stable id, so that the file can be found after another client renames it, as in log rotation. A file that
+    /// has already been renamed or deleted gets no id.
     #[boxed]
     pub async fn identify(&mut self) -> Result<(), Error> {
         if self.may_be_evicted {
@@ -131,9 +132,9 @@ impl TrackedFile {
         Ok(true)
     }
 
-    /// Updates the path after the caller has renamed the file. A version's key depends on the path, so the file is
-    /// reopened if the tracked version `was_current`. If it is not reopened, reads that miss the cache report the file
-    /// as changed.
+    /// Updates the path after the caller has renamed the file. `was_current` says whether the tracked version was the
+    /// latest one. If so, the file is reopened, because version keys depend on the path. Otherwise, reads that miss the
+    /// cache report the file as changed.
     #[boxed]
     pub async fn follow_rename(&mut self, path: String, was_current: bool) {
         self.path = path;
@@ -164,7 +165,8 @@ impl TrackedFile {
         none_if_missing(self.client.identify(&self.path).await)
     }
 
-    /// Gets a new stable id if the old id, `ended`, may simply have expired and the path still has the same version.
+    /// Replaces `ended`, a stable id that the master no longer knows. This succeeds only if the id may simply have
+    /// expired, and the tracked version is still at the path.
     #[boxed]
     async fn renew_stable_id(&mut self, ended: StableId) -> Result<bool, Error> {
         let newer = self.id_at_path().await?.filter(|newer| ended.may_have_expired_by(*newer));

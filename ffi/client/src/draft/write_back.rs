@@ -13,7 +13,8 @@ impl Draft {
         self.state = State::created(false);
     }
 
-    /// Writes to the spool alone. Returns false if that has no room: the bytes must then go to [`Draft::write`].
+    /// Writes only to the local spool. Returns false if the spool is full, in which case the caller must use
+    /// [`Draft::write`].
     pub fn write_to_spool(&mut self, bytes: &[u8], offset: Option<u64>) -> bool {
         let start = offset.unwrap_or(self.length());
         let progress = Progress { streamed: 0, spooled_bytes: 0 };

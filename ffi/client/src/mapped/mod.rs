@@ -1,12 +1,10 @@
 //! Reads through memory that is shared with a worker on this host.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `reads` | maps blocks, and reads from them |
-//! | `mapping`, `copy` | the mapping, which is the only unsafe code of the client; copying out of it |
-//! | `blocks` | the cache of mapped blocks |
-//! | `view`, `file_map` | zero-copy access to a block; to a whole file |
-//! | `recall` | unmaps blocks when their worker needs the memory |
+//! - `reads` maps blocks and reads from them.
+//! - `mapping` wraps the memory mapping, and has the client's only unsafe code. `copy` copies bytes out of a mapping.
+//! - `blocks` caches the mapped blocks.
+//! - `view` gives zero-copy access to a block, and `file_map` to a whole file.
+//! - `recall` unmaps blocks when their worker needs the memory.
 
 pub(crate) mod blocks;
 mod copy;

@@ -13,19 +13,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a client asks for no lease on a directory after a refusal.
+/// How long a client waits before it requests a directory lease again after the master has refused one.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
-/// After this many opens in a directory have found their cached answers expired, each further such open also renews the
-/// answers for up to [`RENEWALS_MAX`] other files.
+/// The threshold for refreshing cached open results in bulk. Once this many opens in a directory have hit an expired
+/// result, each further one also refreshes up to [`RENEWALS_MAX`] other files.
 const EXPIRED_OPENS_MIN: u32 = 8;
-/// A large directory needs one expired open per this many cached answers before bulk renewal starts, because the
-/// renewal scans all of its answers.
+/// Raises the threshold for a bulk refresh in large directories, because the refresh scans all cached results. It
+/// requires one open with an expired result for every this many cached results.
 const ANSWERS_PER_EXPIRED_OPEN: usize = 256;
-/// The most opens renewed in one batch. With their lease requests, they make the largest batch that a master answers
-/// without passing it to another thread.
+/// The most cached open results that one batch refreshes. Each takes an open and a lease request, and the master would
+/// hand a larger batch to another thread.
 const RENEWALS_MAX: usize = 32;
-/// After this many consecutive stats in a directory were each followed by an open, further stats there open the file
-/// too.
+/// After this many consecutive stats in a directory were each followed by an open, further stats in it also open
+/// the file, which saves a round trip.
 const OPENED_STATS_MIN: u32 = 8;
 
 /// A read of metadata.
@@ -75,8 +75,8 @@ pub(crate) struct MetadataCache {
     /// Incremented when cached answers are invalidated, so that replies to earlier requests are not cached.
     generation: u64,
     session: Option<Session>,
-    /// Whether, since the last poll, cache hits have come faster than polls are sent. If not, renewing the session
-    /// would cost the master more requests than it saves.
+    /// Whether cache hits have recently been more frequent than the polls that keep the lease session alive. If not,
+    /// polling would cost the master more requests than the cache saves.
     was_useful: bool,
     /// The time of the last cache hit.
     found_at: Option<Instant>,
@@ -172,7 +172,7 @@ impl MetadataCache {
     }
 
     /// Called when an open misses the cache. If the program seems to be rereading the directory, returns other files in
-    /// it whose expired opens are worth renewing.
+    /// it whose cached open results have expired, so that the caller can refresh them in one batch.
     pub(super) fn take_expired_siblings(&mut self, path: &NamespacePath, ticket: Ticket) -> Option<Vec<NamespacePath>> {
         let (parent, name) = key(Query::Open, path);
         let Directory { answers, expired_opens, expired, .. } = self.directories.get_mut(parent)?;
@@ -221,14 +221,16 @@ impl MetadataCache {
         self.size = self.size + size - replaced.map_or(0, |(answer, _)| answer.size());
     }
 
-    /// Returns a lease on a cached entry, if the entry still equals `info`.
+    /// Returns a lease that lets an external cache, such as the kernel's, keep `info`. Returns `None` unless this cache
+    /// has the same metadata for the path.
     pub(super) fn watch_entry(&mut self, path: &NamespacePath, info: &FileInfo) -> Option<Lease> {
         let (directory, name) = key(Query::Stat, path);
         let (answer, until) = self.directories.get(directory)?.answers.get(name)?;
         (answer.entries().first() == Some(info)).then(|| self.watches.add(directory, *until))
     }
 
-    /// Turns a grant into a lease on a directory, unless a recall may have arrived before the grant did.
+    /// Turns the master's grant into a directory lease for an external cache. Returns `None` if a recall may have
+    /// overtaken the grant.
     pub(super) fn watch_directory(&mut self, path: &NamespacePath, ticket: Ticket, grant: LeaseGrant) -> Option<Lease> {
         (ticket.generation == self.generation).then(|| {
             self.enter_session(grant.session, ticket.asked_at);
@@ -236,7 +238,8 @@ impl MetadataCache {
         })
     }
 
-    /// As [`MetadataCache::start_polling`], after a lease was handed out.
+    /// Returns whether the caller must start polling for recalls, now that an external cache such as the kernel's holds
+    /// a lease.
     pub(super) fn start_watching(&mut self) -> bool {
         !core::mem::replace(&mut self.is_polling, true)
     }
@@ -245,15 +248,15 @@ impl MetadataCache {
         self.session.as_ref().is_some_and(|session| now < session.live_until)
     }
 
-    /// Recalls all leases that were handed out if the session has expired, because the master then no longer honours
-    /// them.
+    /// Handles a failed poll of the master. If the session has expired, its leases are void, so all leases given to
+    /// external caches are recalled.
     pub(super) fn on_failed_poll(&mut self, now: Instant) {
         if !self.is_live(now) {
             self.watches.recall_all();
         }
     }
 
-    /// Drops an open that a worker has found outdated.
+    /// Drops the cached open result for a path, after a worker has reported that version as outdated.
     pub(crate) fn forget_open(&mut self, path: &NamespacePath) {
         let (directory, name) = key(Query::Open, path);
         let removed = self.directories.get_mut(directory).and_then(|directory| directory.answers.remove(name));
@@ -305,8 +308,8 @@ impl MetadataCache {
         }
     }
 
-    /// Returns a directory's cache entry, and first clears the whole cache if `size` more items would not fit. Answers
-    /// last only for a sync interval, so an eviction order would gain little.
+    /// Returns a directory's cache entry, and first clears the whole cache if `size` more items would not fit. Cached
+    /// answers expire after the mount's sync interval anyway, so LRU eviction would gain little.
     fn directory_with_room(&mut self, path: &str, size: usize) -> &mut Directory {
         if self.size + size >= self.size_max {
             self.clear();
@@ -355,7 +358,7 @@ mod tests {
     }
 
     impl Rig {
-        /// A live session that has cached `/a/x` and `/b/x`.
+        /// Creates a cache with a live session and entries for `/a/x` and `/b/x`.
         fn new() -> Self {
             let mut rig = Self { cache: MetadataCache::new(8), now: Instant::now() };
             ["/a/x", "/b/x"].iter().for_each(|path| rig.fetch(path, GRANT));

@@ -32,7 +32,8 @@ impl ClientInner {
         lookup
     }
 
-    /// Makes sure that recalls arrive, after a lease was handed out.
+    /// Starts polling the master for lease recalls, unless polling is already running. Called after giving a lease to
+    /// an external cache.
     pub(super) fn poll_for_watches(&self) {
         let must_poll = self.metadata.lock().start_watching();
         if must_poll {
@@ -127,7 +128,8 @@ impl ClientInner {
         Some(())
     }
 
-    /// Asks for the lease of a listing that has missed the cache.
+    /// Requests a lease on a directory whose listing is not cached, so that the listing can be cached once it is
+    /// fetched.
     pub(crate) async fn lease_listing(
         &self,
         path: &NamespacePath,
@@ -166,7 +168,7 @@ async fn poll_recalls(cache: Arc<Mutex<MetadataCache>>, masters: Arc<Masters>, r
     }
 }
 
-/// Sends reads without a retry.
+/// Sends a batch of metadata reads to the master, without retrying.
 async fn send_once(
     masters: &Masters,
     operations: Vec<Operation>,

@@ -27,7 +27,8 @@ pub struct AsyncListing {
     page: std::vec::IntoIter<FileInfo>,
     stream: PageStream,
     unnameable: u64,
-    /// The lease and the entries so far, while the listing may be cached.
+    /// The directory's lease and the entries received so far, collected for the metadata cache. `None` if the listing
+    /// will not be cached.
     leased: Option<(Ticket, LeaseGrant, Vec<FileInfo>)>,
 }
 
@@ -77,7 +78,8 @@ impl AsyncListing {
             if matches!(self.stream, PageStream::Ended) {
                 return None;
             }
-            // A page may be empty although more follow: all its names may be unrepresentable.
+            // Keep looping after an empty page: it is not the end if all of its names were skipped as invalid in
+            // Citius.
             if let Err(error) = self.fetch_page().await {
                 self.stream = PageStream::Ended;
                 return Some(Err(error.with_path(&self.path)));

@@ -29,8 +29,8 @@ impl AsyncFile {
         let Some(ObjectOutcome::Properties(mut metadata)) = client.on_objects(query).await? else {
             return Err(client.unexpected_outcome());
         };
-        // The masters' value wins, because the bucket cannot store every value exactly. For tags the bucket wins,
-        // because other programs can change them without creating a new version.
+        // If both have a property, prefer the master's value, because the bucket cannot store every value exactly. For
+        // tags, prefer the bucket's value, because other programs can change tags without creating a new version.
         for (name, value) in self.properties() {
             match metadata.iter_mut().find(|(stored, _)| stored == name) {
                 Some(_) if name == TAGS_PROPERTY => {}
@@ -43,7 +43,7 @@ impl AsyncFile {
 }
 
 impl AsyncClient {
-    /// Changes properties, uploads or access keys.
+    /// Changes state that the masters keep for object protocols: file properties, multipart uploads or S3 access keys.
     ///
     /// # Errors
     /// As each [`ObjectChange`] says, or another status that the master returns.
@@ -87,7 +87,8 @@ impl AsyncClient {
         }
     }
 
-    /// A multipart upload that is open or has ended lately, and its parts if they are asked for.
+    /// Looks up a multipart upload that is in progress or has ended recently. Also returns its parts if `with_parts` is
+    /// set.
     ///
     /// # Errors
     /// `NotFound`, or another status that the master returns.
@@ -106,7 +107,7 @@ impl AsyncClient {
         self.list_uploads(ObjectOperation::OpenUploads(prefix, after)).await
     }
 
-    /// Some uploads that have been idle for `idle_ms`, or have ended a while ago.
+    /// Returns a batch of multipart uploads to clean up: those idle for `idle_ms`, and those that ended a while ago.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -114,7 +115,7 @@ impl AsyncClient {
         self.list_uploads(ObjectOperation::ExpiredUploads(idle_ms)).await
     }
 
-    /// The keys of the S3 endpoint, with their secrets.
+    /// Lists the access keys of the S3 endpoint, including their secrets.
     ///
     /// # Errors
     /// `PermissionDenied` with the client token, or another status that the master returns.

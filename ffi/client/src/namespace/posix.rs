@@ -12,7 +12,8 @@ use citius_wire::{
     WriteLeaseId, WriteLeaseRequest, WriteLeaseStep, WriteType,
 };
 
-/// A change for [`AsyncClient::change_once`]. Its fields are the arguments of the call with the same name.
+/// A namespace change for [`AsyncClient::change_once`]. Each variant holds the arguments of the client method of the
+/// same name.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "the calls describe them")]
 pub enum PathChange<'a> {
@@ -36,7 +37,8 @@ impl AsyncClient {
         }
     }
 
-    /// Sets an extended attribute, or removes it if `value` is `None`. It is kept like owner and mode.
+    /// Sets an extended attribute, or removes it if `value` is `None`. Extended attributes are stored in the same way
+    /// as a file's owner and mode.
     ///
     /// # Errors
     /// `NoSpace` if the path would have more than 64 KiB of extended attributes. Otherwise as
@@ -62,7 +64,8 @@ impl AsyncClient {
         Ok(())
     }
 
-    /// The target of a symbolic link in a mounted folder; `None` if the path is no link. Other calls follow links.
+    /// Reads the target of a symbolic link in a local-folder under-store. Returns `None` if the path is not a link. All
+    /// other calls follow links.
     ///
     /// # Errors
     /// `Unsupported` for other under-stores, or another status that the master returns.
@@ -134,7 +137,8 @@ impl AsyncClient {
         self.0.execute(announce, self.0.deadline_after(2 * CLOSE_NOTICE)).await.map(drop)
     }
 
-    /// Discards the unfinished files of a client that has died. Their paths would be busy until its leases end.
+    /// Discards the unfinished files of a client that has died. Otherwise nobody could write those paths until the dead
+    /// client's writer leases expire.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -147,8 +151,9 @@ impl AsyncClient {
         (self.id(), self.0.reserve_serials(1))
     }
 
-    /// Makes a change exactly once, under an id that the caller has stored. The id may come from a dead client of the
-    /// same user. If the master has already executed that client's change, it returns the original result.
+    /// Executes a namespace change exactly once, using an id that the caller has stored as an idempotency key. The id
+    /// may come from a dead client of the same user. If the master has already executed the change, it returns the
+    /// original result.
     ///
     /// With `async-through`, the change may be applied to the bucket in the background, like the upload of a file.
     ///
@@ -189,7 +194,8 @@ impl AsyncClient {
         }
     }
 
-    /// Sends a delete that was made under a write lease. `seen` is the version of the file, or `None` for a directory.
+    /// Sends a delete that a write-back mount has already acknowledged locally under its write lease. `seen` is the
+    /// file version that the mount deleted, or `None` for a directory.
     ///
     /// # Errors
     /// `VersionChanged` if the lease has ended, and the path now has another file or version. Otherwise as

@@ -1,4 +1,5 @@
-//! Leases for a cache outside the client, such as the kernel's for a mount.
+//! Provides metadata leases for caches outside the client, such as the kernel's dentry and attribute caches for a FUSE
+//! mount.
 //!
 //! The client does not see the hits of such a cache, so it renews its session until the last of these leases has ended.
 
@@ -33,7 +34,7 @@ impl Lease {
     }
 }
 
-/// The leases that were handed out.
+/// Tracks the leases given to external caches, so that recalls can be passed on to them.
 #[derive(Default)]
 pub(super) struct Watches {
     by_directory: HashMap<String, Weak<AtomicBool>>,
@@ -87,9 +88,9 @@ impl AsyncClient {
         Some(lease)
     }
 
-    /// Requests a lease that covers a later listing of the directory. That listing must have a limit, so that it
-    /// bypasses the client's cache. No lease is granted while the directory is changing, or if its mount has a sync
-    /// interval of 0.
+    /// Requests a lease that lets the caller cache a directory listing fetched after this call. Fetch that listing with
+    /// a limit on its entries, which makes it bypass the client's own cache. No lease is granted while the directory is
+    /// changing, or if its mount has a sync interval of 0.
     ///
     /// # Errors
     /// Any status that the master returns.

@@ -1,11 +1,11 @@
 //! Decides which files of one directory to prefetch. This module does no I/O.
 //!
-//! | access pattern | prefetched files |
-//! |---|---|
-//! | five slow reads in ascending name order, continued without gaps | the next files, as many as were read since |
-//! | at least 24 slow reads, and one per 256 files of the directory | the other files, more with each slow read |
+//! - Ordered access is assumed after five slow reads in ascending name order. While the reader skips no files, the next
+//!   files are prefetched, as many as it has read since the pattern was detected.
+//! - Random access is assumed after at least 24 slow reads, and at least one per 256 files in the directory. Each
+//!   further slow read prefetches more of the remaining files.
 //!
-//! Only a read causes an action, so the fetching stops with its reader.
+//! Only reads trigger prefetching, so it stops when the reader stops.
 
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, LoadReason};
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ pub(super) const FILE_BYTES_MAX: u64 = 4 << 20;
 const ASCENDING_WAITS_MIN: usize = 5;
 const SHUFFLED_WAITS_MIN: usize = 24;
 const FILES_PER_WAIT_MAX: usize = 256;
-/// The most files that a directory may have to be prefetched for a reader that reads in random order.
+/// For a reader in random order, a directory is prefetched only if it has at most this many files.
 const SHUFFLED_FILES_MAX: usize = 200_000;
 /// The most files prefetched ahead of an ordered reader, or after each slow read of a random-order reader.
 const WINDOW_FILES_MAX: usize = 64;

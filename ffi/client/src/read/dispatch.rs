@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 
 /// A single request may use a shared connection if its reply is at most this long. Sharing costs a copy of the reply.
 const SMALL_REPLY_BYTES_MAX: usize = 128 << 10;
-/// A request for an extra copy gets the remaining time divided by this number, because it may wait for the whole block.
-/// The rest of the time is kept for falling back to the owner.
+/// A request to a worker other than the block's owner may use the remaining time divided by this number. That worker
+/// may have to copy the whole block first, so the rest of the time is kept for falling back to the owner.
 const COPY_TIME_PART: u32 = 2;
 
 /// Which shard handles a request.
@@ -58,7 +58,8 @@ pub(crate) trait ShardRequest: Send {
     /// Whether the request can only be sent over a Unix socket.
     const LOCAL_ONLY: bool = false;
 
-    /// Whether the request names its file by a handle. Otherwise it carries the capability, which saves a round trip.
+    /// Whether the file's capability must first be attached to the connection to get a handle. Otherwise the request
+    /// carries the capability itself, which saves a round trip.
     fn needs_handle(&self) -> bool {
         true
     }
@@ -97,7 +98,7 @@ pub(crate) trait ShardRequest: Send {
     }
 }
 
-/// A request, its owner and its progress.
+/// A request, with the shard that it is assigned to and its progress.
 pub(crate) struct Tracked<R> {
     request: R,
     owner: Owner,
@@ -261,7 +262,8 @@ impl Attempt<'_> {
         let capability = &self.access.capability;
         let mut handle = Handle(0);
         if requests.iter().any(|tracked| tracked.request.needs_handle()) {
-            // Use a short timeout: a worker answers an attach at once unless it hangs.
+            // Use a short timeout: a healthy worker answers immediately when a capability is attached to the
+            // connection.
             let at_once = deadline.at_most(self.client.config.connect_timeout);
             handle = at_once.limit(channel.attach(self.version.handle_key(), Access::Read, capability)).await?;
         }
@@ -340,7 +342,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Takes the steps that the errors call for, and returns when it is time for the next attempt.
+    /// Recovers from this attempt's errors, for example by renewing the capability, fetching the ring or backing off.
+    /// Returns when the next attempt is due.
     async fn recover(self, retry: &mut Retry<'_>, is_access_renewed: &mut bool) -> Result<(), Error> {
         let Self { client, version, routes, access, outcome, .. } = self;
         let outcome = outcome.into_inner();
@@ -352,7 +355,8 @@ impl Attempt<'_> {
             let epoch = ring.epoch;
             client.install_ring(*ring);
             if version.is_in_memory_only() {
-                // The worker rejects the file's epoch only if the blocks were moved, so the file has another epoch now.
+                // The worker rejects the ring epoch recorded for this file only if the file's blocks have moved. Reopen
+                // the file to get its new epoch.
                 version.renew(client, access, deadline).await?;
             }
             if version.routes(client, deadline).await?.epoch() <= routes.epoch() {

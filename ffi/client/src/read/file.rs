@@ -104,7 +104,7 @@ impl AsyncClient {
         Ok(AsyncFile::from_version(&self.0, Version::open_leased(&self.0, &path).await?))
     }
 
-    /// Like [`AsyncClient::open`], with a read type instead of that of the configuration or the mount.
+    /// Like [`AsyncClient::open`], but `read_type` overrides the read type set for the client or the mount.
     ///
     /// With [`ReadType::NoCache`] reads go through a socket, since mapping a block caches it. [`AsyncFile::load`],
     /// [`AsyncFile::view`] and [`AsyncFile::map`] cache with every read type.
@@ -134,26 +134,26 @@ impl AsyncFile {
 
     /// Length of the file in bytes.
     ///
-    /// Fixes the version that this handle reads: a length would be wrong for the bytes of another version.
+    /// This call pins the handle to the current version of the file, so that later reads match the returned length.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> u64 {
         self.0.pinned().info.length
     }
 
-    /// Metadata of the file. Like [`AsyncFile::len`], this fixes the version that the handle reads.
+    /// Returns the file's metadata. Like [`AsyncFile::len`], this pins the handle to the current version.
     pub fn info(&self) -> FileInfo {
         self.0.pinned().info.clone()
     }
 
-    /// The properties that the masters store for this version of the file; see also [`AsyncFile::metadata`]. Like
-    /// [`AsyncFile::len`], this fixes the version.
+    /// Returns the properties (metadata and tags) that the masters store for this version; see also
+    /// [`AsyncFile::metadata`]. Like [`AsyncFile::len`], this pins the handle to the current version.
     pub fn properties(&self) -> &[(String, String)] {
         &self.0.pinned().properties
     }
 
-    /// Whether this handle reads the bytes of `earlier`, a version that [`AsyncFile::info`] of any handle has returned.
-    /// A file gets a new version when it is persisted or recomputed, and keeps its bytes. May ask the master, and is
-    /// false if that does not answer.
+    /// Whether this handle's content is the same as that of `earlier`, a version key from [`AsyncFile::info`].
+    /// Comparing keys is not enough, because a file gets a new key when it is persisted or recomputed. May ask the
+    /// master, and returns false if the master does not answer.
     pub async fn has_content_of(&self, earlier: FileKey) -> bool {
         let current = self.0.pinned();
         let client = &self.0.client;
@@ -240,9 +240,9 @@ impl AsyncFile {
             .await
     }
 
-    /// Like [`AsyncFile::view`], but only where a read of these bytes would map their block too: the worker is local,
-    /// the read type allows caching, the range is not small, and the block is either cached or needed to a large part.
-    /// Returns `None` otherwise, and if the worker has no room for the block; read the bytes then.
+    /// Like [`AsyncFile::view`], but only if an ordinary read would map the block too: the worker is local, the read
+    /// type allows caching, the range is not small, and the block is cached or much of it is needed. Returns `None`
+    /// otherwise, or if the worker has no room for the block. The caller should then fall back to a read.
     ///
     /// If `length` reaches into later blocks, they are mapped ahead.
     ///
@@ -400,7 +400,7 @@ impl FileState {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if retry.deadline().remaining().is_none() {
-                // A transfer may take longer than a call. The following steps get the full time again.
+                // Restart the timeout for the recovery steps, because the failed transfer may have used it up.
                 retry.set_deadline(retry.deadline().renewed());
             }
             let deadline = retry.deadline();
@@ -416,8 +416,8 @@ impl FileState {
                 _ if self.follow(version, &error, retry).await => Ok(()),
                 Status::VersionChanged => self.reopen(version, error, retry).await,
                 Status::DataLost => self.replace_lost_version(version, error, deadline).await,
-                // The master drops the ring of an unpersisted file together with the file, so `NotFound` may mean that
-                // it was replaced.
+                // `NotFound` may mean that this memory-only file was replaced: the master then also discards the ring
+                // that located its blocks.
                 Status::NotFound if version.is_in_memory_only() => {
                     self.replace_lost_version(version, error, deadline).await
                 }
@@ -462,8 +462,8 @@ impl FileState {
         version.replacement.get().is_some()
     }
 
-    /// Continues with the persisted, recomputed or renamed version of a file, if that is why reading `version` failed.
-    /// The bytes are the same, so a pinned version is replaced too.
+    /// Switches to the file's new version if the read failed because the file was persisted, recomputed or renamed. The
+    /// content is the same, so this is allowed even if the handle is pinned to `version`.
     async fn follow(&self, version: &Version, error: &Error, retry: &mut Retry<'_>) -> bool {
         if !matches!(error.status(), Status::DataLost | Status::VersionChanged | Status::NotFound) {
             return false;
@@ -475,8 +475,8 @@ impl FileState {
             return self.replace(version, next, true);
         }
         match version.open_moved(&self.client, retry.deadline()).await {
-            // The file has not moved again, so the read may have failed by joining a fetch that used the old path.
-            // Retry if the under-store confirms that the version is unchanged.
+            // The path and version are still current, so the worker may have merged this read with a fetch that began
+            // before an earlier rename. Retry if the under-store confirms that the version is unchanged.
             Some(next) if (next.handle_key(), &next.path) == (version.handle_key(), &version.path) => {
                 self.client.stale_versions.insert(&version.path, version.key());
                 let stored = Version::open(&self.client, &version.path, retry.deadline()).await;

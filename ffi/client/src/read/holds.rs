@@ -42,8 +42,8 @@ impl Holds {
         Arc::new(Self { client, state: Mutex::default() })
     }
 
-    /// Starts to renew a hold that the master granted with an open. If the background task cannot start, the next open
-    /// tries again.
+    /// Starts renewing the eviction protection (hold) that the master granted when a scratch file was opened. If the
+    /// renewal task cannot start, the next open tries again.
     pub(crate) fn adopt(self: &Arc<Self>, id: HoldId, runtime: &'static dyn Runtime) -> Hold {
         let mut state = self.state.lock();
         state.open.insert(id);
@@ -76,7 +76,8 @@ impl Holds {
 }
 
 impl Hold {
-    /// Has the master remove the file, because a block of it is gone. If that fails, the next reader tries again.
+    /// Tells the master that a block of this scratch file is lost, so that it deletes the file. If the report fails,
+    /// the next reader sends it again.
     pub(crate) async fn report_loss(&self, client: &ClientInner) {
         drop(client.execute(Operation::UpdateHolds(vec![HoldUpdate::Lost(self.id)]), client.deadline()).await);
     }

@@ -12,8 +12,8 @@ use rustix::fd::OwnedFd;
 use rustix::fs::{SealFlags, fcntl_get_seals, fstat};
 
 impl AsyncClient {
-    /// Has the worker of this host, if there is one, keep large cached files ready for [`AsyncFile::descriptor`] until
-    /// it restarts. Returns when the files that it has fetched so far are ready.
+    /// Asks this host's worker, if there is one, to *join* large cached files from now until it restarts: to keep each
+    /// in a single memfd, as [`AsyncFile::descriptor`] requires. Returns when the files cached so far are joined.
     ///
     /// # Errors
     /// If the master or that worker does not answer within [`Config::timeout`](crate::Config::timeout).
@@ -35,9 +35,11 @@ impl AsyncFile {
     /// the worker on this host, which cannot reuse it while the descriptor is open or mapped.
     ///
     /// # Errors
-    /// `NotFound` unless that worker has [joined](AsyncClient::join_local_files) the file; if the worker has all
-    /// blocks, this call starts the join. `NoSpace` if writers would have no room. `Unsupported` without such a worker,
-    /// or if it uses the hugepage pool. Read the file then.
+    /// After any of these errors, fall back to ordinary reads:
+    /// - `NotFound` if the worker has not [joined](AsyncClient::join_local_files) the file's blocks into one memfd. If
+    ///   it has all blocks, this call makes it start doing so.
+    /// - `NoSpace` if too little memory would be left for writers.
+    /// - `Unsupported` if this host has no worker, or the worker uses the hugepage pool.
     #[boxed]
     pub async fn descriptor(&self) -> Result<OwnedFd, Error> {
         let client = &*self.0.client;

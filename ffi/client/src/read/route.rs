@@ -1,5 +1,5 @@
-//! The workers that a read tries in turn. After any failure at an extra copy, the read goes to the block's owner at
-//! once.
+//! Defines the order in which a read tries workers. Besides a block's owner, other workers may cache an extra copy of
+//! it. If reading such a copy fails, the read falls back to the owner at once.
 //!
 //! ```text
 //!  OwnHost ──fails──▶ Owner ──redirects──▶ Holder ──fails──▶ OwnerAfterAll
@@ -34,7 +34,8 @@ impl Route {
             (_, ReadMode::Refetch) => mode,
             (Self::OwnHost(_), _) => ReadMode::IfCopied,
             (Self::Holder(_), _) => ReadMode::Copy,
-            // The owner never redirects a `Promote` read, and a block with many readers belongs in memory anyway.
+            // Use `Promote` to avoid a second redirect, because the owner always serves such reads itself. It also
+            // moves the block into memory, which suits a block with many readers.
             (Self::OwnerAfterAll, _) => ReadMode::Promote,
             (Self::Owner, _) => mode,
         }

@@ -36,14 +36,15 @@ pub(crate) struct Version {
     pub(crate) is_pinned: AtomicBool,
     /// The newer version that readers switched to.
     pub(crate) replacement: OnceLock<Box<Version>>,
-    /// The routes of blocks whose owner has redirected a read or whose extra copy has not answered, by block index.
+    /// Remembers where to send later reads of a block, by block index. A block gets an entry when its owner redirects a
+    /// read, or when a worker with an extra copy fails to answer.
     pub(crate) redirections: Mutex<BTreeMap<u32, Route>>,
     place: Place,
     access: Mutex<ReadAccess>,
 }
 
-/// The capability and the ring by which a reader reaches the blocks. Renewed when the capability expires or the blocks
-/// move.
+/// The signed capability that authorizes reads, and the ring that locates the file's blocks. Renewed when the
+/// capability expires or the blocks move.
 #[derive(Clone)]
 pub(crate) struct ReadAccess {
     pub(crate) capability: Arc<[u8]>,
@@ -54,7 +55,7 @@ pub(crate) struct ReadAccess {
 }
 
 impl Version {
-    /// Opens a path, without the master if a lease allows that.
+    /// Opens a path, using a cached result instead of asking the master if a metadata lease covers the path.
     pub(crate) async fn open_leased(client: &ClientInner, path: &NamespacePath) -> Result<Self, Error> {
         if client.stale_versions.get(path).is_some() {
             client.metadata.lock().forget_open(path);
@@ -117,8 +118,8 @@ impl Version {
         self.info.version
     }
 
-    /// The key under which a connection caches the handle for this version's capability. It includes the placement,
-    /// which changes for a renamed file when the master forgets the rename.
+    /// The key under which a connection caches the handle for this version's capability. It combines the version key
+    /// with the block placement, because the placement of a renamed file can change while its version stays the same.
     pub(crate) fn handle_key(&self) -> FileKey {
         FileKey((u128::from_le_bytes(self.key().0) ^ u128::from(self.place.0)).to_le_bytes())
     }
@@ -140,8 +141,9 @@ impl Version {
         self.slots.get(index).is_some_and(|slot| slot.is_mapped())
     }
 
-    /// Whether the file should stay in a shared slab after this many reads, because mapping it would cost the worker
-    /// too much. Packed scratch files always stay, because there are too many to give each a memfd.
+    /// Whether a small file should stay packed with others in a shared memfd after this many reads, because mapping it
+    /// would waste worker memory. Packed scratch files always stay, because there are too many to give each its own
+    /// memfd.
     pub(crate) fn should_stay_packed(&self, reads: u32) -> bool {
         let first_block_bytes = self.block_length(0);
         wastes_memory(first_block_bytes, reads) || self.hold.is_some() && is_packed(first_block_bytes as usize)
@@ -161,7 +163,8 @@ impl Version {
         self.access.lock().clone()
     }
 
-    /// Whether the file is `must-cache`. Its blocks are then located by the ring of its epoch, not by the newest.
+    /// Whether the file exists only in the cache (`must-cache`). Its blocks are then located with the ring version
+    /// recorded for the file, not with the newest ring.
     pub(crate) fn is_in_memory_only(&self) -> bool {
         !matches!(self.access.lock().persistence, Persistence::Persisted | Persistence::Pending)
     }
@@ -280,7 +283,8 @@ fn access_of(opened: &Opened, generation: u64) -> ReadAccess {
     }
 }
 
-/// The operation that opens a path. It names the version known to be stale, if any.
+/// Builds the open request for a path. If the client knows that a version of the file is stale, the request tells the
+/// master which.
 fn open_operation(client: &ClientInner, path: &NamespacePath) -> Operation {
     Operation::Open { path: path.to_string(), stale: client.stale_versions.get(path) }
 }

@@ -17,7 +17,8 @@ pub struct CopyTarget<'a> {
     pub(crate) terms: &'a WriteTerms,
     /// An ACL that is set before any content is written, so that the copy is never readable without it.
     pub acl: Option<&'a AclChange>,
-    /// Called with the key of each write before any content is sent, for [`AsyncClient::outcome_of_write`].
+    /// Called with the id of each write attempt before any content is sent. The caller can later pass the id to
+    /// [`AsyncClient::outcome_of_write`].
     pub on_create: &'a (dyn Fn(FileKey) + Sync),
 }
 
@@ -111,8 +112,9 @@ impl AsyncClient {
         write_copy(self.create_target(target).await?, from, on_progress).await
     }
 
-    /// Returns the permissions of `from`, as the [sources](WriteTerms::sources) that restrict a copy of it. The result
-    /// is empty if everybody may read the file. The master is asked only if the file has an ACL.
+    /// Returns the permissions of `from` for use in [`WriteTerms::sources`], which keeps a copy from being readable by
+    /// more users than the original. The result is empty if everybody may read the file. The master is asked only if
+    /// the file has an ACL.
     ///
     /// # Errors
     /// As [`AsyncClient::permissions`].
@@ -128,8 +130,8 @@ impl AsyncClient {
         Ok(Vec::from_iter((!permissions.is_public()).then_some(permissions)))
     }
 
-    /// Builds the write terms of a copy. The source's permissions restrict the copy unless the caller gives an explicit
-    /// mode.
+    /// Builds the attributes and access restrictions for a copy. The source's permissions limit who can read the copy,
+    /// unless the caller gives an explicit mode.
     pub(crate) async fn terms_of_copy(&self, from: &AsyncFile, attributes: &Attributes) -> Result<WriteTerms, Error> {
         let sources = if attributes.mode.is_some() { Vec::new() } else { self.sources_of_copy(from).await? };
         Ok(WriteTerms { sources, ..attributes.clone().into() })

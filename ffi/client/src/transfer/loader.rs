@@ -29,7 +29,7 @@ const BLOCKS_IN_FLIGHT_MAX: usize = 1024;
 /// The most blocks of one file that are copied to every host at the same time. Each takes a connection to every host.
 const SPREADING_BLOCKS_MAX: usize = 4;
 
-/// The workers that a load fills.
+/// Selects the workers into which a file is loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadScope {
     /// The owner of each block.
@@ -142,7 +142,7 @@ impl Loader {
         }
     }
 
-    /// Has every host copy the blocks of a file that its owners have loaded.
+    /// Copies a file's blocks to every host, after the workers that own them have loaded them.
     #[boxed]
     async fn spread(&self, version: &Version) -> Result<(), Error> {
         let client = &self.client;

@@ -1,4 +1,4 @@
-//! Calls on many files at once, which move their bytes into the cache, the under-store or the program.
+//! Bulk transfers: calls that copy, load, persist, read or write whole files, often many at once.
 
 pub(crate) mod copy;
 pub(crate) mod loader;

@@ -7,23 +7,25 @@ use citius_rpc::boxed;
 use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, is_at_or_below, is_temporary_path};
 use std::time::Duration;
 
-/// The bounds of the pause between polls of the backlog. Within them, the pause is an eighth of the time waited so far.
+/// The shortest and longest pause between checks for files that still await upload. Within these bounds, the pause is
+/// an eighth of the time waited so far.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(4);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// The pending files that a call waits for.
+/// Selects which of the files that await upload to their under-store a call waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Uploads {
-    /// All pending files, except those that are still in the staging directories of jobs.
+    /// All files that await upload, except uncommitted job output in staging directories such as `_temporary`.
     #[default]
     Committed,
-    /// All pending files. A file in a staging directory then has to be copied when its job commits it.
+    /// All files that await upload. A file uploaded from a job's staging directory has to be copied in the under-store
+    /// when the job commits it.
     All,
 }
 
 impl AsyncClient {
-    /// Starts to persist the `must-cache` files at and below a path, and retries failed uploads there at once. Returns
-    /// the backlog under the path without waiting for it.
+    /// Starts to persist the `must-cache` files at and below a path, and immediately retries failed uploads under that
+    /// path. Does not wait, and returns a summary of what is left to upload.
     ///
     /// # Errors
     /// `Conflict` as [`AsyncClient::persist`], `NotFound`, or another status that the master returns.

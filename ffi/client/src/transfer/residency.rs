@@ -1,4 +1,4 @@
-//! Finds out how much of a file its owners have cached, and loads the rest.
+//! Finds out how much of a file is cached on the workers that own its blocks, and loads the rest.
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
@@ -27,14 +27,14 @@ pub struct Cached {
     pub bytes: u64,
 }
 
-/// The ring's epoch and the number of blocks that its workers have evicted. While the mark is unchanged, no cached
-/// block has been evicted or lost with a worker.
+/// A snapshot of the cluster's membership version (ring epoch) and total eviction count. If two snapshots are equal, no
+/// cached block was evicted or lost with a worker between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EvictionMark(Epoch, u64);
 
 impl AsyncClient {
-    /// Takes an eviction mark by asking every shard, because the master's figures are a heartbeat old. Returns `None`
-    /// if a shard does not answer promptly.
+    /// Takes a snapshot of the cluster's eviction count. It asks every shard directly, because the master's figures lag
+    /// by a heartbeat. Returns `None` if a shard does not answer promptly.
     pub async fn eviction_mark(&self) -> Option<EvictionMark> {
         let deadline = self.0.deadline().at_most(MARK_TIMEOUT);
         let routes = self.0.fetch_ring(Epoch(0), deadline).await.ok()?;
@@ -53,8 +53,8 @@ impl AsyncClient {
         mark.is_none() || mark != self.eviction_mark().await
     }
 
-    /// Asks the owners of their blocks how much of these files is cached now. Files that do not exist any more count as
-    /// not cached.
+    /// Asks the workers how much of these files is cached now. Only the owner of each block is counted. Files that no
+    /// longer exist count as not cached.
     ///
     /// # Errors
     /// If the master or a worker does not answer.
@@ -77,8 +77,8 @@ impl AsyncClient {
         Ok(sum)
     }
 
-    /// Loads the blocks of a file that no tier of their owner has completely. Unlike
-    /// [`AsyncFile::load`](crate::File::load), it leaves the blocks on disk tiers where they are.
+    /// Loads the blocks of a file that are not fully cached on their owning worker. Unlike
+    /// [`AsyncFile::load`](crate::File::load), it does not move blocks from disk tiers into memory.
     ///
     /// # Errors
     /// As [`AsyncClient::open`] and [`AsyncFile::load`](crate::File::load).

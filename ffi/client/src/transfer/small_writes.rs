@@ -12,8 +12,9 @@ const FILES_MAX: usize = 256;
 const BYTES_MAX: usize = 4 << 20;
 
 impl AsyncClient {
-    /// Writes whole files, each a path and its content, and returns their results in the same order. This is much
-    /// faster than one after the other, if they are small. They appear in any order, and no path may be there twice.
+    /// Writes whole files, each given as a path and its content, and returns the results in the same order. For small
+    /// files, this is much faster than writing them one by one. The files become visible in any order. The paths must
+    /// be distinct.
     ///
     /// # Errors
     /// For each file, as [`AsyncClient::write_file`].

@@ -40,7 +40,7 @@ impl Target<'_> {
         Arc::strong_count(&self.client.unfinished_blocks) > OWN_CONNECTIONS_MAX
     }
 
-    /// A channel to a shard, with the capability to write attached.
+    /// Gets a connection to a shard, and attaches the file's write capability to it.
     pub(super) async fn attach(
         &self,
         owner: Owner,
@@ -82,7 +82,7 @@ impl Target<'_> {
         retry.wait_after(fault, &self.routes.peer(owner, &self.client.peers), was_idle).await
     }
 
-    /// As [`ClientInner::has_left_ring`].
+    /// Whether the worker of `owner` has left the cluster; see [`ClientInner::has_left_ring`].
     pub(super) async fn has_left(&self, owner: Owner) -> bool {
         self.client.has_left_ring(self.routes, owner, self.client.deadline_after(ABORT_TIMEOUT)).await
     }

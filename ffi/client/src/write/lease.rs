@@ -106,7 +106,7 @@ impl LeaseRenewer {
     }
 }
 
-/// A lease to renew: its file, and where to report that it was lost.
+/// A writer lease that is due for renewal: the file's key, and a slot for the error if the lease turns out to be lost.
 type DueRenewal = (FileKey, Arc<OnceLock<Error>>);
 
 async fn renew(client: &ClientInner, renewals: &[DueRenewal]) {

@@ -1,5 +1,6 @@
-//! Client of the publisher, which writes a finished file into its under-store. It runs on the worker of block 0. The
-//! client tells it which blocks are sealed, in order, or which file to copy, and finally to publish.
+//! The client side of the publisher, the worker component that writes a file into its under-store. The worker that owns
+//! block 0 has this role. The client reports each sealed (complete) block in order, or names a file to copy. The
+//! publisher *stages* the data, which means uploading it invisibly, until the client asks it to publish the file.
 //!
 //! Only a few blocks may be staged at the same time. The writer waits when there are more, so it is never further ahead
 //! of the store than that. All requests can be repeated: a publisher that has already staged a block, or copied or
@@ -17,12 +18,12 @@ use std::time::Duration;
 /// How often to check whether a silent worker is still in the ring.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The channel to the publisher, and the blocks that it has not staged yet.
+/// The connection to the worker that uploads the file, and the blocks that this worker has not uploaded yet.
 #[derive(Default)]
 pub(super) struct Publisher {
     channel: Option<(Checkout, Handle)>,
-    /// Sealed blocks that are not staged yet, in order. Those without a request id must be sent, again or for the first
-    /// time.
+    /// The complete blocks whose upload is not confirmed yet, in order. A block without a request id still has to be
+    /// reported to the publisher.
     staging: VecDeque<StagingBlock>,
 }
 
@@ -50,8 +51,8 @@ impl<'a> Attempts<'a> {
         self.retry.deadline()
     }
 
-    /// Runs beside a copy, which may take any time. Fails once `should_continue` returns false or the worker has left
-    /// the ring.
+    /// Monitors a server-side copy, which has no time limit. Fails once `should_continue` returns false or the worker
+    /// has left the ring.
     async fn watch_copy<T>(&self, should_continue: &impl Fn() -> bool) -> Result<T, Fault> {
         let runtime = self.target.client.config.runtime;
         let mut checked_at = runtime.now();
@@ -71,7 +72,7 @@ impl<'a> Attempts<'a> {
 }
 
 impl Publisher {
-    /// Reports a sealed block. Waits while too many blocks are being staged.
+    /// Asks the publisher to upload a completed block to the under-store. Waits while too many uploads are outstanding.
     pub(super) async fn stage(
         &mut self,
         target: Target<'_>,
@@ -172,8 +173,8 @@ impl Publisher {
     }
 }
 
-/// Adds to the error of a publication that the file may be complete, if an earlier attempt got no reply. The worker may
-/// have published the file and then restarted.
+/// Adds a warning to a publish error that the file may have been written anyway, if an earlier attempt got no reply.
+/// The worker may have published the file and then restarted.
 pub(super) fn with_doubt(error: Error, is_interrupted: bool) -> Error {
     match error.status() {
         Status::InvalidArgument | Status::NotFound if is_interrupted => Error::new(

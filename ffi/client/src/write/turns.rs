@@ -10,7 +10,7 @@ use core::time::Duration;
 
 /// The pauses while another writer has the path.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
-/// The longest wait for an overdue upload.
+/// The longest that a new write waits for the overdue upload of the file's previous version.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AsyncClient {
@@ -35,7 +35,8 @@ impl AsyncClient {
         }
     }
 
-    /// Aborts a new writer, and waits until the pending version at its path is persisted. A timeout is not an error.
+    /// Aborts a new writer, and waits until the previous version of its file has been uploaded to the under-store. A
+    /// timeout is not an error.
     #[boxed]
     pub(super) async fn give_way_to_upload(&self, writer: AsyncWriter) {
         let path = writer.path().clone();

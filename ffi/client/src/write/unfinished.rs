@@ -1,4 +1,4 @@
-//! A file that the master has created, and must discard unless it is closed.
+//! A guard that aborts a write at the master if the file is created but never closed.
 //!
 //! The master would discard the file when its lease expires, but the path would be busy until then. So the abort is
 //! sent at once, from a background task that runs even if the caller is cancelled.
@@ -11,7 +11,7 @@ use citius_wire::{FileKey, Operation, Outcome, Serial, Status};
 use futures::channel::oneshot;
 use std::sync::Arc;
 
-/// Discards its file when it is dropped, unless [`Unfinished::keep`] was called.
+/// A guard that aborts the write of a file when dropped, unless [`Unfinished::keep`] was called.
 pub(super) struct Unfinished {
     client: Arc<ClientInner>,
     file: Option<FileKey>,

@@ -31,7 +31,8 @@ struct Descriptor {
     can_write: bool,
 }
 
-/// Classifies a close by the thread `closer`, on the mount with this [number](crate::device_number).
+/// Uses `/proc` to find out what kind of close the thread `closer` is making, for example whether its process still has
+/// the file open. `mount` is the mount's [device number](crate::device_number).
 pub(super) async fn classify_close(node: NodeId, question: CloseQuestion, closer: u32, mount: Option<String>) -> Close {
     let classify = move || match question {
         CloseQuestion::IsLastOfOpener(opener) => Process::of(closer).close_of_unwritten(node, opener),
@@ -135,7 +136,7 @@ fn read_head(entry: &Path) -> Option<String> {
     Some(String::from_utf8_lossy(&head[..count]).into_owned())
 }
 
-/// Looks a mount up in proc_pid_mountinfo(5).
+/// Returns the `MAJOR:MINOR` device number for a mount id. `mounts` is the text of proc_pid_mountinfo(5).
 fn number_of_mount(mounts: &str, id: u64) -> Option<&str> {
     let start = format!("{id} ");
     mounts.lines().find(|line| line.starts_with(&start))?.split(' ').nth(2)

@@ -18,11 +18,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) enum OnSignal {
     /// The call is cancelled by Ctrl-C, and by a fatal signal.
     Cancel,
-    /// Only a fatal signal cancels the call. It cannot be left to finish, because the kernel would never learn of the
-    /// node or handle that it creates.
+    /// Only a fatal signal cancels the call. The call must not finish in the background, because the kernel would never
+    /// learn of the inode or handle that it creates.
     CancelIfFatal,
-    /// A fatal signal releases the caller, but the call runs to its end, because its draft may hold the writes of other
-    /// processes.
+    /// A fatal signal unblocks the caller, but the call finishes in the background. Cancelling it could lose other
+    /// processes' buffered writes to the same file.
     Finish,
 }
 

@@ -1,4 +1,5 @@
-//! Periodically publishes log files that programs keep open. The rules are in `tree/logs`.
+//! Periodically publishes log files that programs keep open, so that other clients see the new lines. `tree/logs`
+//! decides which files and when.
 
 use super::descriptors::is_output;
 use super::server::Server;
@@ -6,8 +7,8 @@ use crate::tree::{LOG_CHECK_INTERVAL, LogKind, NodeId};
 use std::sync::Arc;
 
 impl Server {
-    /// Publishes due log files, and never returns. Each publication runs as its own task, because cancelling it would
-    /// lose its draft.
+    /// Publishes open log files as they become due, and never returns. Each publication runs as its own task, because
+    /// cancelling it would lose the file's buffered writes.
     pub(super) async fn publish_logs(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(LOG_CHECK_INTERVAL).await;

@@ -104,7 +104,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// How long the kernel may cache without a lease.
+/// How long the kernel may cache names and attributes that no metadata lease covers.
 #[derive(Clone, Copy)]
 pub(crate) struct Timeouts {
     pub(crate) names: Duration,
@@ -155,7 +155,8 @@ impl Reply {
         self
     }
 
-    /// Appends a `fuse_entry_out`. The kernel may cache it for `valid` or for the entry's lease, whichever is longer.
+    /// Appends a `fuse_entry_out`. The kernel may cache it until the timeouts in `valid` or the entry's lease expire,
+    /// whichever is later.
     pub(crate) fn entry(self, entry: &Entry, valid: Timeouts) -> Self {
         let both = [valid.names.max(entry.leased_for), valid.of_attributes(entry)];
         let reply = self.u64s(&[entry.node.0, 0]).u64s(&both.map(|time| time.as_secs()));
@@ -258,8 +259,8 @@ impl Device {
         if Self::is_unmounted(&self.0)? { Ok(()) } else { sent }
     }
 
-    /// Drops the kernel's cached attributes of a node. With `pages` it also drops the cached content, which blocks
-    /// until the node's reads and writes are answered. Returns whether the kernel knows the node. If so, the kernel
+    /// Drops the kernel's cached attributes of a node. If `pages` is true, it also drops the cached content, which
+    /// blocks until the node's reads and writes are answered. Returns whether the kernel knows the node. If it does, it
     /// ignores the attributes in all replies that are in flight.
     pub(crate) fn invalidate(&self, node: NodeId, pages: bool) -> bool {
         let range = Reply::default().u64s(&[node.0, if pages { 0 } else { u64::MAX }, 0]);

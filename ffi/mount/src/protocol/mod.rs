@@ -1,16 +1,15 @@
-//! The kernel's FUSE protocol over the [tree](crate::Vfs).
+//! Implements the kernel's FUSE protocol on top of the [`Vfs`](crate::Vfs).
 //!
-//! | file | contents |
-//! |---|---|
-//! | `server` | reads requests, runs each as a task, and replies |
-//! | `operations` | each request as a call of the `Vfs` |
-//! | `messages` | the bytes of requests and replies |
-//! | `passthrough` | the kernel's table of backing files |
-//! | `recalls` | empties the kernel's caches when their leases end |
-//! | `interrupts` | which signals end a call |
-//! | `retries` | recognizes the opens that the kernel repeats after `ESTALE` |
-//! | `descriptors` | whether a process closes its last descriptor of a file, or has it as its output |
-//! | `logs` | publishes the logs that stay open |
+//! - `server` reads requests, runs each as a task, and replies.
+//! - `operations` translates each request into a `Vfs` call.
+//! - `messages` parses requests and encodes replies.
+//! - `passthrough` registers backing files, which the kernel then reads directly.
+//! - `recalls` invalidates the kernel's caches when metadata leases end.
+//! - `interrupts` decides which signals interrupt a call.
+//! - `retries` recognizes the opens that the kernel repeats after `ESTALE`.
+//! - `descriptors` finds out whether a process is closing its last descriptor of a file, or uses the file as its
+//!   standard output.
+//! - `logs` periodically publishes log files that programs keep open.
 //!
 //! The protocol is our own code because no library can take over a live mount and also pass files through: fuser
 //! insists on `INIT`, and fuse-backend-rs lacks passthrough.

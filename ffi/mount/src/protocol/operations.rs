@@ -57,7 +57,7 @@ const UNLOCKED: u32 = 2;
 /// The free space that `statfs` reports: 1 PiB in blocks of 4 KiB. Under-stores have no fixed size, and programs refuse
 /// to write to a full disk.
 const FREE_BLOCKS: u64 = 1 << 38;
-/// The pauses while another owner has a lock.
+/// The backoff between attempts to take a file lock that another owner holds.
 const LOCK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
 impl Server {
@@ -178,8 +178,8 @@ impl Server {
         let purpose = if flags & GETATTR_HAS_HANDLE == 0 { StatPurpose::Inquiry } else { StatPurpose::Length };
         let entry = match vfs.metadata(request.node, purpose).await {
             Err(error) if error.errno() != Errno::STALE => return Err(error),
-            // The kernel's one retry has just looked this node up and will not retry again, so use the known
-            // attributes.
+            // The kernel retries only once after `ESTALE`, and this is that retry. Its lookup has just found the node,
+            // so return the known attributes instead of failing again.
             Err(_) if self.retries.has_just_found(request) => vfs.known_entry(request.node),
             entry => entry.inspect_err(|_| self.retries.note_refusal(request)),
         };
@@ -279,7 +279,8 @@ impl Server {
         if file.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
             self.retries.note_refusal(request);
         }
-        // Skip this for a truncating open: the kernel drops those pages itself, and blocks their writes until it has.
+        // Drop cached pages of an older version, except on a truncating open: the kernel then drops the pages itself,
+        // and blocks their write-back until it has done so.
         if file.is_ok() && !flags.truncates {
             self.drop_stale_pages(request.node).await;
         }
@@ -447,7 +448,8 @@ impl Server {
                 // upgrade would deadlock.
                 vfs.unlock(node, handle, lock).await?;
             }
-            // Poll with queries until the lock is free, because a query costs the master no log entry.
+            // Poll with read-only queries until the lock is free. Unlike attempts to take the lock, they add nothing to
+            // the master's log.
             let until_free = async {
                 while tokio::time::timeout(backoff.next_pause(&System), signalled.notified()).await.is_err() {
                     if vfs.conflicting_lock(node, lock).await?.is_none() {
@@ -482,9 +484,9 @@ impl Server {
         Ok(entries.iter().fold(Reply::default(), |reply, entry| reply.listed(entry, self.timeouts)))
     }
 
-    /// Drops the kernel's pages of an older version. For a file that uses locks, it first stores the last byte in the
-    /// page cache, which tells the kernel the new length. The kernel would ask for the length itself, but ignores the
-    /// reply if a notification overtakes it, and would then end a read early.
+    /// Drops pages of an older file version from the kernel's cache. For a file that uses locks, it first stores the
+    /// last byte in the page cache, which forces the kernel to adopt the new length. A `GETATTR` reply is not enough:
+    /// the kernel ignores it if an invalidation overtakes it, and reads would then stop at the old length.
     pub(super) async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
         let refresh = async {
             if let Some((offset, byte)) = self.vfs.last_locked_byte(node).await {
@@ -501,7 +503,7 @@ impl Server {
     pub(crate) async fn drop_pages(self: &Arc<Self>, node: NodeId) {
         let server = Arc::clone(self);
         let invalidate = move || {
-            // Wait for a recall in progress, so that its notification does not arrive after this one.
+            // Wait for any lease recall in progress, so that its invalidation does not reach the kernel after this one.
             drop(server.recalling.lock());
             server.device.invalidate(node, true)
         };

@@ -1,4 +1,5 @@
-//! Registers backing files with the kernel, and finds out whether that is possible.
+//! Supports FUSE passthrough, in which the kernel reads a backing file directly. Detects the feature and registers the
+//! backing files.
 #![allow(unsafe_code)]
 
 use crate::mount::mounted_directories;
@@ -14,7 +15,7 @@ const IOCTL_GROUP: u8 = 229;
 const BACKING_OPEN: u8 = 1;
 const BACKING_CLOSE: u8 = 2;
 const KERNEL_MIN: [u32; 2] = [6, 9];
-/// How long to wait for a mount to report one of its flags.
+/// How long to wait for a mount to answer a `getxattr` for a status flag such as `user.citius.passthrough`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The backing files of an open /dev/fuse.
@@ -29,8 +30,9 @@ impl KernelBackingFiles {
 }
 
 impl BackingFiles for KernelBackingFiles {
-    /// Probes for passthrough by closing the invalid id 0. The kernel answers `EINVAL` only if the feature was
-    /// negotiated and the process is privileged. A probe is needed because only the first server sees `INIT`.
+    /// Probes for passthrough by closing the invalid backing id 0. The kernel answers `EINVAL` only if the feature was
+    /// negotiated and the process is privileged. A probe is needed because a restarted server has not seen the `INIT`
+    /// negotiation.
     fn is_available(&self) -> bool {
         self.control(BACKING_CLOSE, [0]) == Err(Errno::EINVAL)
     }

@@ -1,4 +1,5 @@
-//! Has the kernel drop what it has cached under a metadata lease.
+//! Invalidates the names and attributes that the kernel has cached under a metadata lease, when that lease is recalled
+//! or expires.
 //!
 //! Attributes are invalidated first, because that never blocks. Invalidating a name waits for the calls in its
 //! directory, which may be waiting for an under-store, so each directory gets its own task.
@@ -26,8 +27,8 @@ pub fn can_die_in_recall() -> bool {
 }
 
 impl Server {
-    /// Turns on leases for the kernel's caches, unless the user's attribute timeout is shorter than the time that it
-    /// takes to notice a lost recall.
+    /// Lets the kernel cache metadata for the duration of a lease. A lost recall can leave that cache stale for up to
+    /// `SESSION_TERM`, so leases stay off if the configured attribute timeout is shorter.
     pub(crate) fn enable_leases(&self) {
         if self.wants_leases && self.timeouts.attributes >= citius_wire::SESSION_TERM {
             self.vfs.enable_leases();
@@ -51,7 +52,8 @@ impl Server {
         }
     }
 
-    /// Drops names and their attributes in the background. The names of each directory must be adjacent.
+    /// Invalidates names and their attributes in the kernel's cache, in the background. `names` must be grouped by
+    /// directory.
     pub(crate) fn drop_names(self: &Arc<Self>, names: Vec<LeasedName>) {
         // Without leases there is nothing to drop: cached names expire by themselves, even if the kernel keeps the
         // directory's listing.
@@ -77,9 +79,9 @@ impl Server {
         self.vfs.is_refreshed(node) || self.device.invalidate(node, false)
     }
 
-    /// Expires names now, and recent ones again after `REPEAT_INTERVAL`. The second pass drops attributes only for the
-    /// nodes that were `unknown` to the kernel. For other nodes, it would make the kernel ignore a reply that a read is
-    /// waiting for.
+    /// Expires names in the kernel's cache now, and recently cached ones again after `REPEAT_INTERVAL`. `unknown` holds
+    /// the nodes that the kernel did not know at the first invalidation, and only their attributes are dropped again.
+    /// Doing so for other nodes would make the kernel ignore an attribute reply that a read is waiting for.
     async fn expire_twice(self: Arc<Self>, mut names: Vec<LeasedName>, unknown: Arc<HashSet<NodeId>>) {
         self.expire_names(names.clone(), None).await;
         names.retain(|name| name.age < REPEAT_INTERVAL);

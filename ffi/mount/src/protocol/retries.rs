@@ -43,8 +43,8 @@ impl Retries {
         self.refusals.lock().insert(thread, Refusal { opcode, node, at: Instant::now(), last_lookup: Lookup::NotYet });
     }
 
-    /// Records a lookup during a retry. The retry is over only after two failed lookups, because the kernel looks up a
-    /// cached name that is gone a second time before it creates the file or gives up.
+    /// Records a lookup that a thread makes while retrying after `ESTALE`. One failed lookup does not end the retry,
+    /// but two do: when a cached name is gone, the kernel looks it up once more before it creates the file or gives up.
     pub(super) fn note_lookup(&self, request: &Request, found: Option<NodeId>) {
         let mut refusals = self.refusals.lock();
         refusals.retain(|_, refusal| refusal.at.elapsed() < RETRY_TIMEOUT);
@@ -98,7 +98,8 @@ mod tests {
         retries.attempt_of(&request(Opcode::Open, NEW))
     }
 
-    /// Regression: during a rotation the name came back between the two lookups, and the open got a second `ESTALE`.
+    /// Regression: during a log rotation, the file name reappeared between the kernel's two lookups, and the open got a
+    /// second `ESTALE`.
     #[test]
     fn a_repetition_goes_on_after_one_failed_lookup_but_not_after_two() {
         assert_eq!(attempt_after(&[Some(NEW)]), Attempt::AfterLookup);

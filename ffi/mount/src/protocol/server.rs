@@ -51,12 +51,12 @@ pub struct ServerConfig {
     pub write_type: WriteType,
     /// Whether the upload of a `cache-through` file with a temporary name is delayed until the file is renamed.
     pub holds_back_temporary: bool,
-    /// Whether new files, mkdirs and deletes are acknowledged from the spool; see
+    /// Whether new files, mkdirs and deletes are acknowledged locally and sent to the cluster later; see
     /// [`Config`](crate::Config::writes_back).
     pub writes_back: bool,
-    /// Room for the changes of open files.
+    /// The local disk space and memory for buffering writes to open files.
     pub spool: SpoolSpace,
-    /// How long the kernel answers `stat` by itself without a lease.
+    /// How long the kernel may cache attributes that no metadata lease covers.
     pub attribute_timeout: Duration,
     /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
     pub wants_passthrough: bool,
@@ -82,7 +82,8 @@ pub struct Server {
     pub(crate) wants_leases: bool,
     pub(crate) retries: Retries,
     pub(crate) recall_turns: Semaphore,
-    /// Held from the decision to recall the attributes of a node until the kernel has been told.
+    /// Orders invalidations. It is held from the decision to invalidate a node's attributes until the kernel has been
+    /// notified.
     pub(crate) recalling: Mutex<()>,
     pub(crate) meter: TrafficMeter,
     calls: Mutex<Calls>,
@@ -93,7 +94,7 @@ struct Calls {
     /// The running requests, by their `unique` id. The kernel bounds their number: each blocks a thread or is one of a
     /// few background requests.
     running: HashMap<u64, RunningCall>,
-    /// The number of [`OwnWork`]s.
+    /// The number of running background operations that the server started itself, each with an [`OwnWork`] guard.
     own_work: usize,
     /// Whether all further requests are left to the next server.
     is_closed: bool,
@@ -102,8 +103,8 @@ struct Calls {
     is_draining: bool,
 }
 
-/// A guard for work that the server starts itself, such as a notification. Such work may wait for requests, so the
-/// server keeps answering them and does not exit while a guard exists.
+/// A guard for work that the server starts itself, such as invalidating a kernel cache. The kernel may block such work
+/// until other FUSE requests are answered, so the server keeps serving while a guard exists.
 pub(crate) struct OwnWork<'a>(&'a Mutex<Calls>);
 
 impl Drop for OwnWork<'_> {
@@ -115,8 +116,8 @@ impl Drop for OwnWork<'_> {
 struct RunningCall {
     opcode: Opcode,
     signalled: Arc<Notify>,
-    /// Whether the call is currently only waiting for another owner's lock. At other times, the same call may be
-    /// publishing a draft.
+    /// Whether the call is currently just waiting for a file lock, and so is safe to abandon. At other times, the same
+    /// call may be publishing buffered writes.
     is_waiting: bool,
 }
 
@@ -131,8 +132,8 @@ impl RunningCall {
 impl Calls {
     fn admits(&self, opcode: Opcode) -> bool {
         use Opcode::{Read, Write};
-        // While draining, admit reads and writes if a running call may drop a file's pages, because that call waits for
-        // them.
+        // During shutdown, still accept reads and writes if a running call may invalidate a file's page cache, because
+        // the invalidation waits for them.
         let may_drop_pages =
             || self.running.values().any(|call| !call.is_waiting && !matches!(call.opcode, Read | Write));
         !self.is_closed
@@ -255,7 +256,8 @@ impl Server {
         self.vfs.finish().await.map_err(io::Error::other)
     }
 
-    /// Has the worker of this host keep files ready for passthrough, also one that starts later. Never returns.
+    /// Periodically asks this host's worker to keep each large cached file in a single memfd, as passthrough requires.
+    /// Repeating the request reaches a worker that starts later. Never returns.
     async fn ask_for_joins(&self) {
         while self.wants_passthrough && super::passthrough::can_pass_through() {
             // Ignore errors, because files can still be read without passthrough.
@@ -265,10 +267,11 @@ impl Server {
         core::future::pending().await
     }
 
-    /// Waits until the under-stores have the changes of this mount, and logs what is left now and then.
+    /// Waits until this mount's changes have been uploaded to the under-stores, and periodically logs how much is left.
     ///
     /// # Errors
-    /// If a store refuses them, or takes none for the client's time limit. The cluster keeps them, and goes on trying.
+    /// If an under-store refuses the changes, or no upload finishes within the client's timeout. The cluster keeps the
+    /// changes and goes on trying.
     #[boxed]
     pub async fn wait_for_backlog(&self) -> io::Result<()> {
         let mut reported = Instant::now();
@@ -282,22 +285,23 @@ impl Server {
         self.vfs.wait_for_backlog(report).await.map_err(unsafe_changes)
     }
 
-    /// Whether the end of the mount would lose content.
+    /// Whether there are unpublished changes, which would be lost if the mount ended now.
     pub fn has_drafts(&self) -> bool {
         self.vfs.has_drafts()
     }
 
-    /// Waits until all drafts are saved, and then leaves all further requests to the next process. Can be cancelled.
+    /// Prepares to hand the mount to the next server process: waits until all unpublished changes are saved locally,
+    /// and then stops accepting requests. Can be cancelled.
     pub async fn retire(&self) {
         self.vfs.end_write_back();
         self.close_when(|| !self.vfs.has_unsaved_drafts()).await;
     }
 
-    /// As [`Server::retire`], for a process that cannot wait. It publishes the drafts that are not saved, so that their
-    /// writers can continue with the next server.
+    /// As [`Server::retire`], for a process that cannot wait. Changes that are not saved locally are published to the
+    /// cluster, so that programs can keep writing under the next server.
     ///
     /// # Errors
-    /// If a draft is lost. Its writer gets `EIO`.
+    /// If a file's changes are lost. The program that writes the file gets `EIO`.
     #[boxed]
     pub async fn sync_and_retire(&self) -> io::Result<()> {
         self.calls.lock().is_draining = true;
@@ -358,8 +362,9 @@ impl Server {
         }
     }
 
-    /// Collects the resent requests and starts them in their original order. The kernel sends them first, but in hash
-    /// table order. If a close overtook a half-done rename, it would publish the file that the rename has replaced.
+    /// Collects the requests that the kernel resends after a server restart, and starts them in their original order.
+    /// They arrive before new requests, but in hash table order. The order matters: a close that overtook a half-done
+    /// rename would publish the file that the rename has replaced.
     fn accept_resent(self: &Arc<Self>, first: Request, buffer: &mut [u8]) -> io::Result<()> {
         let may_precede_more = |request: &Request| {
             request.call().is_resent || matches!(request.opcode, Opcode::Forget | Opcode::BatchForget)
@@ -455,7 +460,8 @@ impl Server {
         self.calls.lock().running.remove(&request.unique);
     }
 
-    /// Runs `wait`, during which the request may be handed over to the next server. In that case, this never returns.
+    /// Awaits `wait`, and meanwhile marks the request as safe to leave to the next server process. If the server hands
+    /// over the mount during the wait, this never returns.
     pub(crate) async fn while_waiting<T>(&self, request: &Request, wait: impl Future<Output = T>) -> T {
         let set_waiting = |is_waiting| {
             let mut calls = self.calls.lock();
@@ -468,7 +474,8 @@ impl Server {
         if set_waiting(false) { core::future::pending().await } else { result }
     }
 
-    /// Starts work that no request has asked for. Returns `None` if the server is shutting down.
+    /// Registers background work that the server must finish before it exits. Returns `None` if the server is already
+    /// shutting down.
     pub(crate) fn begin_own_work(&self) -> Option<OwnWork<'_>> {
         let mut calls = self.calls.lock();
         (!calls.is_closed && !calls.is_draining).then(|| {

@@ -1,7 +1,7 @@
-//! POSIX ACLs as the extended attributes of Linux, and the permissions of new entries.
+//! Exposes POSIX ACLs as Linux extended attributes, and computes the permissions of new files and directories.
 //!
-//! Budget: the kernel asks for an ACL in most checks of permissions. That costs a request only if `stat` has said that
-//! there is one.
+//! Budget: the kernel asks for the ACL in most permission checks. That costs a request to the master only if `stat` has
+//! reported that the file has an ACL.
 
 use super::metadata::{PERMISSIONS, now_ns};
 use super::path_locks::Access;
@@ -19,7 +19,7 @@ const NO_ID: u32 = u32::MAX;
 /// An ACL user or group that this host does not know gets one of these ids, so that getfacl shows its entry and setfacl
 /// keeps it.
 const UNKNOWN_IDS: core::ops::Range<u32> = 4_200_000_000..4_290_000_000;
-/// The bits of a mode that an ACL has too.
+/// The `rwx` bits for owner, group and others: the part of a mode that an ACL also expresses.
 const RIGHTS: u32 = 0o777;
 const GROUP_RIGHTS: u32 = 0o070;
 
@@ -40,7 +40,7 @@ impl AclKind {
 }
 
 impl Vfs {
-    /// The value of the extended attribute of an ACL.
+    /// Returns a node's ACL, encoded as the value of its Linux extended attribute.
     pub(super) async fn acl_value(&self, id: NodeId, kind: AclKind) -> Result<Option<Vec<u8>>> {
         if !self.nodes.lock().get(id)?.record.metadata.has_acl {
             return Ok(None);
@@ -132,7 +132,7 @@ impl Vfs {
         Ok((metadata, attributes))
     }
 
-    /// Whether the under-store mount that contains `path` gives permissions to entries that have none of their own. The
+    /// Whether the under-store mount that contains `path` has default permissions for entries without their own. The
     /// answer is cached in the directory's node for the attribute timeout.
     async fn mount_has_permissions(&self, directory: NodeId, path: &str) -> Result<bool> {
         let known = self.nodes.lock().get(directory)?.mount_has_permissions;
@@ -173,7 +173,7 @@ impl Vfs {
         Ok(Attributes { mode: Some(mode & (!GROUP_RIGHTS | of_group)), ..rights })
     }
 
-    /// Removes an owner or a group that the caller cannot give to a file.
+    /// Removes the owner or the group from `attributes` if the calling user is not allowed to assign it to a file.
     async fn keep_givable(&self, attributes: &mut Attributes) -> Result<()> {
         if (attributes.owner.is_some() || attributes.group.is_some())
             && let Some(user) = self.restricted_user().await?
@@ -215,7 +215,7 @@ impl Vfs {
             Err(error) if error.status() == Status::NotFound => return Ok(None),
             permissions => Arc::new(permissions?),
         };
-        // Cache the answer only on a mount that acts for its callers. On other mounts, the kernel caches ACLs itself.
+        // Cache the ACLs only on a multi-user mount. On other mounts, the kernel caches them itself.
         self.nodes.lock().update(id, |node| {
             if self.config.acts_for_callers && node.record.metadata.changed_ns == changed_ns {
                 node.permissions = Some((Arc::clone(&permissions), self.now()));

@@ -53,7 +53,8 @@ impl Vfs {
             self.nodes.lock().child(parent, name).filter(is_read_in_another_version).map(|node| node.record.id);
         if let Some(node) = outdated {
             match self.edit(node).await?.revalidate(Occasion::Stat).await {
-                // The node's readers may not read the new version, so detach the node from its name.
+                // The users who have the old version open are denied access to the new one. Detach their node from the
+                // name, so that the new version gets a separate node.
                 Err(error) if error.errno() == Errno::ACCESS => self.nodes.lock().relocate(node, None),
                 revalidated => revalidated.map(drop)?,
             }
@@ -63,7 +64,8 @@ impl Vfs {
         Ok(info.filter(|_| self.uses_leases()).and_then(leased).unwrap_or(entry))
     }
 
-    /// Finds or creates the node for a name from the cluster's answer `info`, and counts one lookup.
+    /// Finds or creates the node for a name, given its metadata `info` from the cluster, and increments the node's FUSE
+    /// lookup count.
     pub(super) fn enter(&self, parent: NodeId, name: &str, info: Option<&FileInfo>, asked_at: Stamp) -> Result<Entry> {
         let found = info.map(|info| (info, Metadata::of(info, &self.config)));
         let mut nodes = self.nodes.lock();
@@ -134,8 +136,8 @@ impl Vfs {
         })?
     }
 
-    /// Changes metadata. A truncation by path is published at once. A truncation through a handle is published when
-    /// `author` closes the file; see [`Write::author`](super::Write::author).
+    /// Changes a node's metadata. A truncation by path is published to the cluster at once. A truncation through a
+    /// handle is published when the truncating process closes the file; see [`Write::author`](super::Write::author).
     pub async fn set_metadata(
         &self,
         id: NodeId,
@@ -154,13 +156,13 @@ impl Vfs {
         let is_foreign = file.is_of_another_user()?;
         let mut must_publish = false;
         if (change.uid.is_some() || change.gid.is_some() || locks_out) && self.restricted_user().await?.is_some() {
-            // Ignore ids that the file already shows, which `cp -a` and tar set again. They may stand in for names that
-            // this host does not know.
+            // Ignore a uid or gid that `stat` already reports; `cp -a` and tar set them again. Such an id may be a
+            // placeholder for a name that this host does not know, and must not overwrite that name.
             let shown = file.record()?.metadata;
             (change.uid, change.gid) =
                 (change.uid.filter(|id| *id != shown.uid), change.gid.filter(|id| *id != shown.gid));
-            // Publish before the caller gives up its rights. Afterwards the master might refuse, and the content would
-            // be lost.
+            // Publish buffered writes before a chown or chmod that may take the caller's access away. Afterwards the
+            // master might refuse the writes, and they would be lost.
             must_publish = change.uid.or(change.gid).is_some() || locks_out && file.record()?.version.is_some();
         }
         let attributes = change.to_attributes(&self.config)?;
@@ -295,8 +297,8 @@ impl Vfs {
     }
 }
 
-/// For a symbolic link in a mounted folder, the cluster reports the metadata of the target. This returns the metadata
-/// of the link itself, in the form that links in buckets have.
+/// Converts the metadata of a symbolic link to describe the link itself, as `lstat` does. This is needed for
+/// local-folder under-stores, where the cluster reports the metadata of the link's target.
 pub(super) fn without_following(info: FileInfo) -> FileInfo {
     let Some(link) = info.own.link.as_deref().copied() else { return info };
     let Attributes { owner, group, .. } = *info.attributes.clone().unwrap_or_default();

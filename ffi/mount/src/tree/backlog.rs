@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use citius_client::{AsyncClient, Status, Uploads, WriteType};
 use citius_wire::{BacklogInfo, is_at_or_below, is_in_staging_directory, is_temporary_path};
 
-/// A subtree that contains every change that this process may have left in the backlog.
+/// A subtree that contains every change by this process that may not have reached its under-store yet.
 #[derive(Clone, Default)]
 pub(super) struct LeftInBacklog {
     /// The common ancestor of all changed paths. The empty string stands for the root.
@@ -27,8 +27,8 @@ impl LeftInBacklog {
 }
 
 impl Vfs {
-    /// Waits until the under-stores have all that this mount has left in the backlog. That includes the earlier files
-    /// of other hosts in the same directories.
+    /// Waits until all changes made through this mount are persisted in their under-stores. It also waits for files
+    /// that other hosts wrote earlier in the same directories.
     ///
     /// # Errors
     /// As [`AsyncClient::persist`], but a conflict is only logged.
@@ -45,8 +45,8 @@ impl Vfs {
         Ok(wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?)
     }
 
-    /// Records a change for the write-back queue and for the final wait for uploads. Call this for each path that
-    /// changes.
+    /// Records that a path changes. The write-back queue then treats the name as taken, and `wait_for_backlog` covers
+    /// the path. Call this for each path that changes.
     pub(super) fn note_change(&self, path: &str) {
         self.queue().note_name(path);
         if self.is_async() || self.holds_back() && is_temporary_path(path) {
@@ -54,7 +54,8 @@ impl Vfs {
         }
     }
 
-    /// Waits for the upload of files that were just renamed from a temporary name, as `cache-through` promises.
+    /// Waits until files that were just renamed from a temporary name are in the under-store. In `cache-through` mode,
+    /// the upload of such files is delayed until this rename.
     pub(super) async fn upload_renamed(&self, [old, new]: [&str; 2]) -> Result<()> {
         // The renamed entry may be a file or a directory, so test the path in both forms.
         let is_temporary = |path: &str| is_temporary_path(path) || is_temporary_path(&format!("{path}/"));
@@ -82,8 +83,9 @@ impl Vfs {
     }
 }
 
-/// Waits for uploads, and only logs a conflict. A conflicting file is safe in its bucket under another name. The master
-/// reports the conflict at every wait until somebody resolves it, so it must not fail calls.
+/// Waits for background uploads. A conflict (another program wrote the same key) is only logged, because our file is
+/// safe in the bucket under another name. The master reports the conflict at every wait until somebody resolves it, so
+/// returning it would fail all later calls too.
 async fn wait_for_uploads(
     client: &AsyncClient,
     path: &str,

@@ -1,14 +1,17 @@
-//! The users that a shared mount acts for. Each has a client of its own, and so its own cache of the master's answers.
+//! Supports multi-user mounts, which run each call with the permissions of the calling user. Each user has a separate
+//! cluster client, and so a separate metadata cache.
 //!
-//! Nodes, drafts and the kernel's caches are shared. These rules keep them from showing a user what the master would
-//! not:
+//! Nodes, unpublished writes and the kernel's caches are shared between users. These rules keep them from revealing
+//! anything that the master would deny to a user:
 //! - The kernel caches no attributes or listings, so it asks about each directory of a path on behalf of the caller. A
 //!   node's cached metadata is given only to users whom the master has recently allowed to see it. Names do stay
 //!   cached, because a refused lookup would detach them for all users.
-//! - Cached pages and backing files can be reached only through an open, which the master must allow even if another
-//!   user already has the file open.
-//! - A file that several users have open has a stable id, so that none of them is led to another file at its path.
-//! - A handle acts for the user who has opened it. A draft is published for the user who has made its first change.
+//! - Cached pages and passthrough backing files can be reached only through an open, which the master must allow even
+//!   if another user already has the file open.
+//! - A file that several users have open is tracked by its stable id, not by its path, so that none of them gains
+//!   access to a different file that later takes the path.
+//! - A handle has the permissions of the user who opened it. Buffered changes are published as the user who made the
+//!   first of them.
 
 use super::editor::Editor;
 use super::nodes::{Node, Stamp};
@@ -25,15 +28,15 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Root uses the mount's own client, because it could read the mount's token anyway. If the mount does not act for its
-/// callers, all users do so.
+/// Root uses the mount's own cluster client, because it could read the mount's token anyway. Without
+/// `acts_for_callers`, all users share that client.
 pub(super) const ROOT_UID: u32 = 0;
 /// The most users that have a client at once. A further user replaces the one that has been idle longest.
 pub(super) const USERS_MAX: usize = 256;
 /// The cache limits of each user's client. This many names take about 8 MB.
 const CACHED_NAMES_MAX: usize = 16 << 10;
 const MAPPED_BLOCKS_MAX: usize = 64;
-/// How long the role and groups of a user, or a refusal to act for one, are remembered.
+/// How long the mount caches a user's role and groups, or the master's refusal to let the mount impersonate that user.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A user of this host.
@@ -52,7 +55,8 @@ impl Caller {
 /// The clients of the mount's users. Lock this before the table of nodes.
 #[derive(Default)]
 pub(super) struct Callers {
-    /// Each connected user, with the time of their last call. The index is also the user's slot in the saved file.
+    /// Each connected user, with the time of their last call. The index is also the user's slot in the state file that
+    /// is kept for a server restart.
     connected: Vec<(Arc<Caller>, Instant)>,
     refused: HashMap<u32, Instant>,
 }
@@ -66,11 +70,12 @@ pub(super) struct Viewer {
 }
 
 impl Vfs {
-    /// The same mount with the rights of a user of this host, if it [acts for its
-    /// callers](super::Config::acts_for_callers).
+    /// Returns a view of this mount that runs calls with the permissions of the local user `uid`, if
+    /// [`acts_for_callers`](super::Config::acts_for_callers) is set.
     ///
     /// # Errors
-    /// `EACCES` if the cluster does not let it act for that user; `EUSERS` if too many others have files open.
+    /// `EACCES` if the cluster does not let the mount impersonate that user; `EUSERS` if too many other users have
+    /// files open.
     pub async fn for_user(&self, uid: u32) -> Result<Self> {
         let caller = match self.connected(uid)? {
             Some(caller) => caller,
@@ -164,8 +169,8 @@ impl Vfs {
         }
     }
 
-    /// Waits until the just-closed new files of a directory are published. Otherwise another user's lookup could make
-    /// the directory's time change later, with no call to explain it.
+    /// On a multi-user mount, waits until the just-closed new files of a directory are published. Otherwise the
+    /// directory's modification time could appear to change by itself later, after another user's lookup.
     pub(super) async fn wait_for_closed_files(&self, directory: Option<NodeId>) {
         let Some(directory) = directory.filter(|_| self.config.acts_for_callers) else { return };
         let is_closed = |Node { record, is_closing, .. }: &&Node| {
@@ -241,8 +246,8 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Asks the master to authorize an open that it would otherwise never check, because a local draft serves the open
-    /// or another user may publish its writes.
+    /// Asks the master to authorize an open that it would otherwise never check. That happens if the open is served
+    /// from unpublished local content, or if its writes may be published as another user.
     pub(super) async fn authorize(&mut self, flags: OpenFlags) -> Result<()> {
         let vfs = self.vfs;
         let record = self.record()?;
@@ -281,7 +286,8 @@ impl Editor<'_> {
             vfs.nodes.lock().note_missing(self.id);
             return Err(Errno::STALE.into());
         };
-        // Only an open file with neither a stable id nor a backing file can end up following another file at its path.
+        // Find out whether the open file is tracked only by its path. Such a file could later switch to a different
+        // file at that path, so it needs a stable id before users share it.
         let stands_for_path = record.handles > 0 && record.stable_id.is_none() && record.backing.is_none();
         let standing = if stands_for_path {
             self.identify_for_own_user().await
@@ -308,9 +314,10 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Gives the open file the stable id of the file at its path, after checking that its current user may read that
-    /// file. The check is needed even if the bytes are equal, because it may be a different file, and will be followed
-    /// with any user's permissions from now on.
+    /// Ties the open file to the stable id (an id that survives renames) of the file now at its path.
+    ///
+    /// It first checks that the user who has the file open may read the one at the path. Even with equal bytes that may
+    /// be a different file, and its later versions may be fetched with other users' permissions.
     async fn identify_for_own_user(&mut self) -> Result<Standing> {
         let standing = self.revalidate(Occasion::Open).await?;
         let Some(open) = self.open.as_mut().filter(|_| standing == Standing::Current) else { return Ok(standing) };

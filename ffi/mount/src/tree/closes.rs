@@ -1,11 +1,12 @@
-//! Decides when a draft is published: at fsync, when a process that wrote to it closes it, when its last writable
-//! handle is released, and before it is renamed, linked or unlocked. Closes by shells and child processes that did not
-//! write publish nothing. Nor does closing a duplicate, if the process is known to still have the file open.
+//! Decides when a draft (the buffered changes of an open file) is published to the cluster. That happens at fsync, when
+//! a process that wrote to the file closes it, when its last writable handle is released, and before it is renamed,
+//! linked or unlocked. Closes by shells and child processes that did not write publish nothing. Nor does closing a
+//! duplicated descriptor, if the process is known to still have the file open.
 //!
-//! No program waits for the release of a handle, so two cases would otherwise reach other hosts too late:
+//! The kernel sends FUSE `RELEASE` asynchronously, so two cases would otherwise reach other hosts too late:
 //! - A file that was only created or emptied is published when its opener closes its last descriptor.
-//! - If a mapping outlives its descriptor, any write of its pages may be the last. So the mount announces the close
-//!   before it answers such a write, which makes the opens of other hosts wait.
+//! - If a memory mapping outlives its descriptor, any write of its pages may be the last. So before the mount answers
+//!   such a write, it tells the master that a close is coming, which makes opens on other hosts wait.
 
 use super::editor::Editor;
 use super::logs::Log;
@@ -22,18 +23,18 @@ use core::time::Duration;
 
 const ANNOUNCEMENT_INTERVAL: Duration = CLOSE_NOTICE.checked_div(4).expect("it is not 0");
 
-/// The kind of a close. It answers the [question](Vfs::question_of_close) that decides whether the close publishes the
-/// file.
+/// Classifies a `close` by the descriptors that remain open, which decides whether the file's changes are published. It
+/// is the answer to [`Vfs::question_of_close`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Close {
     /// The process that has opened the file has no descriptor of it left.
     Last,
     /// The opener still has a descriptor of the file, or another process is closing it.
     InPassing,
-    /// The closing process still has a writable descriptor with the inode number of the file, on this mount.
+    /// The closing process still has another writable descriptor for the same inode on this mount, as after `dup`.
     OfDuplicate,
-    /// The kind of close could not be determined. Written bytes are then published, and so is a new file, because it
-    /// replaces nothing.
+    /// The kind of close could not be determined. Any written bytes are then published. A new, empty file is published
+    /// too, because that overwrites nothing.
     Unknown,
 }
 
@@ -47,14 +48,15 @@ pub enum CloseQuestion {
     IsOfDuplicate,
 }
 
-/// The cause of a publication.
+/// The reason why an open file's changes are being published to the cluster.
 #[derive(Clone, Copy)]
 pub(super) enum Publication {
     /// A program has caused the publication, for example by a close or an fsync.
     Requested,
     /// A timer has expired for a log file that stays open.
     Interim,
-    /// Like `Interim`, for a redirected standard output that is written at offsets.
+    /// A timer has expired for a file that is a process's redirected standard output, and is written without
+    /// `O_APPEND`.
     OfOutput,
 }
 
@@ -87,7 +89,8 @@ impl Vfs {
         result.and(file.unlock_all(|lock| !lock.is_flock && lock.owner == owner).await)
     }
 
-    /// Handles `fsync` by publishing the file. If the last draft was lost, this fails even on a read-only handle.
+    /// Handles `fsync` by publishing the file's changes. If its last changes were lost in a failure, this fails even on
+    /// a read-only handle.
     pub async fn sync(&self, id: NodeId, handle: Handle) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         self.wait_for_queue().await?;
@@ -97,7 +100,8 @@ impl Vfs {
             return Err(Error::lost("an earlier write of this file has failed: write it again"));
         }
         file.publish().await?;
-        // Get a stable id, because the file stays open and other hosts can now rename it.
+        // Get the file's stable id, which survives renames. The file stays open, and other hosts can rename it now that
+        // it is published.
         if let Some(open) = file.open.as_mut().filter(|_| handle.can_write()) {
             open.tracked_mut().identify().await?;
         }
@@ -114,8 +118,8 @@ impl Vfs {
             return Ok(());
         }
         let writers = before.writers.saturating_sub(handle.can_write().into());
-        // Publish for the last writer, or after a bare truncation. Bytes that another process wrote wait for that
-        // process's close.
+        // Publish if no writable handle remains, or if this handle truncated the file and nobody has written since.
+        // Bytes that another process wrote wait for that process's close.
         let (must_publish, owners) = self.nodes.lock().update(id, |node| {
             node.is_closing = writers == 0 || handle.has_truncated() && node.authors.is_empty();
             let lockers = node.read_lockers.extract_if(|_, used| *used == handle).map(|(owner, _)| owner);
@@ -147,13 +151,14 @@ impl Vfs {
         published.and(unlocked)
     }
 
-    /// Publishes the new, empty files that are left after an unmount. The kernel drops the releases that it has not
-    /// sent yet.
+    /// Publishes the new, empty files that still count as open after an unmount. They exist because the kernel discards
+    /// the `RELEASE` requests that it has not sent yet.
     pub async fn finish(&self) -> Result<()> {
         self.publish_where(|record| record.version.is_none() && record.metadata.length == 0).await
     }
 
-    /// Publishes the drafts that are not saved, as `fsync` would.
+    /// Publishes, as `fsync` would, the open files whose changes are not saved locally and would be lost in a server
+    /// restart.
     pub async fn sync_unsaved(&self) -> Result<()> {
         self.publish_where(Record::is_unsaved).await
     }
@@ -204,8 +209,8 @@ impl Node {
 }
 
 impl Editor<'_> {
-    /// Publishes the draft, if there is one. If its close was announced to other hosts, the announcement is renewed
-    /// until the publication ends.
+    /// Publishes the file's buffered changes, if any. If other hosts were told to wait for this close, that notice is
+    /// renewed until publishing ends.
     pub(super) async fn publish(&mut self) -> Result<()> {
         let is_announced = self.vfs.nodes.lock().update(self.id, |node| node.announced_at.take().is_some())?;
         let Some((client, path)) = self.place_to_announce().filter(|_| is_announced) else {
@@ -222,7 +227,8 @@ impl Editor<'_> {
         published
     }
 
-    /// Announces the close, so that other hosts' opens wait for the draft. Does nothing if it was announced recently.
+    /// Tells the master that the file is about to be published, so that opens on other hosts wait for the new content.
+    /// Does nothing if the master was told recently.
     pub(super) async fn announce_close(&mut self) -> Result<()> {
         let vfs = self.vfs;
         let announced_at = vfs.nodes.lock().get(self.id)?.announced_at;
@@ -232,14 +238,15 @@ impl Editor<'_> {
         vfs.nodes.lock().update(self.id, |node| node.announced_at = Some(vfs.now()))
     }
 
-    /// The client and path with which to announce a close, or `None` if the file has nothing to publish.
+    /// Returns the client and path with which to notify the master of a coming close, or `None` if the file has nothing
+    /// to publish.
     fn place_to_announce(&self) -> Option<(AsyncClient, String)> {
         let file = self.open.as_ref().filter(|open| open.is_dirty())?.tracked();
         Some((file.client().clone(), file.path()?.to_owned()))
     }
 
-    /// Passes the file's permissions to the draft. If another host renames or deletes a private file, the new file that
-    /// the draft publishes at the path must be private too.
+    /// Stores the file's permissions with its unpublished changes. If another host renames or deletes the file,
+    /// publishing creates a new file at the path, which must not be accessible to more users than the old one.
     async fn keep_rights(&mut self) -> Result<()> {
         let record = self.record()?;
         if record.version.is_some() && record.metadata.has_permissions {
@@ -255,8 +262,8 @@ impl Editor<'_> {
         let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
         if is_dirty {
             if let Err(error) = vfs.wait_for_queue().await {
-                // Fail the draft: the caller may release its locks next, and the draft must not be published without
-                // them.
+                // Give up the unpublished changes for good: the caller may release its file locks next, and the changes
+                // must not be published without those locks.
                 return Err(if let Publication::Requested = publication { self.fail_draft(error) } else { error });
             }
             self.tracked()?.path().into_iter().for_each(|path| vfs.note_change(path));
@@ -271,8 +278,8 @@ impl Editor<'_> {
             Publication::OfOutput => draft.publish_output(note).await,
         };
         if is_dirty {
-            // Save the outcome now, before the caller releases any locks. Otherwise the next server could retry a
-            // failed draft without them.
+            // Save the outcome now, before the caller releases any file locks. Otherwise a restarted server could retry
+            // a failed write without holding the locks.
             self.update_node();
         }
         published.map_err(Error::of_draft)

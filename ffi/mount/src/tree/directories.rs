@@ -26,9 +26,11 @@ use std::time::{Duration, Instant};
 const ENTRIES_MAX: usize = 4 << 20;
 /// The most entries in all listings that the mount caches under leases. The kernel may cache more.
 const KEPT_ENTRIES_MAX: usize = 64 << 10;
-/// The fewest entries in the head of a split directory.
+/// The fewest entries in the head of a large directory: the first part, which is returned before the rest of the
+/// listing has arrived.
 const HEAD_ENTRIES_MIN: usize = 500;
-/// `IN_SPLIT` is set in all offsets of a split directory, and `IN_TAIL` in the offsets of entries after the split name.
+/// Flag bits in `readdir` offsets. A large directory is split into a head, which is returned early, and a tail.
+/// `IN_SPLIT` is set in all offsets of such a directory, and `IN_TAIL` in those of the tail.
 const IN_SPLIT: u64 = 1 << 62;
 const IN_TAIL: u64 = 1 << 61;
 /// The offset of `..`, which precedes all other entries but `.`.
@@ -36,7 +38,8 @@ const PARENT_OFFSET: u64 = 2;
 /// This bit marks a directory handle that uses the kernel's cache. It is part of the handle so that it survives a
 /// server restart.
 const CACHING_HANDLE: u64 = 1;
-/// How long a listing without a lease also answers lookups of its entries.
+/// How long the attributes in a listing may be given to the kernel as lookup results, if no metadata lease covers the
+/// listing.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// An entry of a directory.
@@ -50,7 +53,8 @@ pub struct DirEntry {
     pub node: NodeId,
     /// The file type, as in `st_mode`.
     pub mode: u32,
-    /// The entry's attributes, which count as one lookup. `None` if the listing may be outdated.
+    /// The entry's attributes; if present, the node's FUSE lookup count was incremented. `None` if the listing may be
+    /// outdated.
     pub found: Option<Entry>,
 }
 
@@ -65,7 +69,8 @@ pub enum ListingCache {
     Keep,
 }
 
-/// The listings of open directories, and those under leases. Both tables are locked before the nodes.
+/// The listings of open directories, and the listings cached under metadata leases. Lock both tables before the node
+/// table.
 pub(super) struct Listings {
     by_handle: Mutex<HashMap<u64, OpenDirectory>>,
     leased: Mutex<HashMap<NodeId, Arc<LeasedListing>>>,
@@ -95,8 +100,8 @@ struct Listing {
     asked_at: Stamp,
     received: Instant,
     is_split: bool,
-    /// The unfinished remainder, if this is only the head of a split directory. The first reader to reach the end of
-    /// the head takes it.
+    /// The listing still in progress, if only the head (first part) of a large directory has been received. The first
+    /// reader to reach the end of the head takes it over.
     rest: Option<Mutex<Option<Unfinished>>>,
 }
 
@@ -104,7 +109,8 @@ struct Listing {
 struct Unfinished {
     path: String,
     published: AsyncListing,
-    /// The entries so far. Drafts come last, so that they override published entries of the same name.
+    /// The entries received so far. Local unpublished files come last, so that they override published entries of the
+    /// same name.
     entries: VecDeque<Listed>,
     asked_at: Stamp,
 }
@@ -118,7 +124,8 @@ impl Listing {
 }
 
 impl Listed {
-    /// The offset of this entry. For a split directory, `split` is the last name of the head.
+    /// Returns the `readdir` offset of this entry. If the directory is listed in two parts, `split` is the last name of
+    /// the first part.
     fn offset(&self, directory: NodeId, split: Option<&str>) -> u64 {
         let (Self::Local(name, ..) | Self::Published(FileInfo { path: name, .. })) = self;
         match (name.as_str(), split) {
@@ -135,7 +142,8 @@ impl Listed {
 #[derive(Clone)]
 enum Listed {
     Published(FileInfo),
-    /// An entry that only this mount knows: a draft, `.` or `..`. It holds the name, the node and the mode.
+    /// An entry that the master does not list: an unpublished file, `.` or `..`. It holds the name, the node and the
+    /// mode.
     Local(String, NodeId, u32),
 }
 
@@ -179,7 +187,8 @@ impl Vfs {
         self.listings.by_handle.lock().remove(&handle);
     }
 
-    /// The entries after `offset`, as long as `fits` accepts their names. Offset 0 gets the newest listing.
+    /// Returns the directory entries after `offset`, until the callback `fits` rejects a name. Reading from offset 0
+    /// gets an up-to-date listing.
     pub async fn read_directory(
         &self,
         id: NodeId,
@@ -226,7 +235,8 @@ impl Vfs {
         Ok(listing.by_offset.range((Excluded(offset), Unbounded)).map_while(entry).collect())
     }
 
-    /// See [`Vfs::expire_leases`].
+    /// Drops expired listings, and returns the directories whose listings the kernel must drop too. See
+    /// [`Vfs::expire_leases`].
     pub(super) fn expire_listings(&self) -> Vec<NodeId> {
         let mut leased = self.listings.leased.lock();
         leased.retain(|id, leased| self.is_valid(&leased.lease) && self.nodes.lock().table().contains(*id));
@@ -274,7 +284,8 @@ impl Vfs {
         listing
     }
 
-    /// Whether the listing is valid as far as this mount knows. A recall may still be on its way.
+    /// Whether a cached listing is valid as far as this mount knows. The master may have sent a lease recall that has
+    /// not arrived yet.
     fn is_listing_valid(&self, id: NodeId, leased: &LeasedListing) -> bool {
         let is_unchanged = self.nodes.lock().table().peek(id, |node| node.changed_at <= leased.asked_at) == Some(true);
         is_unchanged && self.is_valid(&leased.lease) && !leased.has_unpersisted_files.load(Ordering::Relaxed)
@@ -295,7 +306,7 @@ impl Vfs {
             None => self.begin_listing(id, path).await?,
         };
         let asked_at = listing.asked_at;
-        // If two entries have the same name, the later one wins, so a draft hides the published file.
+        // If two entries have the same name, the later one wins, so a local unpublished file hides the published one.
         let order = |entries: VecDeque<Listed>, split: Option<&str>| -> BTreeMap<_, _> {
             entries.into_iter().map(|listed| (listed.offset(id, split), listed)).collect()
         };
@@ -327,7 +338,8 @@ impl Vfs {
 
     async fn begin_listing(&self, id: NodeId, path: &str) -> Result<Unfinished> {
         self.wait_for_path(path).await?;
-        // Collect the drafts before listing. In the other order, a draft published in between would be in neither list.
+        // Collect the local unpublished files before listing the directory at the master. In the other order, a file
+        // published in between would be in neither list.
         let nodes = self.nodes.lock();
         let parent = nodes.get(id)?.record.place.as_ref().map_or(id, |(parent, _)| *parent);
         let dots = [(".", id), ("..", parent)].map(|(name, node)| Listed::Local(name.into(), node, DIRECTORY_MODE));

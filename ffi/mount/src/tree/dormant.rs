@@ -13,7 +13,7 @@ use citius_wire::FileKey;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::sync::Arc;
 
-/// A node without its caches and without the state of an open file.
+/// The compact form of an unused node, without its caches and without the state of an open file.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct Dormant {
     pub(super) record: Record,

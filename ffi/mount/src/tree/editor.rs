@@ -1,4 +1,4 @@
-//! Exclusive access to the open file of a node. Afterwards, the node's record is updated from the file.
+//! Gives exclusive access to the open file of a node, and copies the file's state back to the node afterwards.
 
 use super::locks::LockState;
 use super::nodes::{Node, Nodes};
@@ -15,12 +15,11 @@ use tokio::sync::{Mutex, OwnedRwLockWriteGuard, RwLock};
 /// The state that the handles of a node share.
 #[derive(Default)]
 pub(super) struct Content {
-    /// The open file. It is `None` while the node is closed, and after a takeover until this process first uses the
-    /// node.
+    /// The open file. It is `None` while the node is closed, and after a server restart until the node is first used.
     pub(super) file: Arc<RwLock<Option<OpenFile>>>,
     pub(super) locks: Mutex<LockState>,
     pub(super) preread: parking_lot::Mutex<Option<Preread>>,
-    /// Held while the kernel's pages are dropped.
+    /// Held while the file's pages in the kernel's page cache are being invalidated.
     pub(super) refreshing: Mutex<()>,
 }
 
@@ -33,8 +32,8 @@ pub(super) struct Editor<'a> {
 }
 
 impl Vfs {
-    /// Locks the open file of a node, after sending it if it is in the write-back queue. The caller must have locked
-    /// the node's path.
+    /// Locks the open file of a node. If the file is in the write-back queue, this first waits until it has been sent
+    /// to the cluster. The caller must have locked the node's path.
     pub(super) async fn edit(&self, id: NodeId) -> Result<Editor<'_>> {
         loop {
             let file = self.edit_even_if_queued(id).await?;
@@ -71,7 +70,8 @@ impl Editor<'_> {
         self.open.as_mut()?.draft_mut()
     }
 
-    /// Returns the draft of the open file, and starts one if the file has only been read so far.
+    /// Returns the open file's draft (its buffer of unpublished changes), and starts one if the file has only been read
+    /// so far.
     pub(super) fn draft(&mut self) -> Result<&mut Draft> {
         if matches!(*self.open, Some(OpenFile::Reading(_))) {
             let uid = self.record()?.file_uid;
@@ -95,7 +95,8 @@ impl Editor<'_> {
         self.open.as_ref().is_some_and(|open| open.tracked().version().is_none())
     }
 
-    /// A copy of the node's record, without the names in `place` and `former_place`.
+    /// Returns a copy of the node's `Record`. To avoid allocations, the name fields `place` and `former_place` are left
+    /// empty.
     pub(super) fn record(&self) -> Result<Record> {
         Ok(self.vfs.nodes.lock().get(self.id)?.record.without_places())
     }
@@ -110,7 +111,7 @@ impl Editor<'_> {
         drop(user.nodes.lock().update(self.id, |node| node.record.file_uid = user.caller.uid));
     }
 
-    /// Updates the node at once if the draft has been rebased onto another host's version.
+    /// Updates the node at once if its unpublished changes have been rebased onto a newer version from another host.
     pub(super) fn note_rebase(&mut self) -> Result<()> {
         if !self.draft_if_any().is_some_and(Draft::take_rebased) {
             return Ok(());
@@ -118,7 +119,8 @@ impl Editor<'_> {
         self.vfs.nodes.lock().update(self.id, Node::note_rebase)
     }
 
-    /// Saves the draft, and copies the state of the open file to the node.
+    /// Saves the unpublished changes so that they survive a server restart, and copies the state of the open file to
+    /// the node.
     pub(super) fn update_node(&mut self) {
         let saved_as = self.save();
         let Some(open) = &mut *self.open else { return };
@@ -168,8 +170,8 @@ pub(super) fn detach_if_moved(file: &mut TrackedFile, nodes: &mut Nodes, id: Nod
     is_moved
 }
 
-/// Copies the state of an open file to its node. Returns false if its draft is lost, and there is no version to go
-/// back to.
+/// Copies the state of an open file to its node. Returns false if the file's unpublished changes are lost, and there is
+/// no published version to revert to.
 fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool {
     node.is_closing = false;
     node.record.saved_as = saved_as;

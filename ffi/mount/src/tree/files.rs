@@ -29,8 +29,8 @@ pub struct Write<'a> {
     pub author: Option<u64>,
     /// The thread that writes.
     pub thread: u32,
-    /// Identifies the write, so that it is applied only once if it is resent. A file has one such call at a time.
-    /// `None` for the pages of a mapping, which can safely be written twice.
+    /// Identifies the write, so that it is applied only once if the kernel resends it after a server restart. Only one
+    /// such write per file is in flight. `None` for the pages of a memory mapping, which can safely be written twice.
     pub call: Option<Call>,
 }
 
@@ -47,8 +47,8 @@ impl Vfs {
         file.authorize(flags).await?;
         if let Err(error) = file.prepare_open(flags).await {
             if flags.can_write {
-                // Keep readers from starting passthrough before the kernel retries this open, because that would lock
-                // the writer out.
+                // Disable FUSE passthrough for the file before the kernel retries this open. A reader that started
+                // passthrough in between would lock the writer out.
                 self.nodes.lock().mark_mutable(id);
             }
             return Err(error);
@@ -66,8 +66,8 @@ impl Vfs {
         file.add_handle(flags, call).await
     }
 
-    /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now
-    /// on.
+    /// Creates a file and opens it. Other hosts see it only once it is published, but their `O_EXCL` creates of the
+    /// same path fail from now on.
     pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Opened)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         if call.is_resent {
@@ -112,8 +112,8 @@ impl Vfs {
         Ok(())
     }
 
-    /// Writes all bytes. After a failure the file is as it was last published, and none of its handles can write or
-    /// close it.
+    /// Writes all bytes. After a failure, the file reverts to its last published version, and further writes and closes
+    /// on its writable handles fail.
     pub async fn write(&self, id: NodeId, handle: Handle, write: Write<'_>) -> Result<()> {
         if write.offset.is_some_and(|offset| offset.saturating_add(write.bytes.len() as u64) > FILE_BYTES_MAX) {
             return Err(Errno::FBIG.into());
@@ -164,7 +164,7 @@ impl Vfs {
         Ok(draft.length())
     }
 
-    /// The draft of a file that does not exist yet.
+    /// Starts the draft (buffer of unpublished changes) for a file that does not exist yet.
     pub(super) fn new_file(&self, path: &str) -> Box<Draft> {
         Box::new(self.new_draft(TrackedFile::new(self.client(), path), self.caller.uid))
     }
@@ -215,7 +215,7 @@ impl Editor<'_> {
         if is_read_only { Err(Errno::ROFS.into()) } else { Ok(()) }
     }
 
-    /// Whether the node is open, but has lost its name.
+    /// Whether the node is open but no longer has a path, for example because a newer version has replaced it.
     fn is_old_version(&self) -> Result<bool> {
         Ok(self.record()?.handles > 0 && self.vfs.path((self.id, None)).is_none())
     }
@@ -235,8 +235,8 @@ impl Editor<'_> {
             (Standing::Current, _) => Ok(()),
             (_, Attempt::First | Attempt::Unknown) => Err(Errno::STALE.into()),
             (Standing::Replaced, Attempt::Last) if !flags.is_appender() => Err(Errno::STALE.into()),
-            // Use the version that is already open: it had the name at the lookup, or is being reopened through a
-            // descriptor.
+            // Use the version that is already open. Either it was current when the kernel looked the path up, or it is
+            // being reopened through a descriptor.
             _ if length.is_some() => Ok(()),
             // The file was renamed twice during this open, so create a new one. That assumes O_CREAT, which the kernel
             // does not pass on but nearly all appenders set.
@@ -273,7 +273,8 @@ impl Editor<'_> {
             vfs.nodes.lock().change(self.id, |node| node.record.metadata.touch())?;
         }
         let is_dirty = self.opened()?.is_dirty();
-        // Record any rebase before adding the handle, because the new handle has not seen the appends that moved.
+        // If another host's appends have shifted the local unpublished ones, record that before adding the handle. The
+        // new handle has not seen the old offsets, so it must not count as a stale reader.
         self.note_rebase()?;
         vfs.nodes.lock().update(self.id, |node| {
             let record = &mut node.record;

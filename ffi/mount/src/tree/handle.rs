@@ -1,4 +1,4 @@
-//! Handles: how a program has opened a file.
+//! FUSE file handles. The 64 bits of a handle encode how the file was opened:
 //!
 //! ```text
 //!  63         32 31          3      2           1          0
@@ -21,8 +21,8 @@ const USER_SHIFT: u32 = 32;
 pub struct Handle(pub u64);
 
 impl Handle {
-    /// Encodes a handle. A writable handle contains the node's epoch, by which it detects a lost draft. A read-only
-    /// handle contains the id of its open call instead.
+    /// Encodes a handle. A writable handle contains the node's epoch, a counter that changes when unpublished writes
+    /// are lost, so that the handle can detect the loss. A read-only handle contains the id of its open call instead.
     pub(super) fn new(uid: u32, flags: OpenFlags, epoch: u16, call: Call) -> Self {
         let number = if flags.can_write { epoch.into() } else { call.id };
         let bits = [(flags.can_write, CAN_WRITE), (flags.truncates, HAS_TRUNCATED), (flags.is_direct, IS_DIRECT)];
@@ -49,7 +49,7 @@ impl Handle {
         self.0 & HAS_TRUNCATED != 0
     }
 
-    /// Fails if the handle is writable and a draft of the node has been lost since it was opened.
+    /// Fails if the handle is writable, and unpublished writes to the file have been lost since the handle was opened.
     pub(super) fn check(self, node: &Node) -> Result<()> {
         if !self.can_write() || self.0 >> NUMBER_SHIFT & NUMBER_MASK == u64::from(node.record.epoch) {
             return Ok(());
@@ -77,8 +77,8 @@ pub enum Attempt {
     /// The first attempt. The kernel may have cached the node long ago.
     #[default]
     First,
-    /// The previous server may already have refused this open once. It is treated like a first attempt, but gets
-    /// `ESTALE` only if that is unavoidable.
+    /// The open was resent after a server restart, and may already have got `ESTALE` once. It is treated like a first
+    /// attempt, but gets `ESTALE` only if that is unavoidable.
     Unknown,
     /// The kernel's retry, on the node that its new lookup has just found.
     AfterLookup,

@@ -40,10 +40,10 @@ struct LeasedDirectory {
     /// The lease on the directory that expires last.
     lease: Lease,
     entries: HashMap<NodeId, Arc<Terms>>,
-    /// The terms of the latest entry, kept so that all entries of one listing share an allocation.
+    /// The lease details of the entry added last, kept so that all entries of one listing share an allocation.
     last_terms: Arc<Terms>,
-    /// When the kernel was last given any entry of the directory. It is used for dormant nodes, which keep no such
-    /// time.
+    /// When the kernel was last given any entry of the directory. It is the fallback for dormant (compacted) nodes,
+    /// which do not store their own time.
     told_at: Instant,
     prune_at: usize,
 }
@@ -55,13 +55,14 @@ struct Terms {
 }
 
 impl Vfs {
-    /// Sets [`Entry::leased_for`] from now on. The caller must invalidate the names that [`Vfs::next_recalled`]
-    /// returns.
+    /// Lets the kernel cache entries under metadata leases, by setting [`Entry::leased_for`] from now on. The caller
+    /// must invalidate the names that [`Vfs::next_recalled`] returns.
     pub fn enable_leases(&self) {
         self.leases.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for a recall, and returns the names to drop, directory by directory. Can be cancelled.
+    /// Waits until the master recalls a metadata lease, and returns the names that the kernel must invalidate, grouped
+    /// by directory. It is cancel-safe.
     pub async fn next_recalled(&self) -> Vec<LeasedName> {
         self.client().next_recall().await;
         let recalled: Vec<_> =
@@ -79,8 +80,8 @@ impl Vfs {
         recalled.into_iter().flat_map(names).collect()
     }
 
-    /// The names, and the directories with listings, that the kernel may have cached under the leases of the previous
-    /// process.
+    /// Returns the names and the directory listings that the kernel may still cache under the leases of the previous
+    /// server process.
     pub fn inherited_leases(&self) -> (Vec<LeasedName>, Vec<NodeId>) {
         let nodes = self.nodes.lock();
         let mut names = Vec::new();
@@ -96,7 +97,8 @@ impl Vfs {
         (names, directories)
     }
 
-    /// Whether the kernel has dropped the attributes that it got under a lease, so that a recall need not.
+    /// Whether the kernel has already dropped the node's leased attributes, so that a lease recall need not invalidate
+    /// them again.
     pub(crate) fn is_refreshed(&self, id: NodeId) -> bool {
         self.nodes.lock().table().peek(id, |node| node.is_refreshed.get()) == Some(true)
     }

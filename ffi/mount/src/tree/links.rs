@@ -1,4 +1,5 @@
-//! Shows a file and the copies that `link` has made of it as one inode, until any of them changes.
+//! Emulates hard links. `link` may make a copy, so this module reports a file and its copies as one inode until any of
+//! them changes.
 //!
 //! Programs that use a hard link as a lock check that both names have the same inode number and two links. Other
 //! programs assume that files with the same inode number have the same content. So all names get their own numbers back
@@ -15,10 +16,10 @@ struct Group {
     has_ended: AtomicBool,
 }
 
-/// The membership of a node in a group. Dropping it ends the group.
+/// A node's membership in a group of emulated hard links. Dropping it dissolves the whole group.
 pub(super) struct Link {
     group: Arc<Group>,
-    /// The version that this name had when it joined.
+    /// The file version that this name had when it was added to the link group.
     pub(super) version: FileKey,
 }
 
@@ -33,7 +34,7 @@ impl Link {
         Self { group: Arc::clone(&self.group), version }
     }
 
-    /// The inode number and the number of names, unless the group has ended.
+    /// Returns the `st_ino` and `st_nlink` to report for the linked names, or `None` if their group has been dissolved.
     pub(super) fn shown(&self) -> Option<(u64, u32)> {
         let names = u32::try_from(Arc::strong_count(&self.group)).unwrap_or(u32::MAX);
         (!self.group.has_ended.load(Relaxed)).then_some((self.group.inode_number, names))

@@ -1,10 +1,10 @@
-//! Locks of `flock` and `fcntl`. This mount settles conflicts between its processes, and the master those between
-//! mounts.
+//! Implements `flock` and `fcntl` locks. This mount resolves conflicts between its own processes, and the master
+//! resolves conflicts between mounts.
 //!
 //! As in NFS, locks also synchronize the content. Taking a lock switches to the newest version, and releasing a lock
-//! publishes the draft. A draft whose locks were lost is never published.
+//! publishes the buffered writes. Writes made under locks that were lost are never published.
 //!
-//! Budget: one log entry for each change, and for each locked file every five seconds.
+//! Budget: one entry in the master's log per lock change, plus one per locked file every five seconds for renewal.
 
 use super::editor::Editor;
 use super::nodes::Node;
@@ -24,14 +24,15 @@ const RENEWAL_INTERVAL: Duration = LOCK_LEASE.checked_div(4).expect("it is not 0
 /// The locks of this mount on one file.
 #[derive(Default)]
 pub(super) struct LockState {
-    /// The locks that are held. After a takeover this is `None` until they have been fetched from the master.
+    /// The locks that are held. After a server restart this is `None` until they have been fetched from the master.
     locks: Option<Vec<Lock>>,
-    /// When the last lock request that the master granted was sent.
+    /// The send time of the last lock request that the master granted.
     confirmed: Option<Instant>,
 }
 
 impl Vfs {
-    /// A lock of another owner that keeps `wanted` from being granted. A lock held through another mount has the pid 0.
+    /// Returns another owner's lock that conflicts with the lock `wanted`, if any. A lock held through another mount
+    /// has the pid 0.
     pub async fn conflicting_lock(&self, id: NodeId, wanted: Lock) -> Result<Option<Lock>> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
@@ -45,12 +46,14 @@ impl Vfs {
         Ok(others.into_iter().find(|lock| lock.excludes(&wanted)).map(|lock| Lock { pid: 0, ..lock }))
     }
 
-    /// Takes a lock, which replaces those of its owner in its range. Fails with `EAGAIN` instead of waiting.
+    /// Takes a lock, replacing any locks that the same owner holds in that byte range. Fails with `EAGAIN` instead of
+    /// waiting.
     pub async fn try_lock(&self, id: NodeId, handle: Handle, wanted: Lock) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         file.announce().await?;
-        // Release the path first, so that the current holder of the lock can publish the file.
+        // First give up this mount's exclusive right to write the path, so that the current holder of the lock can
+        // publish its changes.
         if let Some(draft) = file.draft_if_any() {
             draft.yield_path().await;
         }
@@ -60,8 +63,8 @@ impl Vfs {
         }
         self.nodes.lock().update(id, |node| {
             node.record.uses_locks = true;
-            // A lock suggests that the file will change. A shared `flock` does not, because HDF5 readers take one on
-            // every file.
+            // A lock suggests that the file will change, so exclude it from FUSE passthrough. A shared `flock` is no
+            // such hint, because HDF5 readers take one on every file.
             if wanted.is_exclusive || !wanted.is_flock {
                 node.record.make_mutable();
             }
@@ -86,8 +89,8 @@ impl Vfs {
         }
         revalidated?;
         file.note_rebase()?;
-        // Let the handle read appends that have moved, because a program that takes a lock expects the content to have
-        // changed.
+        // Treat the handle as newly opened, so that it gets no `ESTALE` for bytes that another host's appends have
+        // shifted. A program that takes a lock expects the content to have changed.
         self.nodes.lock().update(id, |node| node.moved_appends.note_open(handle))
     }
 
@@ -177,7 +180,7 @@ impl Editor<'_> {
         self.give_up_all_but(rest).await
     }
 
-    /// Makes sure that the locks still hold, before a publication.
+    /// Verifies that this mount still holds its locks on the file. Call this before publishing changes.
     pub(super) async fn confirm_locks(&mut self) -> Result<()> {
         match self.vfs.renew(self.id, 2 * RENEWAL_INTERVAL).await {
             Ok(()) => Ok(()),
@@ -217,7 +220,8 @@ impl Editor<'_> {
     }
 
     async fn publish_writes(&mut self) -> Result<()> {
-        // Checking `authors` is not enough, because an open can create or empty a file without any write.
+        // The set of writing processes (`authors`) can be empty for a dirty file, because an open can create or
+        // truncate a file without any write. So check both.
         let is_dirty = self.open.as_ref().is_some_and(|open| open.is_dirty());
         if is_dirty || !self.vfs.nodes.lock().get(self.id)?.authors.is_empty() {
             self.publish().await?;
@@ -239,7 +243,7 @@ impl Editor<'_> {
 
     async fn lose_locks(&mut self, error: Error) -> Result<()> {
         self.content.locks.lock().await.locks = Some(Vec::new());
-        // If the file is open for writing, fail its draft even if nothing has been written yet.
+        // If the file is open for writing, make its later writes fail too, even if nothing has been written yet.
         let error = match self.record()?.writers {
             0 if self.draft_if_any().is_none() => error,
             _ => self.draft()?.fail(error),
@@ -253,7 +257,7 @@ fn conflict(locks: &[Lock], wanted: &Lock) -> Option<Lock> {
     locks.iter().find(|lock| lock.owner != wanted.owner && lock.excludes(wanted)).copied()
 }
 
-/// The locks that are left if the owner of `range` unlocks it.
+/// Returns the locks that remain after the unlock request `range` is applied to `locks`.
 fn without(locks: &[Lock], range: &Lock) -> Vec<Lock> {
     let cut = |lock: &Lock| match lock.owner == range.owner && lock.overlaps(range) {
         false => [Some(*lock), None],

@@ -18,13 +18,14 @@ pub const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WAIT_MIN: Duration = Duration::from_secs(15);
 /// The wait before a log is published grows by one second for this many bytes of its length.
 const BYTES_PER_SECOND: u64 = 1 << 20;
-/// A publication blocks the program's writes. It counts as a setback if it takes longer than the log's wait divided by
-/// this number.
+/// Publishing a log file blocks the program's writes. If it takes longer than the publishing interval divided by this
+/// number, it counts as slow, and the interval is doubled.
 const STALL_DIVISOR: u32 = 5;
-/// Each consecutive slow or failed publication doubles the wait, at most this many times.
+/// The interval for publishing an open log file doubles after each consecutive slow or failed attempt, at most this
+/// many times.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// Why a file may be a log.
+/// The reason to treat an open file as a log file, which is published periodically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogKind {
     /// The file is only appended to.
@@ -61,7 +62,7 @@ enum NewBytes {
     #[default]
     Unnoticed,
     Since(Instant),
-    /// A timed publication has covered all bytes so far.
+    /// All bytes written so far were published by the timer.
     None,
 }
 
@@ -75,7 +76,7 @@ impl Log {
         }
     }
 
-    /// Notes that the draft has nothing to publish.
+    /// Records that the file has no unpublished changes, which resets its timer.
     pub(super) fn note_clean(&mut self) {
         self.new_bytes = NewBytes::Unnoticed;
     }
@@ -95,7 +96,7 @@ impl Vfs {
         written.into_iter().filter_map(|id| Some((id, nodes.update(id, look_at).ok()??))).collect()
     }
 
-    /// Publishes a log, if it is still due and of this kind.
+    /// Publishes an open log file, if its timer is still expired and its write pattern still matches `kind`.
     pub async fn publish_log(&self, id: NodeId, kind: &LogKind) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         // The program may have closed the log meanwhile.
@@ -120,8 +121,8 @@ impl Vfs {
         published
     }
 
-    /// Whether a log has waited long enough to be published. A draft that is not saved in the spool is never due,
-    /// because a failed attempt would lose it.
+    /// Whether an open log file has waited long enough to be published. Changes that have no saved local copy are never
+    /// due, because a failed attempt would lose them.
     fn is_due(&self, node: &Node) -> bool {
         let wait = node.usual_wait() * (1 << node.log.setbacks.min(DOUBLINGS_MAX));
         let has_waited = matches!(node.log.new_bytes, NewBytes::Since(since) if self.age(since) >= wait);

@@ -19,9 +19,9 @@ const TARGET_BYTES_MAX: u64 = 4095;
 pub trait Accounts: Send + Sync {
     /// The id shown for entries that have no owner or group, or one that this host does not know.
     fn default_id(&self) -> u32;
-    /// The id of a name.
+    /// Returns the uid or gid for a user or group name.
     fn id(&self, name: &str) -> Option<u32>;
-    /// The name of an id, which [`Accounts::id`] accepts.
+    /// Returns the name for a uid or gid. [`Accounts::id`] accepts the result.
     fn name(&self, id: u32) -> String;
 }
 

@@ -1,27 +1,27 @@
-//! A directory of the namespace as a POSIX file system: close-to-open between hosts, and like a local disk within one.
+//! Presents a directory of the namespace as a POSIX file system. It has close-to-open consistency between hosts, and
+//! behaves like a local disk within one host. Changes to an open file are buffered in a *draft*, until they are
+//! *published* to the cluster as a new version.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `nodes`, `table`, `dormant` | the files and directories that the kernel knows; how they are kept; unused ones |
-//! | `saved`, `slots` | their copy for the next process; space allocation in that copy |
-//! | `path_locks` | orders renames and deletes with the calls that use their paths |
-//! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
-//! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
-//! | `handle`, `open_file`, `editor` | how a file was opened; what its handles share; the lock on that state |
-//! | `files`, `closes`, `logs` | opens, creates and writes; when a draft is published; timed publication of logs |
-//! | `write_back`, `queue`, `sending` | the calls that the mount answers by itself; their order; how the cluster gets them |
-//! | `backlog` | the changes that their under-store gets later, and who waits for them |
-//! | `versions` | what an open file does when another host has changed it |
-//! | `moved_appends` | readers of appends that another host has overtaken |
-//! | `takeover` | how the next process goes on with drafts, and with the calls that were interrupted |
-//! | `reads`, `passthrough` | reads; the files that the kernel reads from a worker's memory by itself |
-//! | `names`, `directories` | mkdir, links, delete, rename; listings |
-//! | `leases` | the names and attributes that the kernel caches until they are recalled |
-//! | `links` | shows linked copies as one inode |
-//! | `locks` | `flock` and `fcntl` |
+//! - `nodes` and `table` track the files and directories that the kernel knows. `dormant` compacts the unused ones.
+//! - `saved` keeps a copy of the nodes for a server restart, and `slots` allocates space in that copy.
+//! - `path_locks` serializes renames and deletes with the calls that use their paths.
+//! - `metadata` defines the result of `stat`. `attributes` handles lookups, metadata changes and extended attributes.
+//! - `callers` runs calls with each user's permissions. `acls` handles ACLs and the permissions of new entries.
+//! - `handle` encodes file handles. `open_file` holds the state that they share, and `editor` locks it.
+//! - `files` opens, creates and writes files. `closes` and `logs` decide when a draft is published.
+//! - `write_back` acknowledges changes locally, `queue` orders them, and `sending` sends them to the cluster.
+//! - `backlog` waits for changes that reach the under-store in the background.
+//! - `versions` decides what an open file does when another host has changed it.
+//! - `moved_appends` protects readers when another host's appends shift the local ones.
+//! - `takeover` resumes drafts and interrupted calls after a server restart.
+//! - `reads` serves reads. `passthrough` lets the kernel read files directly from a worker's memory.
+//! - `names` handles mkdir, link, delete and rename. `directories` handles listings.
+//! - `leases` tracks the names and attributes that the kernel caches until the master recalls them.
+//! - `links` reports the copies that emulate hard links as one inode.
+//! - `locks` implements `flock` and `fcntl` locks.
 //!
-//! The lock order is paths, then an open file, then advisory locks. No call waits while it has the table of nodes
-//! locked. The kernel checks permissions before a call, and the master during it.
+//! The lock order is paths, then an open file, then advisory locks. No call waits while it has the node table locked.
+//! The kernel checks permissions before a call, and the master during it.
 
 mod acls;
 mod attributes;
@@ -92,10 +92,11 @@ pub struct Config {
     pub write_type: WriteType,
     /// Whether the upload of a `cache-through` file with a temporary name is delayed until the file is renamed.
     pub holds_back_temporary: bool,
-    /// Whether new files, mkdirs and deletes are acknowledged from the spool, and sent later. It needs `async-through`,
-    /// a single user, and a task for [`Vfs::write_back`].
+    /// Whether new files, mkdirs and deletes are acknowledged locally, and sent to the cluster later. This requires
+    /// `async-through`, a single-user mount, and a task that runs [`Vfs::write_back`].
     pub writes_back: bool,
-    /// The spool space for all drafts. Drafts outlive this process if the space [saves them](SpoolSpace::saving_in).
+    /// The local storage for unpublished changes to files. The changes survive a server restart if it was set up with
+    /// [`SpoolSpace::saving_in`].
     pub spool: SpoolSpace,
     /// The users of this host.
     pub users: Box<dyn Accounts>,
@@ -103,8 +104,8 @@ pub struct Config {
     pub groups: Box<dyn Accounts>,
     /// Registers backing files with the kernel for FUSE passthrough.
     pub backing_files: Box<dyn BackingFiles>,
-    /// Whether each user has the rights of the cluster's user of that name; see [`Vfs::for_user`]. The kernel must then
-    /// cache no metadata.
+    /// Whether this is a multi-user mount, where each call has the permissions of the cluster user with the caller's
+    /// name; see [`Vfs::for_user`]. The kernel must then cache no metadata.
     pub acts_for_callers: bool,
     /// How long a mount with `acts_for_callers` caches metadata for each user.
     pub attribute_timeout: Duration,
@@ -123,14 +124,16 @@ pub struct Entry {
     pub inode_number: u64,
     /// The value of `st_nlink`. It is 0 once the file is deleted or replaced.
     pub links: u32,
-    /// Whether the kernel may cache the metadata. This is false while the file has unpublished changes, while some
-    /// readers must be refused (see `moved_appends`), and while it shares its inode number (see `links`).
+    /// Whether the kernel may cache the metadata. This is false while the file has unpublished changes, has stale
+    /// readers (see `moved_appends`), or is an emulated hard link (see `links`).
     pub is_cacheable: bool,
-    /// How long the name and metadata may be cached unless they are recalled; zero without a lease.
+    /// How long the kernel may cache the name and metadata, unless the master recalls the lease. It is zero without a
+    /// lease.
     pub leased_for: Duration,
 }
 
-/// A call that must take effect only once, also if a process dies before it has answered.
+/// Identifies a FUSE request that must take effect only once, even if the server dies before answering and the kernel
+/// resends it.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
     /// The id of the call. It is unique within the mount, and never 0.
@@ -156,8 +159,9 @@ pub struct NewNode<'a> {
     pub gid: u32,
 }
 
-/// One mount, with the rights of one user. Any number of calls can be in flight, and each can be cancelled; a cancelled
-/// change of a file loses its draft. Calls that find or create a name count a lookup, which [`Vfs::forget`] takes back.
+/// A mounted file system, accessed with the permissions of one user. Any number of calls can be in flight, and each can
+/// be cancelled. Cancelling a change to a file loses the file's unpublished writes. Calls that find or create a name
+/// increment the node's FUSE lookup count, and [`Vfs::forget`] decrements it.
 #[derive(Clone)]
 pub struct Vfs {
     caller: Arc<Caller>,
@@ -200,8 +204,8 @@ struct StoreMount {
 type Target<'a> = (NodeId, Option<&'a str>);
 
 impl Vfs {
-    /// Starts a mount, or takes one over. `saved` is a file in memory that is empty at first, and passed to each
-    /// process in turn.
+    /// Starts a mount, or takes one over from a previous server process. `saved` is an in-memory file for the mount's
+    /// state. It is empty for a new mount, and is handed from each server process to the next.
     ///
     /// # Errors
     /// If `saved` cannot be read, or was written by a release with another format.
@@ -244,23 +248,24 @@ impl Vfs {
         };
         self.inherit_lease().await;
         let aborted = futures::future::join_all(self.predecessors.iter().copied().map(abort)).await;
-        // Update the header last, so that the next process repeats the aborts if this one dies first.
+        // Replace the previous client's id in the saved state last, so that the next server process repeats the aborts
+        // if this one dies first.
         self.nodes.lock().saved().save_header(self.holder, self.root.client.id());
         aborted.into_iter().collect()
     }
 
-    /// Whether the end of this mount would lose content.
+    /// Whether some changes exist only in this mount, and would be lost if it ended now.
     pub fn has_drafts(&self) -> bool {
         self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_private)
     }
 
-    /// The spool space for the mount's drafts.
+    /// The local storage for the mount's unpublished changes.
     pub(crate) fn spool(&self) -> &SpoolSpace {
         &self.config.spool
     }
 
-    /// Whether the exit of this process would lose content, because a draft is not saved in the spool or queued changes
-    /// are still being sent.
+    /// Whether the exit of this process would lose data, because an open file's changes have no saved local copy, or
+    /// the write-back queue is not empty.
     pub fn has_unsaved_drafts(&self) -> bool {
         self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_unsaved())
     }
@@ -283,7 +288,8 @@ impl Vfs {
         CreateOptions { write_type: self.config.write_type, ..CreateOptions::default() }
     }
 
-    /// A draft that counts against the share of `uid` in the spool.
+    /// Starts a draft (a buffer of unpublished changes) for a file. The local storage that it uses counts against the
+    /// limit of the user `uid`.
     fn new_draft(&self, file: TrackedFile, uid: u32) -> Draft {
         let mut draft = Draft::of_mount(file, self.config.write_type, self.config.spool.for_user(uid), self.holder);
         if self.holds_back() {
@@ -304,7 +310,8 @@ impl Vfs {
         Ok(self.store_mounts.lock().get(&mount).copied())
     }
 
-    /// The paths of all scratch directories; none if the master does not answer.
+    /// Returns the paths of all scratch directories (cache-only mounts without an under-store). The list is empty if
+    /// the master does not answer.
     async fn scratch_mounts(&self) -> Vec<String> {
         let mounts = self.client().mounts().await.unwrap_or_default();
         mounts.into_iter().filter(|mount| mount.scratch.is_some()).map(|mount| mount.path).collect()
@@ -362,7 +369,7 @@ impl Vfs {
         }
     }
 
-    /// As [`Vfs::lock_paths`], for targets that must have valid paths.
+    /// Like [`Vfs::lock_paths`], but fails if a target has no valid path.
     async fn lock_names<const N: usize>(
         &self,
         targets: [Target<'_>; N],

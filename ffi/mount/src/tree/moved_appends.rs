@@ -16,17 +16,18 @@ use std::collections::HashSet;
 
 #[derive(Default)]
 pub(super) struct MovedAppends {
-    /// The offset of the unpublished appends, if the kernel has any of them.
+    /// The offset at which the unpublished appends start, if the kernel has seen any of their bytes.
     shown_from: Option<u64>,
-    /// The lowest offset at which appends have moved. It is kept while any reader from before the move is open.
+    /// The lowest offset at which another host's appends have shifted local ones. It is kept while any reader from
+    /// before the shift is open.
     moved_from: Option<u64>,
-    /// The readers that have opened or locked the file since the last move.
+    /// The readers that have opened or locked the file since its appends were last shifted, and so are not stale.
     later_readers: HashSet<Handle>,
 }
 
 impl MovedAppends {
-    /// The state after a takeover. It assumes the worst: the kernel has seen all appends, and all readers predate any
-    /// move.
+    /// Returns the state to use after a server restart. It assumes the worst: the kernel has seen all unpublished
+    /// appends, and if they were shifted, all readers are stale.
     pub(super) fn inherited(record: &Record) -> Self {
         Self {
             shown_from: record.version.filter(|_| record.is_private).map(|base| base.length),
@@ -44,7 +45,7 @@ impl MovedAppends {
         self.shown_from = None;
     }
 
-    /// Records that the draft has been rebased onto another host's version.
+    /// Records that the unpublished appends were shifted to the end of a newer version from another host.
     pub(super) fn note_rebase(&mut self, has_readers: bool) {
         if let Some(from) = self.shown_from.take().filter(|_| has_readers) {
             self.moved_from = Some(self.moved_from.map_or(from, |earlier| earlier.min(from)));
@@ -70,7 +71,8 @@ impl MovedAppends {
         }
     }
 
-    /// Refuses a read up to `end` if it reaches bytes that have moved since the handle was opened.
+    /// Refuses a read up to the offset `end` if it reaches bytes that another host's appends have shifted since the
+    /// handle was opened.
     pub(super) fn check_read(&self, handle: Handle, end: u64) -> Result<()> {
         if self.moved_from.is_none_or(|from| end <= from) || handle.can_write() || self.later_readers.contains(&handle)
         {

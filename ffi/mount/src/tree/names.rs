@@ -15,17 +15,17 @@ use core::time::Duration;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
-/// An open file of up to this length is always copied into the spool before it is deleted. That takes a round trip or
-/// two.
+/// An open file of up to this length is always copied to local storage before it is deleted, so that it stays readable.
+/// That takes a round trip or two.
 const QUICK_COPY_BYTES_MAX: u64 = 16 << 20;
-/// How long a delete waits to download a longer open file into the spool. It is short because the kernel keeps the
-/// directory locked.
+/// How long a delete waits for a longer open file to be copied to local storage. It is short because the kernel keeps
+/// the directory locked meanwhile.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A directory, and a name in it.
 type Name<'a> = (NodeId, &'a str);
 
-/// An open file that gets another path.
+/// An open file whose path is being changed by a rename.
 struct MovedFile {
     id: NodeId,
     path: String,
@@ -57,8 +57,8 @@ impl Vfs {
         self.finish_new((new.parent, new.name), &path).await
     }
 
-    /// Creates a symbolic link: a file whose content is the target, and whose mode says so. In a mounted folder it
-    /// becomes a real symbolic link.
+    /// Creates a symbolic link, stored as a file with the mode `S_IFLNK` whose content is the target. In a local-folder
+    /// under-store it becomes a real symbolic link.
     pub async fn symlink(&self, new: NewNode<'_>, target: &[u8], call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let (_, attributes) = self.describe_new(&path, FileType::Symlink, &NewNode { mode: 0o777, ..new }).await?;
@@ -92,8 +92,8 @@ impl Vfs {
         let is_real = async || Result::Ok(self.stat_if_there(&path).await?.ok_or(Errno::STALE)?.own.link.is_some());
         if !is_real().await? {
             let target = self.read_link_file(&path).await;
-            // After a failure, check again: a pending link becomes a real link when it is persisted to a folder, and
-            // the open then follows it.
+            // After a failure, check again whether this is a real symbolic link. A link is stored as a plain file until
+            // it is persisted to a local-folder under-store. If that has just happened, the open followed the link.
             if target.is_ok() || !is_real().await? {
                 return target;
             }
@@ -111,8 +111,8 @@ impl Vfs {
         Ok(target)
     }
 
-    /// Gives a file a second name, which must be free. This is atomic across hosts. It makes a hard link in a mounted
-    /// folder, and a copy elsewhere. The two show as one inode, until either changes.
+    /// Gives a file a second name, which must not exist yet. This is atomic across hosts. It makes a hard link in a
+    /// local-folder under-store, and a copy elsewhere. Both names are reported as one inode until either changes.
     pub async fn link(&self, id: NodeId, (parent, name): Name<'_>, call: Call) -> Result<Entry> {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
         self.begin_change(&[&to]).await?;
@@ -126,8 +126,8 @@ impl Vfs {
             self.write_link(&to, target.as_bytes(), attributes, &change).await?;
             return self.finish_new((parent, name), &to).await;
         }
-        // Copy an open file instead of linking it. In a folder, each new or removed link changes the file's version,
-        // and readers can follow that only while the leading master remembers the change.
+        // Copy an open file instead of linking it. In a local-folder under-store, adding or removing a hard link
+        // changes the file's version, and open readers survive that only while the leading master remembers the change.
         let may_link = found.own.mode.is_some() && file.record()?.handles == 0;
         let version = if may_link && self.link_in_folder([&from, &to], &change).await? {
             self.client().stat(&from).await?.version
@@ -187,7 +187,7 @@ impl Vfs {
         copied.map(drop).map_err(exists_if_busy)
     }
 
-    /// Deletes a file or an empty directory. An open file stays usable from the spool and from cached bytes.
+    /// Deletes a file or an empty directory. An open file stays usable through a local copy and through cached data.
     pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
         let change = self.name_change(parent, call);
@@ -240,7 +240,8 @@ impl Vfs {
         self.move_node(source.node, [from, to], call)
     }
 
-    /// Whether a rename concerns only the node of its source.
+    /// Whether a rename affects only its source node: the destination has no node, and no older version is open under
+    /// either name.
     fn has_no_other_nodes(&self, names @ [_, to]: [Name<'_>; 2]) -> bool {
         let nodes = self.nodes.lock();
         nodes.child(to.0, to.1).is_none() && names.into_iter().all(|name| nodes.older_versions(name).is_empty())
@@ -341,8 +342,8 @@ impl Vfs {
         Ok(rename(2, false).await?)
     }
 
-    /// Prepares for a change that bypasses the write-back queue: forgets the known names below `paths`, and waits until
-    /// the queue is sent.
+    /// Prepares for a change that bypasses the write-back queue. It drops the queue's cached listings at and below
+    /// `paths`, and waits until all queued changes are sent.
     async fn begin_change(&self, paths: &[&str]) -> Result<()> {
         for path in paths {
             self.note_change(path);
@@ -376,14 +377,15 @@ impl Vfs {
         }
         let mut file = self.edit(entry.node).await?;
         if file.has_left().await? {
-            // The file has left its path. Return it only if the previous process deleted it as part of this same call.
+            // The file is no longer at its path. Return it only if this call was resent after a restart, and the
+            // previous server process had already deleted the file.
             let is_gone = file.tracked()?.path().is_none();
             return Ok(Some(file).filter(|_| change.has_reached(0) && is_gone));
         }
         file.announce_permissions().await?;
         if file.record()?.backing.is_none() && file.open.is_some() {
-            // Ignore a failed copy, because a full spool must not prevent deletes. Later reads report the missing
-            // bytes.
+            // Copy the open file to local storage so that it stays readable. Lack of space must not prevent a delete,
+            // so a failed copy is not an error. Later reads report the missing bytes.
             let record = file.record()?;
             if file.keep_content(path).await.is_err() && record.writers == 0 && !record.is_private {
                 // Drop the partial copy. It cannot be saved for the next server, so an upgrade would have to wait for
@@ -399,8 +401,8 @@ impl Vfs {
         if let Some(mut file) = victim {
             if let Some(open) = &mut *file.open {
                 open.unlink().await;
-                // Save the draft as unlinked before removing its name. Otherwise the next process would think that
-                // another host deleted it.
+                // Save the file's state as unlinked before removing the node's name. Otherwise a restarted server would
+                // think that another host deleted the file.
                 if open.draft().is_none_or(|draft| draft.check().is_ok()) {
                     file.update_node();
                 }
@@ -409,8 +411,8 @@ impl Vfs {
         }
         let older = self.nodes.lock().older_versions((parent, name));
         for id in older {
-            // Skip versions with a stable id. Another host may have renamed them before this delete, so they ask the
-            // master.
+            // Mark older open versions as deleted too, unless they have a stable id. Another host may have renamed
+            // those before this delete, so they ask the master for their path by that id.
             if let Ok(mut file) = self.edit(id).await
                 && let Some(open) = file.open.as_mut().filter(|open| open.tracked().stable_id().is_none())
             {
@@ -422,7 +424,8 @@ impl Vfs {
     }
 }
 
-/// Updates the times and the older versions of a renamed node. The caller then gives the node its new name.
+/// Records a rename: updates the timestamps, and points the still-open older versions of the file to the new name. The
+/// caller then renames the node itself.
 fn note_move(
     nodes: &mut Nodes,
     (id, older): (NodeId, Vec<NodeId>),
@@ -439,7 +442,8 @@ fn note_move(
 }
 
 impl Editor<'_> {
-    /// Copies an open file into the spool before it is deleted, unless that needs a long download.
+    /// Copies an open file to local storage so that it stays readable after its deletion, unless that needs a long
+    /// download.
     async fn keep_content(&mut self, path: &str) -> Result<()> {
         let client = self.tracked()?.client().clone();
         let length = self.tracked()?.version().map_or(0, |version| version.length);
@@ -453,9 +457,9 @@ impl Editor<'_> {
         Ok(Deadline::on(client.config().runtime, DOWNLOAD_TIMEOUT).timeout(copy).await.ok_or(Errno::TIMEDOUT)??)
     }
 
-    /// Publishes a file before a rename or link, and fails if its draft was lost, because many programs ignore the
-    /// result of `close`. The call fails for as long as the file is open for writing, and once afterwards. The first
-    /// rename of a directory above the file fails too.
+    /// Publishes a file before a rename or link. Fails if writes to the file were lost, because many programs ignore
+    /// the result of `close` and would rename an incomplete file into place. The call keeps failing while the file is
+    /// open for writing, and fails once more afterwards. The first rename of an ancestor directory fails too.
     async fn publish_for_new_name(&mut self) -> Result<()> {
         let has_failed = self.vfs.nodes.lock().update(self.id, |node| {
             let has_failed = node.record.has_failed;

@@ -1,9 +1,9 @@
-//! The table of the files and directories that the kernel knows.
+//! The table of nodes: the files and directories that the kernel knows.
 //!
 //! Invariants:
-//! - A node is kept while it has a lookup count, is open, has a saved draft or has a child. It is also kept while it
-//!   holds the name of an older version whose node still exists.
-//! - A node is a child of the directory in its `place`, and of no other.
+//! - A node is kept while it has a FUSE lookup count, is open, has saved unpublished changes or has a child. It is also
+//!   kept while the node of an older version that it replaced still exists.
+//! - A node has at most one parent: the directory in its `place` field.
 //! - Nodes share an inode number only if they are versions of one file.
 
 use super::callers::Viewer;
@@ -27,10 +27,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The most nodes that one update makes dormant. `SWEEP_STEPS_MAX` is the limit for one [`Nodes::sweep`].
+/// The most unused nodes that are compacted to their dormant form during one node update. `SWEEP_STEPS_MAX` is the same
+/// limit for one [`Nodes::sweep`].
 const SWEEP_STEPS_PER_UPDATE: usize = 4;
 const SWEEP_STEPS_MAX: usize = 4096;
-/// The most lost drafts whose names are remembered.
+/// The most files that are remembered as having lost unpublished writes.
 const LOST_MAX: usize = 4096;
 
 /// The low bits of a node id are its inode number. The high bits distinguish versions of a file that are open at the
@@ -38,7 +39,7 @@ const LOST_MAX: usize = 4096;
 const INODE_BITS: u32 = 56;
 const INODE_MASK: u64 = (1 << INODE_BITS) - 1;
 
-/// The kernel's name for a node. It stays the same through renames in this mount.
+/// The FUSE node id. It stays the same through renames in this mount.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -73,8 +74,8 @@ impl NodeId {
     }
 }
 
-/// A counter of the changes made through this mount. A reply from the cluster is outdated if its node has changed since
-/// the stamp of the request.
+/// A logical clock that counts the changes made through this mount. A reply from the cluster is outdated if its node
+/// has changed since the clock value at which the request was sent.
 pub(super) type Stamp = u64;
 
 #[derive(Default)]
@@ -84,23 +85,24 @@ pub(super) struct Node {
     pub(super) last_place: Option<(NodeId, String)>,
     /// When the kernel was last given this node under a lease.
     pub(super) told_at: Cell<Option<Instant>>,
-    /// Whether the kernel has dropped the node's attributes since `told_at`, together with the pages of an older
-    /// version.
+    /// Whether the kernel has dropped the node's cached attributes since the time in `told_at`. That happens when the
+    /// pages of an older version are invalidated.
     pub(super) is_refreshed: Cell<bool>,
-    /// The stamp of the last local change to the node or, for a directory, to one of its entries.
+    /// The logical time of the last local change to the node or, for a directory, to one of its entries.
     pub(super) changed_at: Stamp,
     /// The version, and any explicitly set time, from which the node's times were taken. The times are kept until this
     /// changes, because a listing and a stat can report different times for the same object.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     /// The handles through which the file is being executed.
     pub(super) executions: Vec<Handle>,
-    /// For a directory: whether the mount of its under-store has permissions, and when that was asked.
+    /// For a directory: whether its under-store mount has default permissions, and when the master was asked about
+    /// that.
     pub(super) mount_has_permissions: Option<(bool, Instant)>,
     pub(super) content: Arc<Content>,
     pub(super) kernel_pages: KernelPages,
     pub(super) moved_appends: MovedAppends,
     pub(super) link: Option<Link>,
-    /// The draft that the previous process saved, until this process resumes it.
+    /// The unpublished changes that the previous server process saved, until this process resumes them.
     pub(super) inherited: Option<Box<SavedDraft>>,
     /// The id of the file's last [write](super::Write::call).
     pub(super) written_by: u64,
@@ -118,7 +120,7 @@ pub(super) struct Node {
     /// The last thread that opened the file for writing while it had unpublished changes.
     pub(super) opener: Option<u32>,
     pub(super) log: Log,
-    /// Why the node's last draft was lost.
+    /// The error that last caused the file's unpublished writes to be lost.
     pub(super) failure: Option<Error>,
     /// The lock owner ids of the processes that have written, and whose close publishes the file. `None` stands for any
     /// process.
@@ -126,9 +128,10 @@ pub(super) struct Node {
     /// The owners whose last `fcntl` lock came through a read-only handle, with that handle. Releasing the handle ends
     /// their locks.
     pub(super) read_lockers: HashMap<u64, Handle>,
-    /// The users to whom the master has shown the node within the attribute timeout, if the mount acts for its callers.
+    /// On a multi-user mount, the users whom the master has allowed to see this node's metadata within the attribute
+    /// timeout.
     pub(super) viewers: Vec<Viewer>,
-    /// The cached ACLs and when they were fetched. Used only if the mount acts for its callers.
+    /// The cached ACLs and when they were fetched. Used only on a multi-user mount.
     pub(super) permissions: Option<(Arc<Permissions>, Instant)>,
 }
 
@@ -157,14 +160,15 @@ impl Node {
         }
     }
 
-    /// Records that the node's draft has been rebased onto another host's version.
+    /// Records that the node's unpublished changes have been rebased onto a newer version from another host.
     pub(super) fn note_rebase(&mut self) {
         self.record.has_stale_pages = true;
         self.moved_appends.note_rebase(self.record.handles > self.record.writers);
         self.record_stale_readers();
     }
 
-    /// Records for the next server whether any open reader has seen appends that have since moved.
+    /// Records, for a server restart, whether any open reader has seen bytes that another host's appends have since
+    /// shifted.
     pub(super) fn record_stale_readers(&mut self) {
         self.record.usage = match self.moved_appends.has_stale_readers() {
             true => Usage::Overtaken,
@@ -199,7 +203,7 @@ impl Node {
         };
     }
 
-    /// Records that the node's draft is lost.
+    /// Records that the node's unpublished writes are lost because of this error.
     pub(super) fn fail(&mut self, error: Error) {
         let record = &mut self.record;
         self.failure = Some(error);
@@ -230,9 +234,11 @@ pub(super) struct Nodes {
     /// The children of each directory. Directories without children have no entry.
     children: BTreeMap<NodeId, Children>,
     open: BTreeSet<NodeId>,
-    /// The nodes whose id is not their inode number, by that number.
+    /// The nodes created for newer versions of an open file, as pairs of inode number and node id. Only these nodes
+    /// have an id that differs from their inode number.
     later_versions: BTreeSet<(u64, NodeId)>,
-    /// The parents and names of recently lost drafts. An entry is removed when its file is opened for writing again.
+    /// The parent and name of each file that recently lost unpublished writes. An entry is removed when its file is
+    /// opened for writing again.
     lost: VecDeque<(NodeId, String)>,
     pub(super) stamp: Stamp,
     /// Incremented whenever a node's parent or name changes. While it is unchanged, all paths are unchanged.
@@ -240,8 +246,8 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Restores the nodes of an earlier process and the drafts that it saved in `spool`. A new mount starts with only
-    /// the root.
+    /// Restores the nodes of the previous server process, and the unpublished changes that it saved locally. A new
+    /// mount starts with only the root.
     pub(super) fn new(mut saved: SavedNodes, inherited: InheritedNodes, spool: &SpoolSpace) -> Self {
         let InheritedNodes { mut records, dormant } = inherited;
         if records.is_empty() {
@@ -291,8 +297,8 @@ impl Nodes {
         nodes
     }
 
-    /// Adds a saved node and resolves duplicates. The previous process may have died while a node had two slots, or two
-    /// nodes had one name.
+    /// Adds a node from the saved state, and resolves duplicates. The previous server process may have died while a
+    /// node was saved twice, or while two nodes had the same name.
     fn inherit(&mut self, slot: usize, record: &Record, node: Option<Node>) {
         if self.table.contains(record.id) {
             return self.saved().free(slot);
@@ -303,7 +309,8 @@ impl Nodes {
         self.enter_child(record.id, record.place.as_ref());
     }
 
-    /// Makes old nodes dormant. Updates do that too, but some calls wake nodes without updating any.
+    /// Compacts old, unused nodes to their dormant form. `update` does that too, but some calls unpack nodes without
+    /// ever calling it.
     pub(super) fn sweep(&mut self) {
         self.table.sweep(SWEEP_STEPS_MAX);
     }
@@ -316,13 +323,14 @@ impl Nodes {
         self.table.get(id).ok_or(Errno::STALE.into())
     }
 
-    /// Returns a node's page cache statistics. Unlike [`Nodes::update`], it does not copy the record, so it is cheap
-    /// enough for every read.
+    /// Returns a node's page cache statistics. Unlike [`Nodes::update`], it does not copy the node's `Record`, so it is
+    /// cheap enough for every read.
     pub(super) fn kernel_pages(&mut self, id: NodeId) -> Option<&mut KernelPages> {
         self.table.get_mut(id).map(|node| &mut node.kernel_pages)
     }
 
-    /// Returns a node's state of moved appends. Like [`Nodes::kernel_pages`], it is cheap enough for every read.
+    /// Returns the state that tracks which readers of a node are stale after another host's appends. Like
+    /// [`Nodes::kernel_pages`], it is cheap enough for every read.
     pub(super) fn moved_appends(&mut self, id: NodeId) -> Option<&mut MovedAppends> {
         self.table.get_mut(id).map(|node| &mut node.moved_appends)
     }
@@ -341,7 +349,8 @@ impl Nodes {
         })
     }
 
-    /// The underlying table, through which dormant nodes can be inspected without waking them.
+    /// Returns the underlying table, through which dormant (compacted) nodes can be inspected without keeping them
+    /// unpacked.
     pub(super) fn table(&self) -> &Table {
         &self.table
     }
@@ -361,14 +370,16 @@ impl Nodes {
         Some(parts.into_iter().rev().collect())
     }
 
-    /// Changes a node, and saves its record if needed. `update` must not change the node's parent or name.
+    /// Applies a closure to a node, and saves the node's `Record` for a server restart if needed. The closure must not
+    /// change the node's parent or name.
     pub(super) fn update<T>(&mut self, id: NodeId, update: impl FnOnce(&mut Node) -> T) -> Result<T> {
         self.table.sweep(SWEEP_STEPS_PER_UPDATE);
         let node = self.table.get_mut(id).ok_or(Errno::STALE)?;
         let mut before = node.record.without_places();
         let result = update(node);
         if node.record.is_private {
-            // Ignore changes of the metadata, which is saved with the draft. That spares each write a system call here.
+            // Do not save the `Record` if only the metadata changed, because the metadata is saved with the file's
+            // unpublished changes. That spares each write a system call.
             before.metadata = node.record.metadata;
         }
         if before.epoch != node.record.epoch {
@@ -391,7 +402,8 @@ impl Nodes {
         Ok(result)
     }
 
-    /// As [`Nodes::update`], for a change that this mount has made.
+    /// Like [`Nodes::update`], but also marks the node as changed locally, so that replies to earlier cluster requests
+    /// count as outdated.
     pub(super) fn change<T>(&mut self, id: NodeId, change: impl FnOnce(&mut Node) -> T) -> Result<T> {
         self.stamp += 1;
         let parent = self.get(id)?.record.place.as_ref().map(|(parent, _)| *parent);
@@ -403,7 +415,8 @@ impl Nodes {
         self.update(id, change)
     }
 
-    /// Shows a new copy and its source as one inode. Each argument holds a node and its version.
+    /// Emulates a hard link by reporting a new copy and its source as one inode. Each argument holds a node and its
+    /// version.
     pub(super) fn join_as_links(&mut self, source: (NodeId, FileKey), copy: (NodeId, FileKey)) -> Result<Entry> {
         let link = self.update(source.0, |node| {
             node.link.take_if(|link| link.shown().is_none() || link.version != source.1);
@@ -413,7 +426,7 @@ impl Nodes {
         self.get(copy.0).map(Node::entry)
     }
 
-    /// Whether a draft was lost below a directory since the last call.
+    /// Returns whether any file below a directory has lost unpublished writes, and forgets those losses.
     pub(super) fn take_losses_below(&mut self, directory: NodeId) -> bool {
         let count = self.lost.len();
         let parent = |id: &NodeId| Some(self.table.get(*id)?.record.place.as_ref()?.0);
@@ -442,8 +455,8 @@ impl Nodes {
         self.set_former_place(id, Some(place));
     }
 
-    /// Notes that nothing is at the path of a node. A node that is not open keeps its name, because a working directory
-    /// or a bind mount may hold it, and must work again if the name comes back.
+    /// Records that a node's path no longer exists in the cluster. A node that is not open keeps its name, because it
+    /// may be a working directory or a bind mount, which must work again if the path is recreated.
     pub(super) fn note_missing(&mut self, id: NodeId) {
         if self.get(id).is_ok_and(|node| node.record.handles > 0) {
             self.relocate(id, None);
@@ -458,7 +471,7 @@ impl Nodes {
         }
     }
 
-    /// The open nodes that have lost this name to a newer version.
+    /// Returns the open nodes that had this name until a newer version of the file replaced them.
     pub(super) fn older_versions(&self, (parent, name): (NodeId, &str)) -> Vec<NodeId> {
         let had_name = |record: &&Record| {
             record.former_place.as_ref().is_some_and(|(directory, former)| *directory == parent && former == name)
@@ -501,8 +514,8 @@ impl Nodes {
         {
             self.remove_child(id, node.record.place.as_ref());
             id.as_later_version().map(|entry| self.later_versions.remove(&entry));
-            // Check the node that took over the name too. The kernel may never have seen it, and then sends no forget
-            // for it.
+            // Also check whether the node of the newer version that replaced this one is unused. The kernel may never
+            // have seen that node, and then sends no `FORGET` for it.
             if let Some(successor) = self.successor_of(&node.record) {
                 id = successor;
                 continue;
@@ -516,8 +529,8 @@ impl Nodes {
         let Some(Node { record, .. }) = self.table.get(id).filter(|_| id != NodeId::ROOT) else {
             return false;
         };
-        // Keep a newer version while an older one exists. The kernel forgets the new node once when it first sees it,
-        // and the name must keep its inode number through that.
+        // Keep the node of a newer version while that of an older one exists. The kernel sends one `FORGET` when it
+        // first sees the new node, and removing the node then would change the file's inode number.
         let is_successor = || record.place.is_some() && self.with_number(id.inode_number()).any(|other| other != id);
         record.lookups == 0
             && record.handles == 0
@@ -541,7 +554,7 @@ impl Nodes {
         self.child(*parent, name).map(|node| node.record.id)
     }
 
-    /// Returns `wanted` if its inode number is free, and otherwise rehashes it until it is.
+    /// Returns an id with an unused inode number, starting from the id `wanted` and rehashing it after each collision.
     fn unused_number(&self, wanted: NodeId) -> NodeId {
         let mut id = wanted;
         while self.with_number(id.inode_number()).next().is_some() {
@@ -559,7 +572,7 @@ impl Nodes {
         self.set_place(id, Some(place));
     }
 
-    /// Takes a name from the node that has it.
+    /// Frees a name in a directory, by detaching the node that currently has it.
     fn vacate(&mut self, place: Option<&(NodeId, String)>) {
         if let Some(node) = place.and_then(|(parent, name)| self.child(*parent, name)) {
             self.set_place(node.record.id, None);

@@ -1,4 +1,4 @@
-//! Chooses the files that the kernel reads straight from the memory of a worker.
+//! Chooses the files for FUSE passthrough, with which the kernel reads straight from the memory of a worker.
 //!
 //! The kernel wants all handles of a node to have the same backing file, or none, and a backing file never changes. So
 //! the first handle decides, and a node that is passed through keeps its version. A writer that replaces the file gets
@@ -25,11 +25,11 @@ const HEADER_BYTES: usize = 32;
 /// it.
 const LOG_AGE_MS_MAX: u64 = 3_600_000;
 
-/// The kernel's number for a backing file. It stays valid in the next process of the mount.
+/// The kernel's id for a FUSE passthrough backing file. It stays valid across a restart of the mount's server.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackingId(pub u32);
 
-/// The kernel's table of the files that reads are passed through to.
+/// The kernel's registry of backing files for FUSE passthrough.
 pub trait BackingFiles: Send + Sync {
     /// Whether this mount may register backing files.
     fn is_available(&self) -> bool;
@@ -78,8 +78,8 @@ impl Editor<'_> {
         }
     }
 
-    /// If the node is passed through, leaves it to its readers and moves its name to a new node. It then fails with
-    /// `ESTALE`, so that the kernel retries on the new node.
+    /// If the node uses passthrough, moves its name to a new node, while existing readers keep the old one. It then
+    /// fails with `ESTALE`, so that the kernel retries the call on the new node.
     pub(super) fn leave_to_readers(&self) -> Result<()> {
         let record = self.record()?;
         if record.backing.is_none() {

@@ -1,5 +1,6 @@
-//! Keeps a path valid while a call uses it. The kernel names nodes and the cluster names paths, so a rename or delete
-//! waits for the calls at and below its paths, and later ones wait for it. Other calls go on.
+//! Keeps a path valid while a call uses it. The kernel addresses files by node id, but the cluster by path. So a rename
+//! or delete waits for the running calls at and below its paths, and later calls on those paths wait for it. Calls on
+//! other paths are not blocked.
 
 use citius_wire::is_at_or_below;
 use parking_lot::Mutex;

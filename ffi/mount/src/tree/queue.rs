@@ -27,11 +27,11 @@ use std::time::Instant;
 const REST: Duration = Duration::from_secs(1);
 /// The longest that a change waits for a quiet moment before it is sent. It equals ext4's commit interval.
 const DELAY_MAX: Duration = Duration::from_secs(5);
-/// The limit on the total length of queued files, because another host may have to wait for all of them. A file that
-/// does not fit goes to the cluster while it is written.
+/// The limit on the total length of queued files, because another host that recalls the lease must wait until all are
+/// sent. A file that does not fit is streamed to the cluster while it is written.
 const BYTES_MAX: u64 = 2 << 30;
-/// The most changes in the queue. Further calls wait for room. Each queued file has a descriptor, and another host may
-/// have to wait for all of them.
+/// The most changes in the write-back queue; further calls wait for room. Each queued file uses a file descriptor, and
+/// another host that recalls the lease must wait until all are sent.
 const CHANGES_MAX: u64 = 4096;
 /// The most files in a *run*, a group of queued files that are sent to the workers in parallel.
 const RUN_MAX: usize = 32;
@@ -41,7 +41,7 @@ const KNOWN_FOR: Duration = Duration::from_secs(30);
 /// How long write-back stays off for a directory after its lease was refused or recalled.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// A change that the master has not heard of.
+/// A change in the write-back queue: acknowledged to the program, but not yet sent to the master.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub(super) struct Queued {
     /// The sequence number of the change. It keeps growing across the server processes of a mount.
@@ -61,10 +61,10 @@ pub(super) enum Change {
     SetAttributes(Attributes),
 }
 
-/// The relation of an open file to the queue.
+/// The state of an open file with respect to the write-back queue.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The file does not use the queue. Its draft talks to the cluster directly.
+    /// The file does not use the queue. Its changes go to the cluster directly.
     #[default]
     Direct,
     /// The file is new and unknown to the master. Only the write lease keeps other hosts from taking its name.
@@ -110,11 +110,11 @@ struct Directory {
 
 struct Waiting {
     queued: Queued,
-    /// The slot of the change in the saved file.
+    /// The offset of the change's copy in the state file that is kept for a server restart.
     slot: usize,
     /// When the change was queued. `None` if the previous process queued it.
     joined: Option<Instant>,
-    /// The length of the change's file, which counts against [`BYTES_MAX`].
+    /// The length of the file that this change publishes. It counts against [`BYTES_MAX`].
     bytes: u64,
 }
 
@@ -124,7 +124,7 @@ pub(super) struct Queue {
     waiting: VecDeque<Waiting>,
     /// The total length of the queued files.
     bytes: u64,
-    /// The number of the newest change.
+    /// The sequence number of the newest change.
     last: u64,
     /// The number of the first change inherited from the previous process, or 0 if there is none.
     first_inherited: u64,
@@ -132,7 +132,8 @@ pub(super) struct Queue {
     awaited: u64,
     /// Sending has begun for the changes up to this number, so the cluster may know them.
     begun: u64,
-    /// The number of the newest queued change at each path. `last_in` has the same for the entries of each directory.
+    /// The sequence number of the newest queued change to each path. `last_in` maps each directory to the newest change
+    /// among its entries.
     last_at: HashMap<String, u64>,
     last_in: HashMap<String, u64>,
     lease: Lease,
@@ -151,7 +152,8 @@ fn trim(directory: &str) -> &str {
 }
 
 impl Queue {
-    /// The queue of a process that must first send the saved changes of the previous one, and return its lease.
+    /// Rebuilds the queue after a server restart. The new process must first send the changes that the previous one
+    /// saved, and then return the previous write lease.
     pub(super) fn inherited(mut saved: Vec<(usize, Queued)>) -> Self {
         saved.sort_by_key(|(_, queued)| queued.number);
         let first_inherited = saved.first().map_or(0, |(_, queued)| queued.number);
@@ -164,13 +166,13 @@ impl Queue {
         self.waiting.is_empty()
     }
 
-    /// The number of the newest change.
+    /// The sequence number of the newest change.
     pub(super) fn last(&self) -> u64 {
         self.last
     }
 
-    /// The number of the change that must be sent before another change fits into the queue. It is rounded up, so that
-    /// a full queue frees a whole run at once.
+    /// Returns the sequence number up to which changes must be sent before another one fits into the queue. It is
+    /// rounded up, so that a full queue frees a whole batch of `RUN_MAX` at once.
     pub(super) fn last_without_room(&self) -> u64 {
         (self.last + 1).saturating_sub(CHANGES_MAX).next_multiple_of(RUN_MAX as u64)
     }
@@ -180,15 +182,15 @@ impl Queue {
         self.bytes.saturating_add(length) <= BYTES_MAX
     }
 
-    /// The number of the newest queued change that affects a path, or 0. It must be sent before the master is asked
-    /// about the path.
+    /// Returns the sequence number of the newest queued change that affects a path, or 0. That change must be sent
+    /// before the master is asked about the path.
     pub(super) fn last_touching(&self, path: &str) -> u64 {
         let own = (!self.is_empty()).then(|| trim(path));
         let on_the_way = successors(own, |path| Some(path.rsplit_once('/')?.0)).flat_map(|path| self.last_at.get(path));
         on_the_way.chain(own.and_then(|path| self.last_in.get(path))).copied().max().unwrap_or(0)
     }
 
-    /// Whether the changes up to a number have been sent.
+    /// Whether all changes up to this sequence number have been sent.
     pub(super) fn has_sent(&self, number: u64) -> bool {
         self.waiting.front().is_none_or(|first| number < first.queued.number)
     }
@@ -198,8 +200,8 @@ impl Queue {
         self.awaited = self.awaited.max(number);
     }
 
-    /// Adds the change with the next number, which the caller has saved. [`Queue::covers`] must hold for its path.
-    /// `bytes` is the length of its file.
+    /// Appends a change to the queue. It must have the next sequence number, be saved in `slot` already, and have a
+    /// path that the lease [covers](Queue::covers). `bytes` is the length of the file that it publishes.
     pub(super) fn push(&mut self, queued: Queued, slot: usize, bytes: u64, now: Instant) {
         let Lease::Held(held) = &mut self.lease else { unreachable!("the path is covered") };
         held.used_at = now;
@@ -226,8 +228,8 @@ impl Queue {
         self.waiting.push_back(waiting);
     }
 
-    /// Returns the next changes to send: a single change, or a run of files. `Err` holds the time until the first
-    /// change is due, or `None` if the queue is empty.
+    /// Returns the next changes to send: a single change, or a batch of files. If nothing is due, `Err` holds the time
+    /// until the first change is, or `None` for an empty queue.
     pub(super) fn next_run(&mut self, now: Instant) -> Result<Vec<Queued>, Option<Duration>> {
         let newest = self.waiting.back().and_then(|waiting| waiting.joined);
         let rest = |waiting: &Waiting| match waiting.joined.zip(newest) {
@@ -255,8 +257,8 @@ impl Queue {
         })
     }
 
-    /// Gives the most recently queued file a [free](Queue::is_free) name in its directory. Returns its change and slot,
-    /// to be saved again.
+    /// Renames the most recently queued file to an [unused](Queue::is_free) name in its directory. Returns the updated
+    /// change and its slot in the state file, where the caller must save it again.
     pub(super) fn rename_newest(&mut self, path: &str) -> (Queued, usize) {
         let mut newest = self.waiting.pop_back().expect("it can be renamed");
         let old = core::mem::replace(&mut newest.queued.path, path.to_owned());
@@ -286,7 +288,7 @@ impl Queue {
         number == self.first_inherited
     }
 
-    /// Removes the first change, and returns its slot.
+    /// Removes the oldest change after it was sent, and returns its slot in the state file.
     pub(super) fn finish_first(&mut self) -> usize {
         let Waiting { queued, slot, bytes, .. } = self.waiting.pop_front().expect("it is being sent");
         self.bytes -= bytes;
@@ -317,7 +319,7 @@ impl Queue {
         }
     }
 
-    /// Records the master's answer to a request to lease a tree. The request was sent at `sent`.
+    /// Records the master's answer to a request for a write lease on a subtree. `sent` is the time of the request.
     pub(super) fn note_answer(&mut self, (number, step): (u64, &WriteLeaseStep), is_granted: bool, sent: Instant) {
         let top = trim(step.path().unwrap_or_default()).to_owned();
         match (&mut self.lease, step) {
@@ -329,11 +331,13 @@ impl Queue {
             _ if is_granted => {}
             _ => self.pause([top], sent),
         }
-        // Use up the number even after a failure, because the master may have granted the lease and its reply was lost.
+        // Never reuse the lease number, even after a failure: the master may have granted the lease, and only its reply
+        // was lost.
         self.lease_number = self.lease_number.max(number);
     }
 
-    /// Records the answer to a poll that was sent at `sent`.
+    /// Records the master's answer to a poll, which renews the write lease or reports its end. `sent` is the time of
+    /// the request.
     pub(super) fn note_poll(&mut self, standing: LeaseStanding, sent: Instant, now: Instant) {
         let is_empty = self.is_empty();
         let Lease::Held(held) = &mut self.lease else { return };
@@ -368,7 +372,7 @@ impl Queue {
         matches!(self.lease, Lease::Returning)
     }
 
-    /// The number of the lease, until it has been returned.
+    /// Returns the number of the current write lease, or `None` if there is none or it has been given back.
     pub(super) fn lease_number(&self) -> Option<u64> {
         (!matches!(self.lease, Lease::None)).then_some(self.lease_number)
     }
@@ -385,7 +389,8 @@ impl Queue {
         }
     }
 
-    /// Caches the names from a listing that started at `began`, if the lease with this number is still held.
+    /// Caches the names from a directory listing, if the write lease with this number is still held. `began` is the
+    /// time at which the listing started.
     pub(super) fn note_listing(
         &mut self,
         number: u64,
@@ -421,7 +426,7 @@ impl Queue {
         }
     }
 
-    /// Whether nothing is at a path, as far as the mount knows without asking.
+    /// Whether the cached directory listing shows that a path does not exist.
     pub(super) fn is_free(&self, path: &str, now: Instant) -> bool {
         let (directory, name) = split(path);
         self.known(directory, now).and_then(|known| known.names.as_ref()).is_some_and(|names| !names.contains(name))

@@ -1,8 +1,8 @@
-//! Reads of open files. Read-ahead is done by the client, as for every other interface.
+//! Serves reads of open files. The client library does the read-ahead, as for every other interface.
 //!
-//! Within its sync interval, the master may open a version that another program has already replaced. Other clients
-//! switch to the new version at their first read. On a mount that is too late: the program has seen the old length, and
-//! would cut the new content off there. So the open makes the first read itself.
+//! The master caches under-store metadata, so it may open a version that another program has already replaced. Other
+//! clients switch to the new version at their first read. On a mount that is too late: the program has seen the old
+//! length, and would read the new content only up to that length. So the open makes the first read itself.
 
 use super::editor::Editor;
 use super::nodes::Node;
@@ -38,7 +38,7 @@ pub(super) struct KernelPages {
 }
 
 impl Vfs {
-    /// Records the answer to a read of the kernel.
+    /// Counts the bytes returned for a FUSE read, for the estimate of page cache hits.
     pub fn note_given_to_kernel(&self, id: NodeId, bytes: usize) {
         if let Some(pages) = self.nodes.lock().kernel_pages(id) {
             pages.given_bytes += bytes as u64;
@@ -85,8 +85,8 @@ impl Vfs {
         }
         let mut file = self.edit(id).await?;
         match file.opened()?.read(offset, length).await {
-            // The open version is no longer cached or stored. Retry with the newest version, which has the same bytes
-            // if another host only appended.
+            // The open version is no longer in the cache or the under-store. Retry with the newest version, which has
+            // the same bytes if another host only appended.
             Err(error) if error.errno() == Errno::STALE => {
                 file.revalidate(Occasion::Stat).await?;
                 file.opened()?.read(offset, length).await
@@ -95,7 +95,8 @@ impl Vfs {
         }
     }
 
-    /// Refuses a read of appends that have moved, and notes a read of appends that may yet move.
+    /// Refuses a read of bytes that another host's appends have shifted. Also records a read of unpublished appends,
+    /// because they may be shifted later.
     fn check_read(&self, id: NodeId, handle: Option<Handle>, open: &OpenFile, end: u64) -> Result<()> {
         let mut nodes = self.nodes.lock();
         let Some((handle, appends)) = handle.zip(nodes.moved_appends(id)) else { return Ok(()) };

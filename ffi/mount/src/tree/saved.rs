@@ -26,7 +26,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// The format version of the saved nodes and the saved drafts.
+/// The format version of the state that is saved for a server restart: the nodes and their unpublished changes.
 const VERSION: u32 = 7;
 const SLOT_BYTES: usize = 512;
 const SLOT_UNIT_BYTES: usize = 32;
@@ -41,13 +41,15 @@ const _: () = assert!(2 + size_of::<ArchivedRecord>() + super::NAME_BYTES_MAX <=
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 pub(super) struct Header {
     version: u32,
-    /// The holder of the mount's locks: the client of its first process.
+    /// The id under which the mount holds file locks at the master. It is the client id of the mount's first server
+    /// process.
     pub(super) holder: ClientId,
-    /// The client of the last process that may have written.
+    /// The client id of the last server process that may have started writes.
     pub(super) client: ClientId,
 }
 
-/// The client that has acted for a user. Only that user can abort its writes.
+/// The id of the cluster client that the mount used for one user. After a restart, that client's writes can be aborted
+/// only as the same user.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 pub(super) struct UserClient {
     pub(super) uid: u32,
@@ -59,7 +61,7 @@ pub(super) struct UserClient {
 pub(super) enum Unanswered {
     /// The last request that has changed a name in a directory. The kernel allows one such call at a time.
     Naming { call: u64, request: Request },
-    /// The write that is publishing the draft of a file.
+    /// The cluster write that is publishing a file's buffered changes.
     Publication { write: FileKey, length: u64 },
 }
 
@@ -80,25 +82,26 @@ pub(super) enum Usage {
     Plain,
     /// The file is used like a log or a database, whose readers must see changes.
     Mutable,
-    /// Like `Mutable`, and some of its readers have seen appends that have moved since (`moved_appends`).
+    /// Like `Mutable`, and some readers have seen bytes that another host's appends have since shifted; see
+    /// `moved_appends`.
     Overtaken,
 }
 
-/// The part of a node that outlives a process.
+/// The part of a node that is saved so that it survives a server restart.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) id: NodeId,
     /// The node's parent directory and name. `None` for the root, and after the node is deleted or replaced.
     pub(super) place: Option<(NodeId, String)>,
-    /// The parent and name that a newer version has taken over. A bind mount may still lead to this node, and the
-    /// node's locks still apply to that path.
+    /// The parent and name that this node had until a newer version of the file replaced it. A bind mount may still
+    /// lead to this node, and the node's locks still apply to that path.
     pub(super) former_place: Option<(NodeId, String)>,
     /// The FUSE lookup count.
     pub(super) lookups: u64,
     pub(super) metadata: Metadata,
     /// The version that was opened or published last.
     pub(super) version: Option<FileVersion>,
-    /// The stable id of the open file.
+    /// The open file's stable id, which survives renames and new versions.
     pub(super) stable_id: Option<StableId>,
     /// The user whose permissions the open file uses.
     pub(super) file_uid: u32,
@@ -117,14 +120,14 @@ pub(super) struct Record {
     pub(super) renamed_by: u64,
     /// The call id of the last write that was published.
     pub(super) written_by: u64,
-    /// The number of the file that the node's draft is saved in.
+    /// The number that identifies the local file in which the node's unpublished changes are saved.
     pub(super) saved_as: Option<u64>,
     pub(super) unanswered: Option<Unanswered>,
-    /// Incremented when a draft is lost. Handles from an older epoch can no longer write.
+    /// Incremented when unpublished writes are lost. Handles from an older epoch can no longer write.
     pub(super) epoch: u16,
     /// Whether some of the file's content exists only in this mount.
     pub(super) is_private: bool,
-    /// Whether the last draft was lost. If so, renaming or linking the file fails.
+    /// Whether the file's last unpublished writes were lost. If so, renaming or linking the file fails.
     pub(super) has_failed: bool,
     /// Whether a lock was asked for since the file was opened.
     pub(super) uses_locks: bool,
@@ -141,12 +144,13 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// A copy without the two names, which needs no allocation.
+    /// Returns a copy with `place` and `former_place` left empty, which avoids allocating their names.
     pub(super) fn without_places(&self) -> Self {
         Self { place: None, former_place: None, ..*self }
     }
 
-    /// Sets the stage and adjusts `handles`, because the queue counts as one handle of a queued file.
+    /// Sets the file's write-back state and adjusts `handles`, because the write-back queue counts as one handle of a
+    /// queued file.
     pub(super) fn set_stage(&mut self, stage: Stage) {
         let handles_of = |stage| u32::from(stage == Stage::Queued);
         self.handles = self.handles.saturating_sub(handles_of(self.stage)) + handles_of(stage);
@@ -180,8 +184,8 @@ impl Record {
 pub(super) struct SavedNodes {
     file: File,
     slots: Slots,
-    /// For each split directory, the name after which its listings are split and the slot of that name. See
-    /// `directories`.
+    /// For each large directory that is listed in two parts, the last name of the first part and the slot where that
+    /// name is saved. See `directories`.
     splits: HashMap<NodeId, (String, usize)>,
 }
 
@@ -262,14 +266,15 @@ impl SavedNodes {
         self.slots.allocate(SLOT_BYTES)
     }
 
-    /// Saves a record, and returns its slot, which may have changed. Budget: one system call, or two if the node was
-    /// dormant.
+    /// Writes a node's `Record` to the state file, and returns its slot, which may have changed. It costs one system
+    /// call, or two if the node was stored in compact (dormant) form.
     pub(super) fn save(&mut self, slot: usize, record: &Record) -> usize {
         let archive = rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, Vec::with_capacity(SLOT_BYTES));
         self.replace(slot, SLOT_BYTES, &archive.expect(OUT_OF_MEMORY))
     }
 
-    /// Saves a node in dormant form, and returns its new slot. Returns `None` if that would save no space.
+    /// Saves a node in its compact (dormant) form, and returns its new slot. Returns `None` if that would save no
+    /// space.
     pub(super) fn save_dormant(&mut self, slot: usize, node: &Dormant) -> Option<usize> {
         let packed = node.pack()?;
         let slot_bytes = (2 + packed.len()).next_multiple_of(SLOT_UNIT_BYTES).max(SLOT_BYTES_MIN);
@@ -293,13 +298,13 @@ impl SavedNodes {
         slot
     }
 
-    /// The name after which the listings of a directory are split.
+    /// For a large directory that is listed in two parts, returns the last name of the first part.
     pub(super) fn split_of(&self, directory: NodeId) -> Option<&str> {
         self.splits.get(&directory).map(|(name, _)| name.as_str())
     }
 
-    /// Sets the name after which a directory's listings are split, unless one is already set. Returns the name in
-    /// effect.
+    /// Sets the name at which a large directory's listing is split into two parts, unless one is already set. Returns
+    /// the name in effect.
     pub(super) fn split_after(&mut self, directory: NodeId, name: &str) -> &str {
         if !self.splits.contains_key(&directory) {
             let slot = self.allocate();
@@ -358,7 +363,7 @@ impl SavedNodes {
     }
 }
 
-/// The head and the content of a slot. The end of the file may cut a free slot anywhere.
+/// Splits a slot into its 16-bit header and its content. A free slot may be truncated anywhere by the end of the file.
 fn split_slot(bytes: &[u8]) -> Option<(u16, &[u8])> {
     let (head, rest) = bytes.split_first_chunk().unwrap_or((&[0; 2], &[]));
     let head = u16::from_le_bytes(*head);

@@ -1,11 +1,11 @@
-//! Sends the queue of a mount with write-back, and keeps and returns its lease.
+//! Sends the write-back queue to the cluster, and renews and returns the write lease.
 //!
 //! Queued changes are already acknowledged, so a failure cannot be returned to the program. Each change is retried
 //! until the cluster accepts or refuses it, and a file whose name is refused is stored under another name. Refusals
 //! usually mean that another host made changes while this one was unreachable.
 //!
-//! Budget: the files of a run are created in one batch and share a journal sync. Each change then costs one log entry.
-//! The entries are written one after another, which preserves their order.
+//! Budget: consecutive files are created in one batch, and share one sync of the workers' journals. Each change then
+//! costs one entry in the master's log. The entries are written one after another, which preserves their order.
 
 use super::editor::Editor;
 use super::queue::{Change, Queued, Stage};
@@ -22,13 +22,13 @@ use futures::future::{join, join_all};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 /// A mount whose queue has been stuck for this long stops renewing its lease, so that other hosts can proceed.
 const STUCK_MAX: Duration = Duration::from_secs(20);
-/// A name that stays busy for this long is taken to belong to another host. An earlier attempt by this mount can keep
-/// it busy for only a minute.
+/// If a path has another writer for this long, that writer is assumed to be another host. A failed earlier attempt by
+/// this mount can block the path for only a minute.
 const BUSY_MAX: Duration = Duration::from_secs(90);
-/// If the journals have no room for a file of at least this length, it goes straight to its under-store, because it may
-/// never fit.
+/// A file of at least this length goes straight to its under-store if the workers' journals have no room for it,
+/// because it may never fit.
 const UNJOURNALED_BYTES_MIN: u64 = 4 << 20;
-/// The number of a lease that a process has taken over.
+/// The lease number used for a write lease that was taken over from the previous server process.
 const INHERITED_LEASE: u64 = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,9 +36,9 @@ enum Attempt {
     First,
     /// A retry. An earlier attempt may have taken effect.
     Repeated,
-    /// A retry in which the file gets a conflict name if its own name is still busy.
+    /// A retry in which the file is stored under another name if its own path still has another writer.
     LastForName,
-    /// A retry after the journals had no room. A large file goes straight to its under-store.
+    /// A retry after the workers' journals had no room. A large file goes straight to its under-store.
     WithoutJournal,
 }
 
@@ -167,7 +167,8 @@ impl Vfs {
             let now = self.lease_time();
             if failing_since.is_none() {
                 tracing::warn!(path = queued.path, %error, "cannot send a change yet; it is kept, and later ones wait");
-                // Withdraw the later files of the run, because they may hold the space that this change needs.
+                // Abort the writes already started for the later files of this batch, because they may occupy the
+                // cluster space that this change needs.
                 for later in later {
                     if let Some(draft) = self.queued_file(later).await.as_mut().and_then(Editor::draft_if_any) {
                         draft.withdraw_publication().await;
@@ -188,8 +189,8 @@ impl Vfs {
         *self.write_back.failure.lock() = None;
     }
 
-    /// Locks the file of a queued publication. `None` for other kinds of change, or if the previous process has
-    /// published the file.
+    /// Locks the file that a queued change publishes. Returns `None` for other kinds of change, or if the previous
+    /// server process has already published the file.
     async fn queued_file(&self, queued: &Queued) -> Option<Editor<'_>> {
         let Change::Publish(id) = queued.change else { return None };
         let stage = self.nodes.lock().get(id).ok()?.record.stage;
@@ -280,8 +281,8 @@ impl Editor<'_> {
         Err(error.into())
     }
 
-    /// Gives the file a conflict name, and returns its new path. A file that already has a conflict name moves up one
-    /// directory.
+    /// Renames a file that the cluster refused to a name that marks it as a conflicting copy, and returns the new path.
+    /// A file that already has such a name moves up one directory.
     async fn move_aside(&mut self) -> Result<String> {
         let vfs = self.vfs;
         let place = {

@@ -1,4 +1,5 @@
-//! Divides the pages of the saved file into slots. All slots of a page have the same size. This module does no I/O.
+//! Allocates slots in the state file that a mount keeps for a server restart. All slots of a page have the same size.
+//! This module does no I/O.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! The nodes by their ids. Only the newest and those in use are *awake*, at about 1.5 KB each. The others are
-//! [dormant](super::dormant): they exist only in the saved file, and any access wakes them.
+//! Stores the nodes by id. Only the newest and those in use are *awake*: fully in memory, at about 1.5 KB each. The
+//! others are [dormant](super::dormant): they exist only in packed form in the mount's state file, and any access
+//! unpacks them.
 //!
-//! Budget: about 200 bytes for a dormant node with a short name. Waking it takes one system call, and two more if it
+//! Budget: about 200 bytes for a dormant node with a short name. Unpacking it takes one system call, and two more if it
 //! changes.
 
 use super::dormant::Dormant;
@@ -10,19 +11,19 @@ use super::saved::SavedNodes;
 use std::cell::{OnceCell, RefCell};
 use std::collections::{HashMap, VecDeque};
 
-/// Once more than this many nodes are awake, the oldest unused ones become dormant.
+/// Once more than this many nodes are unpacked in memory, the oldest unused ones are packed into their dormant form.
 const AWAKE_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
 
 pub(super) struct Table {
     by_id: HashMap<NodeId, Kept>,
-    /// The ids of the awake nodes, oldest first. Some of them may belong to nodes that were removed since.
+    /// The ids of the nodes that are unpacked in memory, oldest first. Some of these nodes may have been removed since.
     awake: RefCell<VecDeque<NodeId>>,
     pub(super) saved: SavedNodes,
 }
 
 struct Kept {
     slot: usize,
-    /// The node in memory. The cell is empty while the node is dormant.
+    /// The unpacked node. The cell is empty while the node exists only in packed form in the state file.
     node: OnceCell<Box<Node>>,
 }
 
@@ -31,7 +32,8 @@ impl Table {
         Self { by_id: HashMap::new(), awake: RefCell::default(), saved }
     }
 
-    /// Adds the node that has this slot. Without `node` it is dormant.
+    /// Adds a node that is saved in the given slot of the state file. If `node` is `None`, it stays packed in that slot
+    /// until its first use.
     pub(super) fn insert(&mut self, id: NodeId, slot: usize, node: Option<Node>) {
         self.awake.get_mut().extend(node.is_some().then_some(id));
         self.by_id.insert(id, Kept { slot, node: node.map(Box::new).map(OnceCell::from).unwrap_or_default() });
@@ -55,7 +57,7 @@ impl Table {
         Some(self.by_id.get_mut(&id)?.node.get_mut()?)
     }
 
-    /// Looks at a node without waking it.
+    /// Runs a closure on a node. A dormant (packed) node is unpacked only for this call, and stays dormant.
     pub(super) fn peek<T>(&self, id: NodeId, look: impl FnOnce(&Node) -> T) -> Option<T> {
         let kept = self.by_id.get(&id)?;
         Some(match kept.node.get() {
@@ -91,7 +93,7 @@ impl Table {
         kept.node.into_inner()
     }
 
-    /// Makes up to `steps_max` of the oldest nodes dormant, if too many are awake.
+    /// Packs up to `steps_max` of the oldest nodes into their dormant form, if too many nodes are unpacked in memory.
     pub(super) fn sweep(&mut self, steps_max: usize) {
         let awake = self.awake.get_mut();
         for _ in 0..awake.len().saturating_sub(AWAKE_MAX).min(steps_max) {

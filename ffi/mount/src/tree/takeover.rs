@@ -1,20 +1,22 @@
-//! Lets open files and their unpublished changes survive a restart of the mount's server process.
+//! Lets open files and their unpublished changes (drafts) survive a restart of the mount's server process.
 //!
-//! Each call saves the draft, then the record of its node, and only then answers. The kernel resends unanswered calls
-//! to the next process, and they may or may not have taken effect. Most calls can simply be repeated. The following
-//! need more care:
+//! Each call saves the draft, then the state of its node, and only then answers. The kernel resends unanswered calls to
+//! the next process, and they may or may not have taken effect. Most calls can simply be repeated. The following need
+//! more care:
 //!
-//! | call | the next process |
-//! |---|---|
-//! | a write, which may append | recognizes it by its id, which is saved together with its bytes |
-//! | a publication, a link | finds the key of its write in a record, and asks the master how that has ended |
-//! | mkdir, delete, rename | finds the id of the change in the record of its directory, and repeats it: the master executes each id once |
-//! | a queued mkdir or delete | sends the queue, and repeats the call, which may find its work done |
-//! | a create | discards the draft, which no program has seen |
-//! | `O_EXCL` | finds the name still reserved for the mount, and takes it again |
+//! - A write must not append twice. Its call id is saved together with its bytes, so a repeat is recognized.
+//! - Publishing a file or creating a link saves the id of its cluster write. The next process asks the master whether
+//!   that write succeeded.
+//! - A mkdir, delete or rename saves its request id with the parent directory. The next process resends the request,
+//!   and the master executes each id only once.
+//! - For a mkdir or delete in the write-back queue, the next process sends the queue and repeats the call, which may
+//!   find its work already done.
+//! - For a create, the next process first discards the new file, which no program has seen.
+//! - After an `O_EXCL` create, the master keeps the name reserved for this mount, so the next process can take it
+//!   again.
 //!
-//! The node's record names the valid saved draft. If a draft was not saved, or the outcome of its publication is
-//! unknown, it fails as after a write error.
+//! A node's saved state says which saved draft is valid. If a draft was not saved, or it is unknown whether it was
+//! published, the file behaves as after a write error.
 
 use super::editor::Editor;
 use super::nodes::{Node, Nodes};
@@ -28,11 +30,12 @@ use citius_client::{Error, FileKey, PathChange, SavedDraft, SpoolSpace, Status, 
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 
-/// The most writing processes that are saved with a draft. If there are more, any writer's close publishes the restored
-/// draft.
+/// The most ids of writing processes that are saved with a file's unpublished changes. If there are more, then after a
+/// server restart any writer's close publishes the file.
 const AUTHORS_MAX: usize = 64;
 
-/// The part of a node that changes with each write. It is saved with the draft, and not in the record.
+/// The node fields that change with each write. They are saved together with the file's unpublished changes, so that a
+/// write need not also save the node's `Record`.
 #[derive(Archive, Serialize, Deserialize)]
 struct Note {
     metadata: Metadata,
@@ -41,16 +44,17 @@ struct Note {
     opener: Option<u32>,
 }
 
-/// A publication that has succeeded, although the previous process has not heard of it.
+/// A write that the cluster completed, although the previous server process ended before learning the result.
 struct Published {
     write: FileKey,
-    /// The key of the published version.
+    /// The id of the file version that the write produced.
     key: FileKey,
     length: u64,
 }
 
 impl Node {
-    /// Loads the saved draft that the node's record names. Returns `None` if there is none or it cannot be read.
+    /// Loads the unpublished changes that the previous server process saved for this node. Returns `None` if there are
+    /// none or they cannot be read.
     pub(super) fn inherit_draft(&mut self, space: &SpoolSpace) -> Option<()> {
         let saved = SavedDraft::load(&space.for_user(self.record.file_uid), self.record.saved_as?)?;
         let note = rkyv::from_bytes::<Note, rancor::Failure>(saved.note()).ok()?;
@@ -71,13 +75,14 @@ impl Node {
 }
 
 impl Nodes {
-    /// Maps each node that has a saved draft to the number of the draft's file.
+    /// Maps each node with saved unpublished changes to the number of the local file that holds them.
     pub(super) fn saved_drafts(&self) -> BTreeMap<NodeId, u64> {
         self.table().awake().filter_map(|node| Some((node.record.id, node.record.saved_as?))).collect()
     }
 }
 
-/// A call that changes a name in a directory, with the request that the previous process has sent for it.
+/// A call that creates, removes or renames a directory entry. If the call was resent after a restart, this also holds
+/// the request that the previous server process sent to the cluster.
 pub(super) struct NameChange<'a> {
     vfs: &'a Vfs,
     directory: NodeId,
@@ -86,7 +91,7 @@ pub(super) struct NameChange<'a> {
 }
 
 impl NameChange<'_> {
-    /// Whether the previous process has got as far as this step.
+    /// Whether the previous server process had reached the given step of this call.
     pub(super) fn has_reached(&self, wanted: u8) -> bool {
         matches!(self.sent, Some(Request::Change { step, .. }) if step >= wanted)
     }
@@ -105,8 +110,8 @@ impl NameChange<'_> {
         self.note(Request::Queued);
     }
 
-    /// Executes a step, or returns its original result if the previous process executed it. The write-back queue must
-    /// have been sent first.
+    /// Sends one step of the call to the master. If the previous server process already executed the step, this returns
+    /// the original result. The write-back queue must have been sent first.
     pub(super) async fn execute(
         &self,
         step: u8,
@@ -161,8 +166,8 @@ impl Vfs {
         );
     }
 
-    /// Resumes all drafts of the previous process. Each would also be resumed at its first use, but new files should
-    /// reclaim their paths promptly.
+    /// Restores all files that had unpublished changes in the previous server process. Each would also be restored at
+    /// its first use, but new files should reserve their paths at the master again promptly.
     pub async fn resume_drafts(&self) {
         let saved = self.nodes.lock().saved_drafts();
         let resume = |(id, _)| async move {
@@ -175,7 +180,8 @@ impl Vfs {
         }
     }
 
-    /// Reopens the open scratch files. Otherwise the master could evict them once the previous process's holds expire.
+    /// After a server restart, reopens the open files in scratch (cache-only) directories. The master may evict such
+    /// files unless a client has them open, and the previous process's claims on them will expire.
     async fn reopen_scratch_files(&self) {
         let open: Vec<_> = self.nodes.lock().open().map(|node| node.record.id).collect();
         let mounts = if open.is_empty() { Vec::new() } else { self.scratch_mounts().await };
@@ -193,7 +199,8 @@ impl Vfs {
         }
     }
 
-    /// Removes the file that the previous process has created for a call without answering it.
+    /// Removes the file that the previous server process created for this call before it could answer, so that the call
+    /// can be repeated.
     pub(super) async fn undo_create(&self, new: &NewNode<'_>, call: Call) -> Result<()> {
         let is_result = |node: &&Node| node.record.opened_by == call.id;
         let found = self.nodes.lock().child(new.parent, new.name).filter(is_result).map(|node| node.record.id);
@@ -209,7 +216,8 @@ impl Vfs {
 }
 
 impl Editor<'_> {
-    /// Saves the draft for the next process, and returns the number of its file.
+    /// Saves the file's unpublished changes for a server restart, and returns the number of the local file that holds
+    /// them.
     pub(super) fn save(&mut self) -> Option<u64> {
         let vfs = self.vfs;
         let id = self.id;
@@ -239,8 +247,9 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Restores a saved draft. It queries the cluster before taking the draft from the node, so it can be cancelled. An
-    /// error fails the draft, because the current call may be a write that would be missing.
+    /// Restores the unpublished changes that the previous server process saved. It is cancel-safe, because it queries
+    /// the cluster before taking them from the node. After an error the changes count as lost, because the current call
+    /// may be a write whose bytes would be missing from them.
     async fn resume_changes(&mut self, record: &Record) -> Result<()> {
         let vfs = self.vfs;
         let (user, published) = match vfs.for_user(record.file_uid).await {
@@ -261,8 +270,8 @@ impl Editor<'_> {
             }
             Ok(None) if held_path && record.stage == Stage::Direct => drop(draft.take_path_again().await),
             Ok(None) => {}
-            // Keep a write-back file despite the error. At worst it is published twice, the second time under a
-            // conflict name.
+            // Keep a write-back file despite the error. At worst it is published twice, the second time as a
+            // conflicting copy under another name.
             Err(_) if record.stage != Stage::Direct => {}
             Err(error) => {
                 let error = draft.fail(Error::new(Status::Aborted, error.to_string()));
@@ -282,7 +291,8 @@ impl Editor<'_> {
         file
     }
 
-    /// Finds out where the file is now, and whether the last publication of the previous process has succeeded.
+    /// Asks the master for the file's current path, and whether the previous server process's last attempt to publish
+    /// the file succeeded.
     async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<Published>> {
         self.find_last_path(user, record).await?;
         let Some(Unanswered::Publication { write, length }) = record.unanswered else { return Ok(None) };

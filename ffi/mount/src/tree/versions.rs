@@ -55,11 +55,12 @@ pub(super) enum Standing {
     Gone,
 }
 
-/// The response of the handles of a node to a newer version.
+/// How the open handles of a node react to a newer version of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Response {
     Follow,
-    /// The handles keep their version and the name, until an open, a lock or a publication decides.
+    /// The handles keep their version, and the node keeps its name. The decision is put off until the file is next
+    /// opened, locked or published.
     Wait,
     GiveWay,
 }
@@ -67,7 +68,7 @@ enum Response {
 /// How a newer version relates to an open file.
 #[derive(Clone, Copy)]
 struct News {
-    /// Whether the newer version begins with the open one.
+    /// Whether the newer version only appends bytes to the open one.
     is_longer_version: bool,
     /// Whether the open file has unpublished changes, which are all appends.
     has_only_appended: bool,
@@ -77,7 +78,8 @@ impl Response {
     fn to(news: News, record: &Record, occasion: Occasion) -> Self {
         match occasion {
             _ if record.backing.is_some() => Self::GiveWay,
-            // Without a stable id, the newer version may be a different file that not all of the users may read.
+            // A file without a stable id is tracked only by path. The newer version may then be a different file, which
+            // some of the users who share this node are not allowed to read.
             _ if record.has_several_users && record.stable_id.is_none() => Self::GiveWay,
             Occasion::Lock => Self::Follow,
             // Follow appends only if nobody writes at offsets. An edit based on the shorter version would silently
@@ -86,7 +88,7 @@ impl Response {
             Occasion::Stat if record.writers > 0 || record.uses_locks => Self::Wait,
             // The next appends go to the newest version, and all processes of the mount must see them.
             Occasion::Open if news.has_only_appended || record.has_only_appenders() => Self::Follow,
-            // Between its locks, a program expects the content to change.
+            // A program that uses locks expects the content to change while it holds none.
             Occasion::Open if record.uses_locks && !record.has_locks => Self::Follow,
             Occasion::Stat | Occasion::Open => Self::GiveWay,
         }
@@ -109,7 +111,8 @@ impl Vfs {
         drop(self.nodes.lock().update(id, |node| node.record.has_stale_pages &= stale(node) != Some(before)));
     }
 
-    /// The offset and the value of the last byte of a file that uses locks.
+    /// Returns the offset and value of a file's last byte, if the file switches to the newest version at each lock. The
+    /// caller stores that byte in the page cache, which tells the kernel the new length.
     pub async fn last_locked_byte(&self, id: NodeId) -> Option<(u64, u8)> {
         let record = self.nodes.lock().get(id).ok()?.record.without_places();
         let offset = record.metadata.length.checked_sub(1).filter(|_| record.follows_locks())?;
@@ -176,7 +179,7 @@ impl Editor<'_> {
         Ok(standing)
     }
 
-    /// Compares the node with the file that has its name.
+    /// Compares the node with the newest version at its path, and switches to that version if appropriate.
     pub(super) async fn revalidate(&mut self, occasion: Occasion) -> Result<Standing> {
         if self.has_left().await? { Ok(Standing::Gone) } else { self.switch_to_newest(occasion).await }
     }

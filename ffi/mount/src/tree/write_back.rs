@@ -1,5 +1,6 @@
-//! Write-back: under a write lease, the mount answers creates, closes of new files, mkdirs and deletes by itself, and
-//! queues them. The newest file can still be renamed. `queue` has the rules, and `sending` empties it.
+//! Implements write-back. Under a write lease (an exclusive right to change a subtree), the mount acknowledges creates,
+//! closes of new files, mkdirs and deletes locally, and queues them. The most recently queued file can also be renamed
+//! locally. The module `queue` orders the changes, and `sending` sends them to the cluster.
 //!
 //! Any other change waits until the queue is empty, and a query to the master waits for the queued changes that affect
 //! it. So the cluster only sees states that the local tree has had. A call may wait for the queue while it has an open
@@ -27,14 +28,16 @@ use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 
 /// The most names cached per directory. New files in larger directories are not queued.
 const KNOWN_NAMES_MAX: usize = 2048;
-/// The longest path that is queued. A longer path might not fit into the slot of a saved change.
+/// The longest path for which changes are queued. Each queued change is saved in a fixed-size slot for a server
+/// restart, and a longer path might not fit.
 const PATH_BYTES_MAX: usize = 320;
 
 /// A mount without write-back recommends turning it on after this many creates and deletes within `BRISK_PERIOD`.
 const BRISK_CHANGES: u32 = 300;
 const BRISK_PERIOD: Duration = Duration::from_secs(30);
 
-/// Counts the changes that write-back would have queued, since the start of a period.
+/// Measures the rate of changes while write-back is off, to decide whether to recommend it. It holds the start of the
+/// current period and the count since then.
 #[derive(Default)]
 pub(super) struct Pace(Option<(Instant, u32)>);
 
@@ -115,8 +118,8 @@ impl Vfs {
         self.config.writes_back
     }
 
-    /// Handles the fsync of a directory by sending the queue. Fails if a change was undone, or a file got a conflict
-    /// name, since the previous call.
+    /// Handles the fsync of a directory by sending the write-back queue. Fails if, since the previous call, the cluster
+    /// refused a queued change or a file had to be stored under another name.
     pub async fn sync_directory(&self) -> Result<()> {
         self.wait_for_queue().await?;
         self.write_back.refusal.lock().take().map_or(Ok(()), Err)
@@ -126,7 +129,7 @@ impl Vfs {
         self.write_back.queue.lock()
     }
 
-    /// Returns when the master has all changes so far.
+    /// Waits until all changes now in the write-back queue have reached the master.
     pub(super) async fn wait_for_queue(&self) -> Result<()> {
         let last = self.queue().last();
         self.wait_until_sent(last).await
@@ -186,7 +189,7 @@ impl Vfs {
         Ok(queue.is_free(path, self.lease_time()).then_some(guard))
     }
 
-    /// Queues a mkdir, if it can.
+    /// Tries to put a mkdir into the write-back queue, instead of sending it to the master now.
     pub(super) async fn queue_mkdir(
         &self,
         (parent, path): (NodeId, &str),
@@ -201,7 +204,7 @@ impl Vfs {
         Ok(self.push(path, Change::Mkdir(attributes.clone())))
     }
 
-    /// Queues the delete of a file that is not open, or of an empty directory, if it can.
+    /// Tries to put a delete into the write-back queue. Only files that are not open and empty directories qualify.
     pub(super) async fn queue_delete(
         &self,
         (parent, name): (NodeId, &str),
@@ -218,7 +221,7 @@ impl Vfs {
             return Ok(false);
         };
         let seen = version.filter(|_| kind != FileType::Directory);
-        // Do not queue the delete of a name that is already free: another host may have deleted it just before the
+        // Do not queue the delete of a name that no longer exists: another host may have deleted it just before the
         // lease began.
         let can_queue = self.lease_directory(parent).await?
             && !self.queue().is_free(path, self.lease_time())
@@ -272,7 +275,8 @@ impl Vfs {
         self.queue().is_ahead_at(path, self.lease_time())
     }
 
-    /// Saves a change and adds it to the queue, unless the lease has just ended or its file is too long.
+    /// Adds a change to the write-back queue, and saves it for a server restart. Returns false if the write lease has
+    /// just ended, or the change does not fit.
     fn push(&self, path: &str, change: Change) -> bool {
         let now = self.lease_time();
         let mut queue = self.queue();
@@ -296,13 +300,13 @@ impl Vfs {
         true
     }
 
-    /// Gets a lease on a directory, learns its names, and waits for room in the queue. Returns whether changes there
-    /// can now be queued. The kernel has locked the directory, so no name in it changes meanwhile.
+    /// Gets a write lease on a directory, caches its listing, and waits for room in the queue. Returns whether changes
+    /// in the directory can now be queued. The kernel has locked the directory, so its entries do not change meanwhile.
     async fn lease_directory(&self, id: NodeId) -> Result<bool> {
         if !self.config.writes_back {
             let could = self.config.kernel_checks_modes && !self.config.acts_for_callers;
             if could && self.write_back.pace.lock().note_change(self.now()) {
-                // Do not recommend write-back for scratch directories, which have no write leases.
+                // Do not recommend write-back for scratch (cache-only) directories, which do not support write leases.
                 if self.is_in_any(id, &self.scratch_mounts().await) {
                     *self.write_back.pace.lock() = Pace::default();
                     return Ok(false);
@@ -356,7 +360,8 @@ impl Vfs {
         let began = self.lease_time();
         let Some(lease) = self.queue().lease_number() else { return Ok(()) };
         self.wait_for_path(path).await?;
-        // Collect the drafts before listing. In the other order, a draft published in between would be in neither list.
+        // Collect the local unpublished files before listing the directory at the master. In the other order, a file
+        // published in between would be in neither list.
         let mut names: HashSet<_> = self.nodes.lock().drafts_in(id).map(|(name, _)| name.to_owned()).collect();
         let mut published = self.client().list_from(path, "", Some(KNOWN_NAMES_MAX as u64 + 1))?;
         while let Some(info) = published.next().await.transpose()? {
@@ -394,8 +399,8 @@ impl Editor<'_> {
         Ok(self.record()?.saved_as.is_some() && vfs.push(&path, Change::Publish(self.id)))
     }
 
-    /// Writes only to the spool if the master does not know the file yet and there is room. Otherwise announces the
-    /// file to the master, and returns false.
+    /// Tries to buffer a write purely locally, which works if the master does not know the file yet and there is room.
+    /// Otherwise registers the file with the master, and returns false.
     pub(super) async fn write_unannounced(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<bool> {
         if self.stage()? == Stage::Direct {
             return Ok(false);
@@ -412,7 +417,8 @@ impl Editor<'_> {
         announced.map(|()| false).map_err(|error| self.fail_draft(error))
     }
 
-    /// Sends the queue if the spool is short of room, because closed files must not take the room of open ones.
+    /// Sends the write-back queue if local buffer space is short, so that queued files free the space that open files
+    /// need.
     pub(super) async fn wait_for_room(&mut self, bytes: u64) -> Result<()> {
         let vfs = self.vfs;
         if !vfs.config.writes_back || vfs.config.spool.has_spare_room(bytes) {
@@ -421,7 +427,8 @@ impl Editor<'_> {
         vfs.wait_for_queue().await.map_err(|error| self.fail_draft(error))
     }
 
-    /// Fails the draft permanently with an error from the queue, and returns that error.
+    /// Marks the file's unpublished changes as lost because of an error from the write-back queue, and returns that
+    /// error.
     pub(super) fn fail_draft(&mut self, error: Error) -> Error {
         if let Some(draft) = self.draft_if_any() {
             draft.fail(citius_client::Error::new(Status::TimedOut, error.to_string()));
@@ -429,8 +436,8 @@ impl Editor<'_> {
         error
     }
 
-    /// Tells the master about an unannounced file and takes its path, as an ordinary create does. If the master
-    /// refuses, the file's close reports that.
+    /// Registers with the master a file that write-back created only locally, and reserves its path as an ordinary
+    /// create does. If the master refuses, the file's close reports the error.
     pub(super) async fn announce(&mut self) -> Result<()> {
         if self.stage()? != Stage::Unannounced {
             return Ok(());

@@ -15,8 +15,8 @@ pub(crate) const MIB: u64 = 1 << 20;
 /// The time limit for the server's start, which is far more than it should need.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster in one process with 256 MiB, and folders mounted at `/data` and `/other`. It is killed at the end of the
-/// test.
+/// A single-process cluster with a 256 MiB cache, and local directories mounted at `/data` and `/other`. It is killed
+/// at the end of the test.
 pub(crate) struct Server {
     child: Child,
     dir: TempDir,
@@ -66,13 +66,13 @@ impl Server {
         CitiusStore::new(AsyncClient::connect(endpoint, config).await.unwrap()).with_root(Path::from("data"))
     }
 
-    /// The file of the mounted folder that is `/data/NAME` in Citius.
+    /// Returns the path on the local disk of the file that Citius shows as `/data/NAME`.
     pub(crate) fn stored(&self, name: &str) -> PathBuf {
         self.dir.path().join("data").join(name)
     }
 
-    /// Writes a file as another program would: `bytes`, and zeros up to `length`. Waits until Citius may cache it,
-    /// which it does not within 20 ms of a change.
+    /// Writes a file directly to the under-store, with `bytes` padded by zeros to `length`. Then waits briefly, because
+    /// Citius does not cache a file within 20 ms of its last change.
     pub(crate) fn put_cold(&self, name: &str, bytes: &[u8], length: u64) -> Path {
         std::fs::write(self.stored(name), bytes).unwrap();
         std::fs::File::options().write(true).open(self.stored(name)).unwrap().set_len(length).unwrap();
@@ -94,7 +94,7 @@ impl Drop for Server {
     }
 }
 
-/// Bytes that differ from those at any other offset nearby.
+/// Generates pseudo-random test data, so that a read from a wrong offset is detected.
 pub(crate) fn pattern(length: u64) -> Bytes {
     let period: Vec<u8> = (0..65_521_u32).map(|index| (index.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     Bytes::from(period.repeat(length as usize / period.len() + 1)).slice(..length as usize)

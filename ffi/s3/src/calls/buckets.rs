@@ -1,4 +1,4 @@
-//! Buckets: the directories below the root.
+//! Handles the S3 calls on buckets. Each top-level directory of the namespace is a bucket.
 
 use super::Calls;
 use crate::REGION;

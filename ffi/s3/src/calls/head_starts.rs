@@ -1,4 +1,4 @@
-//! Passes the parts of an upload on to the under-store while further ones arrive.
+//! Streams the parts of a multipart upload to the under-store while further parts are still arriving.
 //!
 //! The endpoint that receives the first parts starts a tentative write of the object (a *head start*), and appends the
 //! parts in order. If the same endpoint gets a completion that begins with those parts, only the remaining parts have
@@ -19,12 +19,14 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 /// S3's minimum length for every part except the last.
 const PART_BYTES_MIN: u64 = 5 << 20;
-/// The most tentative writes in progress. Each holds a block of its worker's memory.
+/// The most multipart uploads that are streamed to the under-store before their completion. Each holds a block of its
+/// worker's memory.
 const WRITES_MAX: usize = 4;
-/// A head start is given up after this time without a part.
+/// The speculative write of a multipart upload is aborted if no part arrives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The uploads of an endpoint that have got parts lately.
+/// Tracks the multipart uploads for which this endpoint has recently received parts, so that it can start writing their
+/// objects early.
 pub(super) struct HeadStarts {
     uploads: Mutex<HashMap<UploadId, mpsc::UnboundedSender<Event>>>,
     writes: Semaphore,
@@ -35,7 +37,8 @@ enum Event {
     Completion(oneshot::Sender<HeadStart>),
 }
 
-/// A tentative write of an object, and the attempt ids of the parts appended to it so far.
+/// A speculative write of an object whose multipart upload is not complete yet, and the ids of the part uploads
+/// appended so far.
 struct HeadStart {
     writer: AsyncWriter,
     parts: Vec<UploadId>,
@@ -65,8 +68,8 @@ impl Calls {
         self.head_starts.uploads.lock().remove(&upload);
     }
 
-    /// Takes over the tentative write if it matches the completion, and gives it the completion's terms. Returns the
-    /// writer and the number of parts already written.
+    /// Takes over the speculative write of the object, if its parts match the `CompleteMultipartUpload` request, and
+    /// applies that request's preconditions and metadata. Returns the writer and the number of parts already written.
     pub(super) async fn take_head_start(
         &self,
         upload: UploadId,
@@ -107,13 +110,14 @@ impl Calls {
         if let Some(HeadStart { writer, .. }) = head_start {
             let directory = writer.path().parent();
             writer.abort().await;
-            // Prune the directory now, because the open write may have kept it from being removed with its last key.
+            // Remove the parent directory if it is empty and was created implicitly. The aborted write may have
+            // prevented that when the directory's last object was deleted.
             self.prune(directory).await;
         }
     }
 
-    /// Appends parts as they arrive. Returns the reply channel when the completion asks for the write, or `None` after
-    /// an error or a timeout.
+    /// Appends parts to the speculative write as they arrive. Returns a reply channel when `CompleteMultipartUpload`
+    /// asks to take the write over, or `None` after an error or a timeout.
     async fn pass_parts_on(
         &self,
         upload: &Upload,
@@ -123,8 +127,8 @@ impl Calls {
         let mut waiting = BTreeMap::new();
         let mut _turn = None;
         loop {
-            // Stop as soon as an event arrives. A completion must not wait here for long, because it cannot send
-            // keep-alive padding to its client yet.
+            // Stop as soon as an event arrives. It may be a `CompleteMultipartUpload`, which must not wait for long,
+            // because it cannot send keep-alive whitespace to its client yet.
             while let Some(HeadStart { writer, parts }) = head_start
                 && events.is_empty()
                 && !events.is_closed()

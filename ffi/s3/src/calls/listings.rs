@@ -1,5 +1,5 @@
-//! Listings of objects and uploads. A page is truncated only if another entry was seen, so no page is empty while keys
-//! remain.
+//! Lists objects and multipart uploads. A page is marked as truncated only if a further entry was seen, so no page is
+//! empty while keys remain.
 
 use super::Calls;
 use crate::error::{Result, refusal};
@@ -30,7 +30,7 @@ struct PageRequest {
 struct Page {
     objects: Vec<Object>,
     groups: Vec<CommonPrefix>,
-    /// The last entry, not encoded, if more follow.
+    /// If the page is truncated, its last key or common prefix, without URL encoding.
     more_after: Option<String>,
 }
 

@@ -1,15 +1,13 @@
-//! The calls of S3. Those that are not in the table below answer `NotImplemented`.
+//! Implements the S3 operations. Those not listed here answer `NotImplemented`.
 //!
-//! | file | calls |
-//! |---|---|
-//! | `buckets` | list, head, create and delete buckets |
-//! | `settings` | tags, CORS rules and ACLs |
-//! | `listings` | list objects and uploads |
-//! | `reads` | get and head |
-//! | `writes` | put and copy |
-//! | `deletes` | delete, and the directories that vanish then |
-//! | `uploads` | multipart uploads, and their expiry |
-//! | `head_starts` | passes the parts of an upload on to the under-store, before its completion |
+//! - `buckets` lists, checks, creates and deletes buckets.
+//! - `settings` handles tags, CORS rules and ACLs.
+//! - `listings` lists objects and multipart uploads.
+//! - `reads` handles `GetObject` and `HeadObject`.
+//! - `writes` handles `PutObject` and `CopyObject`.
+//! - `deletes` deletes objects, and the implicitly created directories that become empty.
+//! - `uploads` handles multipart uploads, and cleans up expired ones.
+//! - `head_starts` streams the parts of an upload to the under-store before the upload is completed.
 
 mod buckets;
 mod deletes;
@@ -42,7 +40,7 @@ pub(crate) struct Calls {
     /// users may not access them.
     parts: AsyncClient,
     pub(crate) meter: Arc<TrafficMeter>,
-    /// Limits how many copied pieces all downloads hold in memory.
+    /// Limits how many buffers of copied data all downloads together hold in memory.
     pieces: Arc<Semaphore>,
     metadata: Arc<MetadataCache>,
     head_starts: Arc<HeadStarts>,
@@ -73,8 +71,8 @@ impl Calls {
     }
 }
 
-/// The calls of an endpoint without HTTP, signatures and threads, with the rights of `client`. The simulator uses them.
-/// They need a tokio runtime.
+/// Returns the S3 handlers alone, without HTTP, signature checks or threads, for use in the simulator. They have the
+/// permissions of `client`, and need a tokio runtime.
 pub fn calls_only(client: AsyncClient) -> Arc<dyn s3s::S3> {
     Arc::new(Calls::new(client, 1, TrafficMeter::new(citius_wire::Interface::S3, None)))
 }

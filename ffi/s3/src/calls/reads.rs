@@ -1,7 +1,8 @@
-//! `GetObject` and `HeadObject`. The first piece is read before the response starts, so that a failure gets a proper
-//! error document and a replaced file can be retried. A later failure closes the connection.
+//! Handles `GetObject` and `HeadObject`. The first chunk is read before the response starts, so that a failure gets a
+//! proper error document and a replaced file can be retried. A later failure closes the connection.
 //!
-//! Budget: under a lease, a get from a mapped block sends no message and copies no byte.
+//! Budget: if the metadata is cached under a lease and the block is memory-mapped, a get needs no cluster request and
+//! no copy.
 
 use super::Calls;
 use super::listings::STORAGE_CLASS;
@@ -30,14 +31,15 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// The most versions that a get tries to read if the file keeps being replaced.
 const VERSIONS_MAX: u32 = 8;
-/// If a client takes longer than this to receive a piece, it gets copies instead of mapped views, so that it does not
-/// pin blocks in memory.
+/// If a client takes longer than this to receive a chunk, further chunks are copied instead of memory-mapped, so that
+/// the client does not pin blocks in the worker's memory.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One version of an object.
 pub(super) struct Object {
     pub(super) info: FileInfo,
-    /// The object's metadata. Initially it has only the properties that the masters keep, and not those in the bucket.
+    /// The object's metadata. Initially it has only the part that the masters store, and not the part in the
+    /// under-store's bucket.
     pub(super) properties: Properties,
     /// The open file, or `None` for a directory.
     pub(super) file: Option<AsyncFile>,
@@ -64,7 +66,7 @@ impl AsRef<[u8]> for Piece {
     }
 }
 
-/// Checks the conditions in the input of a get or a head, and returns what it [selects](Object::select).
+/// Checks the preconditions of a `GetObject` or `HeadObject`, and returns the requested range; see [`Object::select`].
 macro_rules! select {
     ($object:ident, $input:ident) => {{
         let conditions = Conditions {
@@ -81,7 +83,7 @@ macro_rules! select {
     }};
 }
 
-/// The output of a get or a head, without a body.
+/// Builds the response to a `GetObject` or `HeadObject`, without a body.
 macro_rules! describe {
     ($object:ident, $selected:expr, $output:ident) => {{
         let (part, parts_count) = $selected;
@@ -137,7 +139,7 @@ impl Object {
         Ok(is_same(conditions.if_none_match, conditions.if_modified_since) != Some(true))
     }
 
-    /// Adds the object's current metadata and tags from its bucket.
+    /// Adds the object's current metadata and tags from the under-store's bucket.
     pub(super) async fn with_stored_metadata(mut self) -> Result<Self> {
         if let Some(file) = &self.file {
             self.properties = file.metadata(TagLookup::Always).await.map_err(|error| retry_if_changed(error.into()))?;

@@ -1,9 +1,11 @@
-//! Multipart uploads. The log has each upload and its list of parts, so any worker takes any request.
+//! Handles multipart uploads. The masters' replicated log records each upload and its parts, so any worker can serve
+//! any request.
 //!
-//! The offset of a part is unknown until the completion, so each part is stored as a hidden `async-through` file. It is
-//! safe in the journals, and is normally deleted before it would be persisted. The completion copies the parts into the
-//! object within the cache, which `head_starts` begins early. A part that is copied within a bucket becomes a hidden
-//! object, which the bucket copies again at the completion.
+//! The offset of a part is unknown until the upload is completed, so each part is stored as a hidden `async-through`
+//! file. It is durable in the workers' journals, and is normally deleted before it would reach the under-store.
+//! Completing the upload copies the parts into the object within the cache; `head_starts` begins that early. A part
+//! that is copied within an under-store bucket becomes a hidden object, and gets a second server-side copy at
+//! completion.
 
 use super::Calls;
 use super::deletes::DELETES_IN_FLIGHT_MAX;
@@ -171,7 +173,8 @@ impl Calls {
         let name = name_of(&request.input.bucket, &request.input.key, &request.input.upload_id)?;
         let etag = match self.complete(name.clone(), &chosen, &request).await {
             Ok(etag) => etag,
-            // An earlier attempt may have succeeded, even while this one was waiting for the path.
+            // An earlier attempt to complete this upload may have succeeded, even while this attempt was waiting to
+            // write the object.
             Err(error) => match self.phase_after(name, &error).await? {
                 UploadPhase::Open => return Err(error),
                 UploadPhase::Completed(version, digest) if digest == digest_of(&chosen) => etag(version),
@@ -188,9 +191,9 @@ impl Calls {
         }))
     }
 
-    /// Returns the phase of an upload whose completion has failed. After a failed precondition it first waits for the
-    /// path's writer, because the object in the way may come from an earlier attempt that the master has not recorded
-    /// yet.
+    /// Returns the state of an upload after an attempt to complete it has failed. After a failed precondition it first
+    /// waits for any other writer of the path: the conflicting object may come from an earlier attempt whose success
+    /// the master has not recorded yet.
     async fn phase_after(&self, name: UploadName, error: &Error) -> Result<UploadPhase> {
         if matches!(error, Error::Refused(refusal) if *refusal.code() == s3s::S3ErrorCode::PreconditionFailed) {
             let is_free = || async {
@@ -268,7 +271,8 @@ impl Calls {
         append_file(writer, self.open_part(upload, part).await?, shortcuts).await
     }
 
-    /// Verifies the completion's checksum by reading all parts, unless the checksums of the parts already prove it.
+    /// Verifies the object checksum in a `CompleteMultipartUpload` by reading all parts, unless the checksums of the
+    /// parts already prove it.
     async fn check_content(&self, upload: &Upload, parts: &[&Part], headers: &HeaderMap) -> Result<()> {
         let Some((algorithm, given)) = checksum_of_content(headers, parts) else { return Ok(()) };
         let mut hasher = (algorithm.start)();
@@ -388,7 +392,7 @@ impl Calls {
         }
     }
 
-    /// Deletes all files that are left of ended uploads, with one listing.
+    /// Deletes the leftover part files of completed or aborted uploads, using one listing of their directory.
     async fn forget_uploads(&self, directory: &str, uploads: Vec<Upload>) -> Result<()> {
         let unless_gone =
             |error: citius_client::Error| if error.status() == Status::NotFound { Ok(()) } else { Err(error) };
@@ -474,8 +478,8 @@ fn digest_of(chosen: &[CompletedPart]) -> [u8; 16] {
     digest
 }
 
-/// Returns the completion's checksum if it must be verified against the content. A matching composite of the parts'
-/// checksums needs no such check.
+/// Returns the checksum in a `CompleteMultipartUpload` if it must be verified against the content. A matching composite
+/// of the parts' checksums needs no such check.
 fn checksum_of_content<'a>(headers: &'a HeaderMap, parts: &[&Part]) -> Option<(Algorithm, &'a [u8])> {
     let (algorithm, given) = ALGORITHMS
         .into_iter()

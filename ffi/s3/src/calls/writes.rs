@@ -1,5 +1,5 @@
-//! Puts and copies. The master checks their conditions while the write holds its path, so they are atomic against every
-//! client.
+//! Handles `PutObject` and `CopyObject`. The master checks preconditions such as `If-Match` while the write has
+//! exclusive access to the path, so conditional writes are atomic across all clients.
 
 use super::Calls;
 use super::reads::{Conditions, Object, precondition_failed};
@@ -34,7 +34,7 @@ pub(super) enum Shortcuts {
     None,
 }
 
-/// Opens the source that the input of a copy names, and checks its conditions.
+/// Opens the source object of a copy request, and checks the request's preconditions on it.
 macro_rules! open_source {
     ($calls:expr, $input:expr) => {
         $calls.open_source(
@@ -213,7 +213,8 @@ impl Calls {
             target.terms.sources = self.client.sources_of_copy(file).await?;
         }
         let is_onto_itself = target.key.path.as_str() == source.info.path && source.file.is_some();
-        // Metadata can be changed in place only in a mounted folder. In a bucket, the object must be rewritten.
+        // Metadata can be changed in place only in a local-folder under-store. In an object store, the object must be
+        // rewritten.
         let is_in_folder = source.info.persistence == Persistence::Persisted
             && !source.file.as_ref().is_some_and(AsyncFile::is_in_bucket);
         let etag = if target.key.is_directory {
@@ -284,7 +285,8 @@ pub(super) async fn append(
     mut inspect: impl FnMut(&[u8]),
 ) -> Result<()> {
     while reader.remaining() > 0 {
-        // Read copies instead of views, because a mapped block could pin the memory that the writer is waiting for.
+        // Copy the source bytes instead of mapping them, because a mapped block could pin the worker memory that the
+        // writer is waiting for.
         let bytes = reader.next(false, PIECE_BYTES).await.map_err(|error| retry_if_changed(error.into()))?;
         inspect(bytes.as_ref());
         writer.append(bytes.as_ref()).await?;
@@ -292,7 +294,8 @@ pub(super) async fn append(
     Ok(())
 }
 
-/// Publishes the file if `filled` is `Ok`. Otherwise aborts the write, which frees its path.
+/// Commits the file if writing its content succeeded (`filled` is `Ok`). Otherwise aborts the write, so that others can
+/// write the path.
 pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<FileKey> {
     let closed = match filled {
         Ok(()) => writer.close().await.map_err(Error::from),

@@ -47,9 +47,9 @@ pub(super) async fn answer(
     Ok(response)
 }
 
-/// Hashes the whole file, and passes on `range`, which reaches to its end. A file with a wrong hash stays cached on
-/// purpose. If it were refetched at once, the client would resume its download and keep the wrong bytes that it already
-/// has.
+/// Hashes the whole file while sending only `range`, which must extend to the end of the file. A file with a wrong hash
+/// stays cached on purpose. If it were refetched at once, the client would resume its download and keep the wrong bytes
+/// that it already has.
 fn verified(whole: Body, mut verifier: Verifier, range: core::ops::Range<u64>, path: String) -> Body {
     let mut offset = 0;
     body_of(whole.map(move |piece| {

@@ -1,13 +1,11 @@
-//! The read-only part of the Hugging Face Hub's API, for programs that load a model by name instead of by path. All
-//! answers come from the mounts of `hf://`, with the rights of the caller. `docs/models.md` is the guide.
+//! Serves the read-only part of the Hugging Face Hub's API, for programs that load a model by name instead of by path.
+//! All answers come from mounted `hf://` under-stores, with the caller's permissions. `docs/models.md` is the guide.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `mod` | derives and checks tokens |
-//! | `route` | the URLs of the Hub |
-//! | `snapshot` | finds the directory of a revision, and lists it |
-//! | `download` | sends a file, and verifies it on the way |
-//! | `refusal` | errors, in the form that huggingface_hub turns into its exceptions |
+//! - This file derives and checks access tokens.
+//! - `route` parses the Hub's URLs.
+//! - `snapshot` finds and lists the directory that holds a revision of a repository.
+//! - `download` sends a file, and verifies its hash on the way.
+//! - `refusal` formats errors so that huggingface_hub raises the right exceptions.
 
 mod download;
 mod refusal;

@@ -1,4 +1,4 @@
-//! The directory that has a revision of a repository.
+//! Finds the namespace directory that holds a given revision of a Hugging Face repository.
 //!
 //! Clients ask for a branch once, and then for its commit. Blocks are cached by path, so both must lead to the same
 //! directory. That is the branch's directory if the branch is at this commit, and `NAME@COMMIT` otherwise.

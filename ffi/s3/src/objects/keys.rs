@@ -23,9 +23,9 @@ const SMALL_ENTRIES_MAX: usize = 100;
 pub(crate) struct KeyQuery {
     /// The prefix of the keys, which may end in the middle of a name.
     pub(crate) prefix: String,
-    /// Keys that contain this after the prefix are grouped.
+    /// Keys that contain this delimiter after the prefix are rolled up into common prefixes.
     pub(crate) delimiter: String,
-    /// Keys and groups up to this one are left out.
+    /// The listing starts after this key or common prefix.
     pub(crate) after: String,
 }
 
@@ -56,19 +56,19 @@ struct Directory {
     page: VecDeque<FileInfo>,
     /// The name after which the next page begins; `None` at the end.
     more_after: Option<String>,
-    /// Subdirectories whose keys are not due yet. Each name is a prefix of the next one, so the last has the lowest
-    /// key.
+    /// Subdirectories that are held back because other entries may sort before their `name/` keys. Each name is a
+    /// prefix of the next one, so the last has the lowest key.
     deferred: Vec<FileInfo>,
     /// Whether the directory itself is listed as a key.
     is_key: bool,
-    /// Subdirectories that were opened ahead, together with an earlier sibling.
+    /// Subdirectories whose first page was prefetched together with that of an earlier sibling.
     ahead: Vec<Directory>,
-    /// How many subdirectories to open ahead next time. The number grows while they turn out to be small.
+    /// How many subdirectories to prefetch next time. The number grows while they turn out to be small.
     ahead_max: usize,
 }
 
 impl KeyQuery {
-    /// The common prefix that stands for a key, if it is in a group.
+    /// Returns the common prefix into which the delimiter rolls a key up, or `None` if the key is listed by itself.
     pub(crate) fn group_of<'a>(&self, key: &'a str) -> Option<&'a str> {
         let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
         Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
@@ -109,7 +109,8 @@ impl KeyListing {
         Ok(None)
     }
 
-    /// The next file or directory by its key, beginning with the deepest directory that the prefix names.
+    /// Returns the next file or directory in key order. The walk starts at the deepest directory that the query's
+    /// prefix names.
     async fn next_name(&mut self) -> Result<Option<(String, FileInfo)>, Error> {
         if !core::mem::replace(&mut self.is_started, true) {
             let key = self.query.prefix.trim_end_matches(|character| character != '/');
@@ -158,7 +159,7 @@ impl KeyListing {
         Ok(directory)
     }
 
-    /// Reads the first page of a directory that can have wanted keys.
+    /// Starts listing a directory, at the first page that can contain keys that match the query.
     async fn open(&self, key: &str) -> Result<Directory, Error> {
         let first = (&self.query.after).max(&self.query.prefix);
         let name = first.strip_prefix(key).and_then(|rest| rest.split('/').next()).unwrap_or_default();
@@ -208,13 +209,14 @@ impl KeyListing {
         }
     }
 
-    /// The metadata of a key, with only its name as the path.
+    /// Looks up the metadata of one key. As in a listing, the result's `path` holds only the last component.
     async fn find(&self, key: &str) -> Result<Option<FileInfo>, Error> {
         let Ok(path) = key.split_terminator('/').try_fold(self.top.clone(), |path, name| path.join(name)) else {
             return Ok(None);
         };
         let info = match self.client.stat(path.as_str()).await {
-            // Listings leave out links that lead out of a folder, and special files.
+            // Treat special files, and symbolic links that point outside a local-folder under-store, as absent.
+            // Directory listings omit them, and this stat stands in for a listing entry.
             Err(error) if matches!(error.status(), Status::EscapesMount | Status::Unsupported) => None,
             found => self.unless_hidden(key, found)?,
         };
@@ -223,7 +225,7 @@ impl KeyListing {
 }
 
 impl Directory {
-    /// The keys of the directories to open ahead.
+    /// Returns the keys of the subdirectories to prefetch.
     fn next_directories(&self, prefix: &str) -> Vec<String> {
         let directories = self.deferred.iter().rev().chain(&self.page).filter(|info| info.kind == EntryKind::Directory);
         let keys = directories.take(self.ahead_max).map(|info| format!("{}{}/", self.key, info.path));
@@ -249,8 +251,9 @@ impl Directory {
     }
 }
 
-/// Returns, in order, the names that a directory listing after `name` skips although their keys may sort later. For
-/// `a.txt` they are `a` and `a.txt`.
+/// Returns, in order, the names that must be looked up separately when a listing resumes after `name`. The directory
+/// listing skips them, but if they are directories, their keys sort later. For `a.txt` they are `a` and `a.txt`,
+/// because `a/` and `a.txt/` follow `a.txt`.
 fn skipped_names(name: &str) -> impl Iterator<Item = &str> {
     let ends = name.match_indices(|character| character < '/').map(|(at, _)| at).chain([name.len()]);
     ends.filter(|end| *end > 0).map(|end| &name[..end])

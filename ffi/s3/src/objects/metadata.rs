@@ -1,4 +1,5 @@
-//! Keeps the metadata that buckets have for objects, so that a warm get needs no request for it.
+//! Caches the object metadata of under-store buckets, so that a get of a cached object needs no request to the
+//! under-store.
 
 use citius_client::{AsyncFile, Error, FileKey, Status};
 use citius_wire::{MountId, Properties, TagLookup};
@@ -21,9 +22,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(200);
 const OUTAGE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The cached metadata of one version. Metadata can change while the version stays the same, so the entry is also
-/// compared by modification time, which shows rewrites by other programs, and by the masters' properties, which show
-/// changes through Citius.
+/// The cached metadata of one object version. Metadata can change while the version stays the same, so two more things
+/// must match for a cache hit. The modification time reveals rewrites by other programs, and the properties stored by
+/// the masters reveal changes made through Citius.
 struct Kept {
     /// The modification time and properties with which the metadata was fetched. `None` if this endpoint has just
     /// written the object.
@@ -44,8 +45,8 @@ impl Default for MetadataCache {
 }
 
 impl MetadataCache {
-    /// Gets the metadata of a file while `content` is read. Cached objects stay readable in an outage of their bucket,
-    /// with the properties that the masters keep.
+    /// Fetches a file's metadata concurrently with the future `content`, which reads its data. If the under-store's
+    /// bucket is down, cached objects stay readable, with only the metadata that the masters store.
     pub(crate) async fn get_beside<T>(
         &self,
         file: &AsyncFile,

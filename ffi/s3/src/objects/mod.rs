@@ -1,4 +1,4 @@
-//! A directory as a bucket of objects.
+//! Presents a directory tree as a bucket of objects.
 //!
 //! | file | contents |
 //! |---|---|

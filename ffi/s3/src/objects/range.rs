@@ -1,15 +1,15 @@
-//! Streams a range of a file whose end is known, so that read-ahead never passes it.
+//! Streams a byte range of a file, without reading ahead past the end of the range.
 
 use citius_client::{AsyncFile, Error, ReadBytes};
 use core::ops::Range;
 
-/// The longest view. Its checksums are verified at first use without yielding, so a longer view would stall other
-/// tasks.
+/// The most bytes that are returned as one memory-mapped view. Checksums are verified at first use without yielding, so
+/// a longer view would stall other tasks.
 const VIEW_BYTES_MAX: u64 = 2 << 20;
 /// The first piece of a long range is short, so that it arrives early.
 const FIRST_PIECE_BYTES_MAX: usize = 128 << 10;
 
-/// Reads a range of one version in order. No step waits for more than its own bytes.
+/// Reads a byte range of one file version sequentially. Each read waits only for the bytes that it returns.
 pub(crate) struct RangeReader {
     file: AsyncFile,
     block_bytes: u64,

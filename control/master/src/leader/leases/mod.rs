@@ -28,7 +28,7 @@ use crate::metadata_cache::{MetadataCache, SyncInterval};
 use crate::state::{AccessChange, Action, Change, ConditionChange, DeferredChange, Mount, Move, State};
 use table::{LEASES_MAX, LeaseTable, PendingRecall};
 
-/// The longest lease, for mounts with a longer sync interval.
+/// The maximum duration of a metadata lease. It applies to mounts whose sync interval is longer than this.
 const LEASE_MS_MAX: u64 = 300_000;
 /// How often ended leases are forgotten.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -37,7 +37,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct Leases {
     /// Lock order: this table is locked before the state and before `held_polls`.
     table: Mutex<LeaseTable>,
-    /// Dropping a sender wakes the poll of its client.
+    /// The clients' waiting long polls for lease recalls. Dropping a sender wakes that client's poll.
     held_polls: Mutex<BTreeMap<ClientId, oneshot::Sender<()>>>,
     polled: Notify,
     /// The time by which all lease sessions of earlier leaders have expired.
@@ -75,7 +75,8 @@ impl Leases {
         self.table.lock().has_other_holder_below(client, top.as_str(), Instant::now())
     }
 
-    /// Returns when no client uses cached metadata that a change of these paths touches.
+    /// Recalls the metadata leases that a change of these paths affects, and waits until no client can use them any
+    /// more.
     async fn recall(&self, paths: Vec<NamespacePath>) -> ChangeGuard<'_> {
         let guard = ChangeGuard { leases: self, paths };
         let pending: Vec<_> = guard.paths.iter().flat_map(|path| self.begin_change(path)).collect();
@@ -108,7 +109,8 @@ impl Leases {
         }
     }
 
-    /// Answers a poll, as soon as there is a recall.
+    /// Answers a client's long poll for lease recalls. The reply is sent as soon as one of the client's leases is
+    /// recalled.
     pub(crate) async fn poll(&self, client: ClientId, poll: RecallPoll) -> Result<Outcome, Failure> {
         let ended = || Failure::new(Status::NotFound, "the session of these metadata leases has ended");
         let (wake, woken) = oneshot::channel();
@@ -169,7 +171,8 @@ impl Leader {
         })
     }
 
-    /// Recalls the leases that changes touch. Keep the guard until they are applied.
+    /// Recalls the metadata leases that `changes` affect. Keep the returned guard until the changes are applied: it
+    /// blocks new leases.
     pub(super) async fn recall_for_changes(&self, changes: impl Iterator<Item = &Change>) -> ChangeGuard<'_> {
         let paths = self.state(|state| changes.flat_map(|change| changed_paths(state, change)).collect());
         self.leases.recall(paths).await
@@ -205,7 +208,8 @@ fn may_be_cached(state: &State, path: &NamespacePath) -> bool {
     state.mount_of(path).is_some_and(|mount| has_leases(mount) || mount.path == *path)
 }
 
-/// Whether an intent or a publication touches a directory.
+/// Whether an under-store change or the commit of a written file is in progress at, above or below `directory`, on a
+/// path that clients may cache.
 pub(crate) fn is_unsettled(state: &State, directory: &NamespacePath) -> bool {
     let claimed = state.intents().flat_map(|intent| intent.action.paths()).flat_map(NamespacePath::parse);
     let mut paths = claimed.chain(state.unsettled().map(|file| state.path_of(file)));
@@ -252,15 +256,15 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
             of_file(*file)
         }
-        // Once a pending file is persisted, its parent directories show their times from the under-store, so they
-        // change.
+        // Once a file is persisted in the background, its parent directories get their times from the under-store, so
+        // their cached metadata becomes stale.
         Change::PublishDone { file, .. } => {
             state.backlog().attempt(*file).map_or_else(Vec::new, |attempt| of_file(attempt.0))
         }
         Change::Condition(change) if let ConditionChange::RecordConflict { file, .. } = **change => of_file(file),
-        // These commands need no recall: they end a change that has kept leases away, concern only unpersisted files,
-        // or change no entry. Another cluster's changes to a bucket are seen within the sync interval, like those of
-        // any other program.
+        // These commands need no lease recall: they finish a change during which no leases were granted, concern only
+        // unpersisted files, or change no directory entry. Another cluster's changes to a bucket are seen within the
+        // sync interval, like those of any other program.
         Change::IntentDone { .. }
         | Change::Exchange(_)
         | Change::PublishFailed { .. }

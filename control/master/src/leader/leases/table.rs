@@ -43,7 +43,8 @@ struct Session {
     leased_until: Instant,
     recall_count: u64,
     acknowledged: u64,
-    /// The directories of the latest recalls that are not acknowledged.
+    /// The directories whose leases were recalled most recently, and for which the client has sent no acknowledgement
+    /// yet.
     recalled: VecDeque<String>,
 }
 
@@ -56,7 +57,7 @@ struct Directory {
     changed_at: Option<Instant>,
 }
 
-/// A recall for which a change waits.
+/// A lease recall that the client must acknowledge before a change can proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingRecall {
     pub(super) client: ClientId,
@@ -85,7 +86,7 @@ impl LeaseTable {
         self.sessions.contains_key(&client)
     }
 
-    /// Whether another client, whose session is live, holds a directory strictly below a path.
+    /// Whether another client with a live session holds a lease on a directory strictly below `top`.
     pub(super) fn has_other_holder_below(&self, client: ClientId, top: &str, now: Instant) -> bool {
         let is_other = |(holder, end): (&ClientId, &Instant)| {
             *holder != client && now < *end && self.sessions.get(holder).is_some_and(|session| now < session.live_until)
@@ -94,8 +95,8 @@ impl LeaseTable {
         below.any(|path| self.directories[path].holders.iter().any(is_other))
     }
 
-    /// Grants a lease for a period that begins now. `is_unsettled` tells whether a change that this table has released
-    /// is still running in the under-store; it is asked only for the first holder.
+    /// Grants a lease that starts now. `is_unsettled` tells whether the under-store is still carrying out a change that
+    /// this table no longer tracks. It is called only if the directory has no lease holder yet.
     pub(super) fn grant(
         &mut self,
         client: ClientId,
@@ -167,7 +168,8 @@ impl LeaseTable {
         is_acknowledged(&self.sessions, recall)
     }
 
-    /// Records the acknowledgement and the renewal of a poll, and returns its reply; `None` if its session has ended.
+    /// Handles a client's poll, which acknowledges earlier recalls and renews the client's session. Returns the recalls
+    /// to send, or `None` if the session has ended.
     pub(super) fn poll(&mut self, client: ClientId, poll: &RecallPoll, now: Instant) -> Option<Recalls> {
         let session = self.sessions.get_mut(&client).filter(|session| session.id == poll.session)?;
         if poll.is_renewal {

@@ -1,4 +1,4 @@
-//! Sets modes, times, owners, ACLs and extended attributes on the files of a folder.
+//! Sets modes, times, owners, ACLs and extended attributes on the files of a local-folder under-store.
 //!
 //! A file is opened once, without following a link, and all calls go through that descriptor. So they cannot reach
 //! another file, whatever happens to its name. Nothing gets setuid or setgid.
@@ -40,7 +40,7 @@ static UMASK: LazyLock<u32> = LazyLock::new(|| {
     digits.and_then(|digits| u32::from_str_radix(digits.trim(), 8).ok()).unwrap_or(0o077)
 });
 
-/// A path that leads to an open file, for the calls that refuse a descriptor of `O_PATH`.
+/// Returns the `/proc` path of an open file, for system calls that do not accept an `O_PATH` descriptor.
 pub(super) fn path_of(fd: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }
@@ -58,8 +58,8 @@ pub(super) fn set_at(inner: &Inner, path: &StorePath, wanted: &AttributeChange, 
     };
     change.check(path.as_str())?;
     if path.is_root() {
-        // Remove the empty staging folder now, because removing it later would change the root's modification time
-        // again.
+        // Remove the empty directory for temporary files now. Removing it later would overwrite the modification time
+        // that is being set on the root.
         super::staging::remove_empty_folder(inner);
     }
     let mut watched = fd.try_clone().ok().and_then(|fd| inner.same_content.watch(fd));
@@ -203,8 +203,8 @@ pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
 /// are cleared, as with any write by a user: the new content would run with the rights of that owner.
 ///
 /// # Errors
-/// `ACCESS` if this thread may neither keep the owner nor write to the file: then no program like it could replace the
-/// content.
+/// `ACCESS` if this thread may neither preserve the owner nor write to the old file. An ordinary program with the same
+/// permissions could not overwrite that file either.
 pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
     // Read everything before the first change, because the replaced file can vanish.
     let old = Rights::of(replaced)?;
@@ -239,11 +239,11 @@ impl Rights {
         Ok(Self { uid: stat.st_uid, gid: stat.st_gid, mode, acl: get_extended(&path_of(fd), ACCESS_ACL)? })
     }
 
-    /// The rights of a file that `user` is about to replace, if only root can give them to the new file. They are
-    /// restored because on a local disk the user would have written in place, which keeps the owner.
+    /// Returns the owner and permissions of a file that `user` is about to replace, if only root can apply them to the
+    /// new file. Restoring them mimics an overwrite in place, which keeps the owner.
     ///
-    /// The user can tamper with the new file, so it must be a regular file owned by that user. If its mode or ACL
-    /// differs from the old file's, it keeps its owner, because its content may be private.
+    /// The user can tamper with the new file, so this returns `None` unless it is a regular file owned by that user. It
+    /// also returns `None` if the two files differ in mode or ACL, because the new content may be private.
     pub(super) fn to_restore(user: u32, new: &OwnedFd, replaced: &OwnedFd) -> Option<Self> {
         let is_file = |fd| fs::fstat(fd).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
         if !is_file(new) || !is_file(replaced) {
@@ -274,7 +274,7 @@ fn check_writable(fd: &OwnedFd) -> Result<(), Errno> {
     fs::accessat(fs::CWD, path_of(fd), fs::Access::WRITE_OK, AtFlags::EACCESS)
 }
 
-/// Gives a file that was created private the mode that a program's new file gets in its directory.
+/// Gives a temporary file, which was created with owner-only access, the default mode of a new file in `dir`.
 pub(super) fn set_default_mode(new: &OwnedFd, dir: &OwnedFd) -> Result<(), Errno> {
     let acl = get_extended(&path_of(dir), DEFAULT_ACL)?;
     let acl = acl.and_then(|value| Acl::from_linux(&value, |id| id.to_string(), |id| id.to_string()));

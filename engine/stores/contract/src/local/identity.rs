@@ -1,8 +1,8 @@
-//! Tells whether two processes have the same folder at the path of a mount.
+//! Checks whether two processes see the same directory at the path of a local-folder under-store.
 //!
-//! On one machine they compare [`FolderId`]s. Between machines one takes a [`FolderSample`], and the other looks for
-//! it. A sample is a new, empty file with a random, reserved name, so no cache of a network file system has an answer
-//! about it. None of these calls counts as traffic of the mount.
+//! On one machine they compare [`FolderId`]s. Across machines, one creates a probe file (a [`FolderSample`]), and the
+//! other looks for it. The file is empty and has a random, reserved name, so a network file system cannot answer the
+//! lookup from a stale cache. These calls are not counted in the mount's traffic statistics.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -28,7 +28,8 @@ static BOOT: LazyLock<[u8; 16]> = LazyLock::new(|| {
     FileId::from_hex(&text.trim().replace('-', "")).unwrap_or_else(random_id).0
 });
 
-/// The folder of a mount. If the folder is missing or hangs, its methods fail with the same errors as the store's.
+/// The root directory of a local-folder under-store. If it is missing or hangs, these methods fail with the same errors
+/// as the store's own.
 #[derive(Debug)]
 pub struct Folder(pub(super) Arc<Inner>);
 
@@ -47,8 +48,8 @@ impl Folder {
         self.0.blocking(Call::Short, "", move |inner| id(inner, &inner.root())).await
     }
 
-    /// Takes a sample by creating a file, or by picking an existing entry if no file can be created. Pass it to
-    /// [`Folder::remove_sample`] afterwards.
+    /// Creates a probe file that another process can look for, to confirm that both see the same directory. Picks an
+    /// existing entry if no file can be created. Pass the result to [`Folder::remove_sample`] afterwards.
     pub async fn take_sample(&self, may_write: bool) -> Result<FolderSample> {
         let take = move |inner: &Arc<Inner>| {
             let root = inner.root();
@@ -63,7 +64,7 @@ impl Folder {
         self.0.blocking(Call::Short, "", take).await
     }
 
-    /// Deletes the file of a sample, if `take_sample` has created it.
+    /// Deletes the probe file that `take_sample` has created. Does nothing if it picked an existing entry.
     pub async fn remove_sample(&self, sample: FolderSample) -> Result<()> {
         let remove = move |inner: &Arc<Inner>| match &sample {
             FolderSample::Entry { name, .. } if is_reserved(name) => {
@@ -75,7 +76,7 @@ impl Folder {
         self.0.blocking(Call::Short, "", remove).await
     }
 
-    /// Whether a sample of another process is from this folder.
+    /// Whether this directory has the probe entry that another process chose, so that both see the same directory.
     pub async fn has(&self, sample: FolderSample) -> Result<bool> {
         let has = move |inner: &Arc<Inner>| {
             let found = match &sample {

@@ -1,4 +1,4 @@
-//! Symbolic links, which most calls show as their targets, and hard links.
+//! Symbolic and hard links in a local-folder under-store. Most calls follow a symbolic link, and report its target.
 
 use std::{
     fs,
@@ -99,7 +99,8 @@ pub(super) fn find_inner_link(root: &Path) -> Option<PathBuf> {
     None
 }
 
-/// Whether `name` in `dir` would lead to the same file if it were in `other_dir`. Nothing is opened.
+/// Whether the symbolic link `name` in `dir` would still point to the same file after a move to `other_dir`. Returns
+/// true if it is not a link. Nothing is opened.
 fn keeps_target(dir: impl AsFd, name: &str, other_dir: impl AsFd) -> bool {
     let Ok(target) = rustix::fs::readlinkat(&dir, name, Vec::new()) else { return true };
     let id_from = |dir| rustix::fs::statat(dir, &target, AtFlags::empty()).ok().map(|stat| (stat.st_dev, stat.st_ino));

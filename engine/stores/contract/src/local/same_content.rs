@@ -1,8 +1,8 @@
-//! The versions that differ only because this store has changed the names or attributes of a file.
+//! Remembers which versions of a local file have the same content, because this store has only changed the file's names
+//! or attributes.
 //!
-//! Each such change gives the file a new version, which its readers and writers must not mistake for new content. The
-//! table is only in the memory of the process that made the change. If an entry is missing, they get an error, but
-//! never wrong data.
+//! Each such change gives the file a new version token, which readers and writers must not mistake for new content. The
+//! table is only in the memory of the process that made the change. A missing entry causes an error, never wrong data.
 
 use std::{num::NonZeroUsize, os::fd::OwnedFd};
 
@@ -59,7 +59,8 @@ impl SameContent {
         self.watch(open_name(dir, name).ok()?)
     }
 
-    /// Watches a file that is about to lose this name, if it has other hard links.
+    /// Starts watching a file that is about to lose the name `name`, if it has other hard links. The unlink changes the
+    /// version that is seen through those links.
     pub(super) fn watch_other_names(&self, dir: &OwnedFd, name: &str) -> Option<Watched<'_>> {
         fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok().filter(|stat| stat.st_nlink > 1)?;
         self.watch_name(dir, name)

@@ -1,4 +1,4 @@
-//! The temporary file of a sealed write: finds it by its record, and gives it its attributes before it is published.
+//! Opens the temporary file of a completed write, and sets its attributes before it is renamed into place.
 
 use std::{fs::File, io::Read, os::fd::OwnedFd};
 
@@ -15,14 +15,16 @@ use super::{
 };
 use crate::{Error, Result, StagedBody, StagedRecord, account::user_of_thread, staging_path};
 
-/// The end of the name of a symbolic link that is about to take the place of its temporary file.
+/// The name suffix of a temporary symbolic link. A link is first written as a temporary file that contains the target
+/// path. The real link is then created with this suffix, and renamed over that file.
 pub(super) const LINK_SUFFIX: &str = ".link";
 /// The longest target of a symbolic link.
 const TARGET_BYTES_MAX: u64 = 4095;
-/// How often the replaced file is looked up, if other writers keep replacing it.
+/// The maximum number of attempts to read the attributes of the file being overwritten, which other writers may keep
+/// replacing.
 const LOOKUPS_MAX: usize = 64;
 
-/// See [`crate::Staged::set_attributes`]. Updates the record.
+/// Sets attributes on a write's temporary file, and updates `record` to match. See [`crate::Staged::set_attributes`].
 pub(super) fn set_attributes(inner: &Inner, record: &mut StagedRecord, change: &AttributeChange) -> Result<()> {
     let mut temp = Temp::open(inner, record)?.ok_or_else(|| lost(record, "the temporary file is missing"))?;
     temp.inherit_attributes(&inner.root().open_parent(&record.path)?, record)?;
@@ -41,7 +43,7 @@ pub(super) fn set_attributes(inner: &Inner, record: &mut StagedRecord, change: &
     result
 }
 
-/// The temporary file of a sealed write.
+/// A temporary file that is completely written and synced, but not yet renamed into place.
 pub(super) struct Temp {
     pub(super) dir: OwnedFd,
     pub(super) name: String,
@@ -49,7 +51,7 @@ pub(super) struct Temp {
 }
 
 impl Temp {
-    /// Opens the temporary file that a record names. Returns `None` if the file is missing.
+    /// Opens the temporary file of the write that `record` describes. Returns `None` if the file is missing.
     pub(super) fn open(inner: &Inner, record: &StagedRecord) -> Result<Option<Self>> {
         let StagedBody::Temp { name, .. } = &record.body else {
             return Err(Error::BadRecord { reason: "it does not belong to a write to a local file system" });
@@ -125,7 +127,8 @@ pub(super) fn open_name(dir: &OwnedFd, name: &str) -> Result<OwnedFd, Errno> {
     fs::openat(dir, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Opens the directory of a temporary file beneath the mount, like all paths, and returns it with the file's name.
+/// Opens the parent directory of a temporary file, and returns it with the file's name. Like every path, it is resolved
+/// beneath the under-store's root.
 pub(super) fn open_directory_of<'a>(inner: &Inner, temp: &'a str) -> Result<(OwnedFd, &'a str), Errno> {
     let (dir, name) = temp.rsplit_once('/').unwrap_or((".", temp));
     Ok((inner.root().resolve(dir, OFlags::PATH | OFlags::DIRECTORY, Mode::empty())?, name))

@@ -1,4 +1,4 @@
-//! Reads the properties of a blob, in the form of the request headers that set them on a copy.
+//! Reads the properties of a blob, and converts them to the request headers that set them on a copy.
 //!
 //! Copy Blob keeps content type and metadata by itself, but not the tier and the tags, and it takes no encryption
 //! scope.
@@ -34,8 +34,8 @@ impl Azure {
         Ok(properties)
     }
 
-    /// Refuses to rename a blob whose copy would be encrypted with another key. Costs one request if the blob has a
-    /// scope.
+    /// Refuses to rename a blob if the copy that the rename makes would get a different encryption key. Costs one
+    /// request if the blob has an encryption scope.
     pub(super) async fn check_default_scope(&self, head: &BufferedResponse) -> Result<()> {
         let Some(scope) = head.header(ENCRYPTION_SCOPE) else { return Ok(()) };
         let request = Request { query: &[("restype", "container")], ..Request::new(Operation::Stat, Method::HEAD, "") };
@@ -48,7 +48,8 @@ impl Azure {
 
     /// The properties that Copy Blob does not keep by itself. Costs one request if the blob has tags.
     pub(super) async fn uncopied_properties(&self, key: &str, head: &BufferedResponse) -> Result<Properties> {
-        // An inferred tier is the account's default, so it is not set on the copy.
+        // Azure reports the access tier as "inferred" if it is only the storage account's default. Do not set such a
+        // tier on the copy.
         let has_own_tier = head.header("x-ms-access-tier-inferred") != Some("true");
         let mut properties = Properties::select(&head.headers, |name| name == TIER && has_own_tier);
         if head.header("x-ms-tag-count").is_some_and(|count| count != "0") {

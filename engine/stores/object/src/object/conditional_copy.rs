@@ -1,15 +1,14 @@
-//! Copies with a condition on their target, as renames make them.
+//! Conditional copies for renames: the target must not exist, or must have a given version.
 //!
-//! Many stores check the condition of a write, but silently ignore the condition of a copy. Checking the target before
-//! the copy would leave a window in which another program's file can be overwritten. On such a store the copy is
-//! therefore made as a write.
+//! Many stores enforce a precondition on a write, but silently ignore it on a copy. Checking the target first would
+//! leave a window in which another program's file can be overwritten. So the method depends on the store:
 //!
-//! | the store checks | the copy is | requests |
-//! |---|---|---|
-//! | copies | a copy | one |
-//! | PUTs, and the object is small | a GET and a PUT | seven, in four round trips |
-//! | completions, and the object is large | an upload, whose parts the store copies if it can | nine, and the parts |
-//! | none of these | a copy, right behind a look at the target | two |
+//! - If it enforces preconditions on copies, one server-side copy is enough.
+//! - If it enforces them on PUTs, a small object is downloaded and uploaded again. That takes seven requests in four
+//!   round trips.
+//! - If it enforces them when a multipart upload completes, a large object is copied as such an upload, with
+//!   server-side part copies if possible. That takes nine requests plus the parts.
+//! - Otherwise the target is checked right before a server-side copy, which takes two requests.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -22,7 +21,7 @@ use tokio::sync::Semaphore;
 use super::{Inner, NewObject, Object, replaced_copy, retry_while_unavailable, write::UploadTarget};
 use citius_understore::{Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, FileId, Result};
 
-/// Content that all copies of a mount hold in memory at once.
+/// The maximum number of bytes that all running copies of one mount may buffer in memory.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
 /// The memory for one copy, which sends a few parts at a time.
 const COPY_BYTES_MAX: u64 = 64 << 20;
@@ -49,7 +48,7 @@ impl Inner {
         self.protocol.probe(request, &self.prefix_key()).await
     }
 
-    /// The cheapest method whose condition the store checks.
+    /// Chooses the cheapest way to copy `object` for which the store enforces `condition` on the target.
     pub(super) async fn copy_method(&self, object: &Object, condition: &Condition) -> Result<CopyMethod> {
         use ConditionalRequest::*;
 
@@ -72,7 +71,8 @@ impl Inner {
         Ok(if self.probe(request).await? == ConditionCheck::Ignored { CopyMethod::Copy } else { method })
     }
 
-    /// Like [`Protocol::copy`](super::Protocol::copy), but the condition holds if the store can check it in any way.
+    /// Like [`Protocol::copy`](super::Protocol::copy), but uses an upload instead if the store enforces `condition`
+    /// only on uploads.
     pub(super) async fn copy_if(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object> {
         let method = self.copy_method(object, condition).await?;
         if method == CopyMethod::Copy {
@@ -142,7 +142,7 @@ impl Inner {
     }
 }
 
-/// An id for an object that no write of Citius has made.
+/// Generates a random write id for an object that does not come from a client's write, such as a probe object.
 pub(crate) fn random_file_id() -> FileId {
     let random = || u128::from(RandomState::new().hash_one("file id"));
     FileId((random() << 64 | random()).to_be_bytes())

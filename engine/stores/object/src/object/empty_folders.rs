@@ -16,7 +16,7 @@ use super::{
 use citius_understore::Result;
 
 impl Inner {
-    /// Whether a directory exists although no key begins with `dir_key`.
+    /// Whether `dir_key` is an empty directory without a marker object. Only stores backed by a file system have those.
     pub(super) async fn is_empty_folder(&self, dir_key: &str) -> Result<bool> {
         let Some(key) = dir_key.strip_suffix('/').filter(|_| self.protocol.has_empty_folders()) else {
             return Ok(false);

@@ -1,17 +1,16 @@
-//! Escapes the segments of object keys that are not valid file names.
+//! Escapes the segments of object keys (the parts between slashes) that are not valid file names.
 //!
-//! Citius writes no key with a control character. Escaped names have one, so they never collide with other names.
+//! Every escaped name contains a control character. Citius writes no key with one, so escaped names never collide with
+//! ordinary names. With `→` for a tab, the rules are:
 //!
-//! | segment | name, with `→` for a tab |
-//! |---|---|
-//! | empty, `.`, `..` | `→`, `.→`, `..→` |
-//! | with a character below the space | that character as `→` and two hexadecimal digits: `a→0Ab` |
-//! | with DEL | unchanged |
-//! | too long for a name | its head of about 224 bytes, `→~`, and a digest of the whole segment |
-//! | a directory that an object of the same name hides | the name of the object, and `→` |
+//! - The empty segment, `.` and `..` become `→`, `.→` and `..→`.
+//! - A character below 0x20 becomes `→` and two hexadecimal digits, as in `a→0Ab`. DEL stays unchanged.
+//! - A segment too long for a file name becomes its *head* (about the first 224 bytes), `→~`, and a digest of the whole
+//!   segment.
+//! - A directory that has the same name as an object gets `→` appended.
 //!
-//! Escaping keeps the order of segments, except among those with the same head. A listing can therefore still be
-//! streamed, and continued at any name.
+//! Escaping preserves the sort order, except among segments with the same head. A listing can therefore still be
+//! streamed, and resumed at any name.
 
 use std::{borrow::Cow, fmt::Write};
 
@@ -29,11 +28,11 @@ const HEAD_BYTES_MIN: usize = 224;
 
 const _: () = assert!(HEAD_BYTES_MIN + 3 + DIGEST_MARK.len() + 2 * DIGEST_BYTES < COMPONENT_BYTES_MAX);
 
-/// The segment of a key that a name stands for.
+/// The result of unescaping a file name: one slash-separated segment of an object key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Segment {
     Whole(String),
-    /// The head of a long segment. Only a listing can show the rest.
+    /// Only the start of a segment that was too long for a file name. The rest must be found by listing its directory.
     Head(String),
 }
 
@@ -42,7 +41,7 @@ pub(super) fn is_escaped(text: &str) -> bool {
     text.bytes().any(|byte| byte.is_ascii_control())
 }
 
-/// Whether a segment would be dropped from a path, or would change its directory.
+/// Whether a key segment is empty, `.` or `..`, and so cannot be used as a file name.
 pub(super) fn is_empty_or_dots(segment: &str) -> bool {
     matches!(segment, "" | "." | "..")
 }
@@ -66,7 +65,8 @@ pub(super) fn escape_hidden(segment: &str) -> String {
     format!("{}{ESCAPE}", escape(segment))
 }
 
-/// The name of the object that hides a directory; `None` if `name` is not that of a hidden directory.
+/// Reverses `escape_hidden`: returns the name of the object that shadows the directory `name`, or `None` if `name` is
+/// not the escaped name of a shadowed directory.
 pub(super) fn hiding_name(name: &str) -> Option<&str> {
     name.strip_suffix(ESCAPE).filter(|rest| !is_empty_or_dots(rest))
 }
@@ -85,7 +85,8 @@ pub(super) fn unescape(name: &str) -> Option<Segment> {
     (escape(&segment) == name).then_some(Segment::Whole(segment))
 }
 
-/// The head of a segment, or `None` if the segment is too short to have one. No head is a prefix of another head.
+/// Returns the *head* of a key segment: the prefix that is kept if the segment is shortened to fit a file name. `None`
+/// if the segment is shorter than a head. No head is a prefix of another head.
 pub(super) fn head_of(segment: &str) -> Option<&str> {
     let mut escaped_bytes = 0;
     segment.char_indices().find_map(|(at, character)| {

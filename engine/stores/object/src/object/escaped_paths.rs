@@ -1,8 +1,8 @@
-//! Finds the keys of paths with escaped names (`escape.rs`).
+//! Maps paths that contain escaped names (see `escape.rs`) back to object keys.
 //!
-//! An escaped name exists only if the store lists its key, and Citius creates none. Many servers read `a//b` as `a/b`,
-//! and some `a/../b` as `b`. A name that merely could be decoded would be a second path to such an object, past the
-//! permissions of the first one, or a path out of the mounted prefix.
+//! An escaped name is accepted only if the store lists its key, and Citius never creates such keys. Decoding alone
+//! would be unsafe, because many servers read `a//b` as `a/b`, and some read `a/../b` as `b`. A crafted name could then
+//! bypass an object's permissions, or reach outside the mounted prefix.
 //!
 //! Budget: one or two listings for each escaped name in a path, and nothing for other paths.
 
@@ -56,7 +56,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Checks that all escaped names of a path exist. Returns its metadata if the last name is one of them.
+    /// Checks that each escaped component of `path` exists in the store. Returns the path's metadata if its last
+    /// component is escaped.
     ///
     /// # Errors
     /// `InvalidName` if an escaped name does not exist, because it cannot be created either.
@@ -115,7 +116,7 @@ impl Inner {
     }
 }
 
-/// The path and its ancestors whose last names are escaped, from the top down.
+/// Returns each prefix of `path` that ends in an escaped name, shortest first. This can include `path` itself.
 fn escaped_paths(path: &StorePath) -> Vec<StorePath> {
     let paths = std::iter::successors(Some(path.clone()), StorePath::parent);
     let mut escaped: Vec<_> =

@@ -1,5 +1,5 @@
-//! Listings without a delimiter. One request shows many small directories, or both the object and the directory of a
-//! name.
+//! Recursive listings, which use no delimiter. One such request can list many small directories. It can also replace a
+//! stat, because it shows both the object `a` and keys under `a/`.
 //!
 //! Stores differ in where they sort the keys under `a/`: right after `a`, or after `a-b`. All stores sort them before
 //! `a0`, and this file relies only on that.
@@ -19,8 +19,8 @@ use citius_understore::{Entry, Error, Result, Stat, StorePath, TreePages};
 
 /// The number of keys to list when a listing replaces a stat. It is enough to get past neighbours such as `name.tmp`.
 pub(super) const STAT_KEYS_MAX: usize = 8;
-/// A tree listing stops when it holds this many keys of incomplete directories. A large directory is just as cheap to
-/// list on its own.
+/// A recursive listing stops once it has buffered this many keys for directories that are not fully listed yet. A large
+/// directory is just as cheap to list on its own.
 const HELD_KEYS_MAX: usize = 20 * KEYS_MAX;
 
 /// Whether keys under `dir` can still come after `key` in a listing. `dir` has no trailing slash, and `key` does not
@@ -59,7 +59,7 @@ impl Inner {
     }
 }
 
-/// A listing of trees in progress.
+/// The state of a recursive listing of sibling directories.
 struct TreeListing {
     inner: Arc<Inner>,
     /// The key of the parent directory of the listed trees, with its trailing slash.
@@ -93,7 +93,7 @@ pub(super) fn trees_from(inner: Arc<Inner>, first: &StorePath) -> Option<TreePag
 }
 
 impl TreeListing {
-    /// Takes keys in the store's order, and returns the directories that are complete now.
+    /// Adds one page of listed keys, and returns the directories that are now fully listed, with their entries.
     async fn add_page(&mut self, keys: Vec<Key>, is_last: bool) -> Vec<(StorePath, Vec<Entry>)> {
         let last = keys.last().and_then(|key| key.name.clone().ok());
         keys.into_iter().for_each(|key| self.add(key));

@@ -31,9 +31,10 @@ use citius_understore::{
 /// Keys requested per page.
 pub(super) const KEYS_MAX: usize = 1000;
 const REFUSALS_BUFFERED_MAX: usize = PAGE_ENTRIES_MAX;
-/// Empty pages in a row that a listing follows: enough for a hundred million delete markers.
+/// The maximum number of consecutive empty pages in a listing. S3 returns empty pages while it skips delete markers;
+/// this allows for a hundred million of them.
 const EMPTY_PAGES_MAX: usize = 100_000;
-/// The maximum number of long names with the same head that a listing buffers for sorting.
+/// The maximum number of overlong names with the same shortened prefix that a listing buffers for sorting.
 const SAME_HEAD_NAMES_MAX: usize = 100_000;
 /// The maximum number of entries that are sorted in memory if the store does not list in order. They take about 300 MB.
 const UNSORTED_KEYS_MAX: usize = 1_000_000;
@@ -50,7 +51,7 @@ impl Inner {
         from: &ListStart,
     ) -> Result<(Vec<Key>, Option<String>)> {
         if prefix.len() > self.protocol.rules().key_bytes_max {
-            // No key is that long, and some stores refuse such a request.
+            // The prefix is longer than any key can be. Send no request, because some stores would reject it.
             return Ok((Vec::new(), None));
         }
         let mut page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max, from }).await?;
@@ -127,11 +128,11 @@ struct Listing {
     prefix: String,
     /// Entries up to and including this name are left out.
     after: String,
-    /// The segment after whose key the listing begins; empty if it begins with the first key.
+    /// The unescaped name after which the store starts listing; empty to start at the first key.
     start: String,
     order: NameOrder<Object>,
-    /// The head of the last segment, if that segment is long. Entries with the same head are collected and sorted
-    /// together.
+    /// If the last listed name is long, the prefix that shortening keeps of it. Shortening can reorder names that share
+    /// this prefix, so they are buffered in `same_head` and sorted again.
     head: Option<String>,
     same_head: BTreeMap<String, Stat>,
     entries: VecDeque<Entry>,
@@ -154,7 +155,7 @@ pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
     stream::once(pages).try_flatten().boxed()
 }
 
-/// The entries of a directory whose keys and common prefixes are all known; `None` if one of them cannot be served.
+/// Converts all keys and common prefixes of a directory to entries. Returns `None` if one cannot be converted.
 pub(super) async fn entries_of(inner: Arc<Inner>, dir: StorePath, mut keys: Vec<Key>) -> Option<Vec<Entry>> {
     let mut listing = Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? };
     let mut entries = Vec::new();
@@ -245,7 +246,8 @@ impl Listing {
         self.entries.extend(std::mem::take(&mut self.same_head).into_iter().map(|(name, stat)| Entry { name, stat }));
     }
 
-    /// Whether a directory is hidden by the object after which the listing has begun.
+    /// Whether the directory `segment` is shadowed by an object of the same name that this listing has skipped, because
+    /// it resumed right after that name.
     async fn is_hidden_at_start(&self, segment: &str) -> Result<bool> {
         if self.start.is_empty() || segment != self.start {
             return Ok(false);
@@ -270,8 +272,8 @@ impl Listing {
         self.has_entries |= !keys.is_empty();
         let has_slash = self.inner.protocol.rules().directory_marker == DirectoryMarker::WithSlash;
         if has_slash && keys.first().is_some_and(|key| key.object.is_some() && name_of(key) == self.prefix) {
-            // Remember the marker. A program that lists a directory may be about to empty it, and the deletions then
-            // need not look for the marker.
+            // Remember that this directory has a marker object. Programs often list a directory and then delete its
+            // files, and each delete would otherwise have to check for the marker.
             self.inner.markers.remember(&self.dir);
         }
         if !self.has_entries && next.is_none() && !self.dir.is_root() {
@@ -302,7 +304,8 @@ impl Listing {
         }
     }
 
-    /// Called if no key is under the prefix. Succeeds if the path is a directory whose marker is not under its prefix.
+    /// Checks that the listed path is a directory, after its listing has returned no keys. It can still be one, because
+    /// some directory markers have keys outside the directory's prefix.
     async fn check_is_directory(&self) -> Result<()> {
         if self.inner.stat(&self.dir).await?.is_file() {
             return Err(Error::NotADirectory { path: self.dir.to_string() });

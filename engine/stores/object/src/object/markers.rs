@@ -1,16 +1,16 @@
-//! Directory markers: objects that stand for a directory.
+//! Directory markers: empty objects that stand for a directory.
 //!
-//! A directory stays until it is removed. A prefix would vanish with its last key, so a directory gets a marker before
-//! an entry is removed from it. Afterwards would be too late: a crash, or a rename into the directory, could come in
-//! between.
+//! A directory must exist until it is removed, but a key prefix vanishes with its last key. So a directory gets a
+//! marker before an entry is removed from it. Afterwards would be too late: a crash, or a rename into the directory,
+//! could come in between.
 //!
-//! | key | written by | |
-//! |---|---|---|
-//! | `dir/` | Citius, S3A, the consoles | makes `dir` a directory |
-//! | `dir`, with metadata | Citius and Azure's tools, on Azure | the same |
-//! | `dir`, empty | older tools that mount buckets | is no file while there are keys under `dir/` |
-//! | `dir_$folder$`, empty | EMR, S3N | is not listed, as in S3A |
-//! | `dir/_$folder$`, empty | Citius, where `dir/` would become or replace a file | makes `dir` a directory, and is not listed |
+//! These keys are recognized as markers of the directory `dir`:
+//!
+//! - `dir/` is written by Citius, S3A and the providers' web consoles.
+//! - `dir` with special metadata is written on Azure, by Citius and by Azure's tools.
+//! - An empty `dir` is written by older bucket-mounting tools. It counts as a file unless keys exist under `dir/`.
+//! - `dir_$folder$` is written by EMR and S3N. Citius only hides it from listings, as S3A does.
+//! - `dir/_$folder$` is written by Citius where `dir/` would become or replace a file. Listings hide it too.
 //!
 //! All of these markers are removed when their directory is deleted or renamed.
 
@@ -39,18 +39,18 @@ pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
 /// The number of keys to list when looking for a directory's markers. Siblings whose names begin with the directory's
 /// name count too.
 const NEIGHBOURS_MAX: usize = 100;
-/// Directories that can get a marker at the same time.
+/// The number of locks for creating directory markers, which limits how many are created concurrently.
 const MARKER_LOCKS: usize = 32;
-/// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above
-/// its files.
+/// How long a directory marker is assumed to still exist after it was seen. This is short, because Hadoop's S3A deletes
+/// the markers of all parent directories when it writes a file.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Remembers directory markers, so that only one of many removals from a directory looks for the marker and creates it.
-/// Google allows one write of a key per second.
+/// Caches which directories have a marker object, so that a burst of deletes in one directory checks for and creates
+/// the marker only once. Google Cloud Storage allows only one write per second to a key.
 #[derive(Default)]
 pub(super) struct KnownMarkers {
     locks: [Mutex<()>; MARKER_LOCKS],
-    /// For each lock, the last directory that had a marker, and when.
+    /// For each lock in `locks`, the last directory that was seen to have a marker, and when it was seen.
     marked: parking_lot::Mutex<[Option<(StorePath, Instant)>; MARKER_LOCKS]>,
     hasher: RandomState,
 }
@@ -84,7 +84,8 @@ pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
     object.len == 0 && key.ends_with(FOLDER_SUFFIX)
 }
 
-/// Whether the last segment of a key is empty. A marker beside such a directory would be that of its parent.
+/// Whether the last segment of a key is empty, as in `a/`. For a directory with such an empty name, the marker keys
+/// `a/` and `a/_$folder$` belong to its parent.
 fn has_empty_name(key: &str) -> bool {
     key.is_empty() || key.ends_with('/')
 }
@@ -96,7 +97,7 @@ impl Inner {
         self.protocol.put_marker(dir_key).await
     }
 
-    /// Creates the marker of a directory that is taken to be missing. Budget: one request.
+    /// Creates the marker object for a directory that the caller believes does not exist yet. Costs one request.
     pub(super) async fn put_new_marker(&self, path: &StorePath) -> Result<()> {
         let dir_key = self.dir_key(path)?;
         self.check_marker_length(&dir_key, path)?;
@@ -108,7 +109,7 @@ impl Inner {
         }
     }
 
-    /// If the key of a marker ends in a slash, the length limit applies to the key with the slash.
+    /// Checks that a directory marker's key, including any trailing slash, fits the store's key length limit.
     fn check_marker_length(&self, dir_key: &str, path: &StorePath) -> Result<()> {
         match self.protocol.rules().directory_marker {
             DirectoryMarker::WithSlash => self.check_length(dir_key, path.as_str()),
@@ -116,8 +117,8 @@ impl Inner {
         }
     }
 
-    /// Whether one listing proves that a directory consists of nothing but Citius' kind of marker. Its removal then
-    /// needs no further checks.
+    /// Checks with one listing that a directory is empty and has only the kind of marker object that Citius writes. If
+    /// so, it can be removed without further checks.
     pub(super) async fn is_only_marker(&self, dir: &StorePath) -> Result<bool> {
         let rules = self.protocol.rules();
         let is_listed = rules.is_consistent && rules.directory_marker == DirectoryMarker::WithSlash;
@@ -150,8 +151,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether a directory has no marker of any kind. If it has Citius' own marker, this costs one request, whose
-    /// result the next removal from the directory reuses.
+    /// Whether a directory exists only as a key prefix, without any marker object. If it has the marker that Citius
+    /// writes, this costs one request, and the result is cached for the next delete in the directory.
     pub(super) async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
         let _turn = self.markers.lock(dir).await;
         if dir.is_root() || self.has_marker(dir).await? {
@@ -172,8 +173,8 @@ impl Inner {
         if deleted_key.ends_with('/') { self.protocol.put_marker(deleted_key).await } else { Ok(()) }
     }
 
-    /// Whether the marker of a directory might replace an object that hides it. SeaweedFS 4.48 keeps `a` beside `a/x`,
-    /// but a PUT of `a/` discards `a`. Budget: one request, for compatible servers only.
+    /// Whether writing the directory marker `a/` might destroy an existing object `a`. SeaweedFS 4.48 lets `a` and
+    /// `a/x` coexist, but a PUT of `a/` discards `a`. Costs one request, and only on S3-compatible servers.
     async fn may_lose_object(&self, dir: &StorePath) -> Result<bool> {
         let key = self.key(dir)?;
         if !self.protocol.needs_probes() || has_empty_name(&key) {
@@ -234,8 +235,8 @@ impl Inner {
         }
     }
 
-    /// Deletes the markers that other tools put beside a directory. This must happen before the entries are deleted,
-    /// because an empty object with no keys below it would appear as a file.
+    /// Deletes the directory markers that other tools write outside the directory's prefix: `dir` and `dir_$folder$`.
+    /// Call this before deleting the entries, because an empty `dir` with no keys below it would appear as a file.
     pub(super) async fn delete_markers_beside(&self, dir_key: &str) -> Result<()> {
         let key = dir_key.strip_suffix('/').unwrap_or(dir_key);
         if has_empty_name(key) {
@@ -266,7 +267,8 @@ impl Inner {
         }
     }
 
-    /// Deletes the marker of a directory, if its key has no slash so that no listing returns it.
+    /// Deletes a directory's marker on stores where its key has no trailing slash. Listing the directory does not
+    /// return such a marker, so it must be deleted separately.
     pub(super) async fn delete_marker_without_slash(&self, dir_key: &str) -> Result<()> {
         match self.protocol.rules().directory_marker {
             DirectoryMarker::WithSlash => Ok(()),

@@ -1,4 +1,4 @@
-//! Translates the metadata of objects between the names of the contract and the headers of each store.
+//! Translates object metadata between Citius' store-independent names and each store's HTTP headers.
 //!
 //! Sources: "Working with object metadata" of Amazon S3, "Setting and retrieving properties and metadata" of Azure, and
 //! the default constraints in `swift.conf`.
@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName};
 use super::Properties;
 use citius_understore::{CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX};
 
-/// The headers in which a store takes and shows metadata.
+/// Describes the HTTP headers that carry object metadata in one store's requests and responses.
 #[derive(Debug, Clone, Copy)]
 pub struct MetadataHeaders {
     /// The prefix of the standard content headers in a request. Responses do not use it.
@@ -66,7 +66,7 @@ impl MetadataHeaders {
         metadata
     }
 
-    /// The headers that give a new object as much of the metadata as the store can hold.
+    /// Converts `metadata` to request headers for a new object, leaving out whatever the store cannot hold.
     pub(super) fn write(&self, metadata: &ObjectMetadata) -> Properties {
         let mut properties = Properties::default();
         let mut user_bytes = 0;
@@ -91,7 +91,7 @@ impl MetadataHeaders {
         properties
     }
 
-    /// Whether a header of a request is metadata. Others say how the object is stored.
+    /// Whether a request header carries object metadata, as opposed to a storage setting such as encryption.
     pub(super) fn is_metadata(&self, header: &str) -> bool {
         (header.starts_with(self.user_prefix) && !self.reserved.contains(&header))
             || header.strip_prefix(self.content_prefix).is_some_and(|name| CONTENT_HEADERS.contains(&name))

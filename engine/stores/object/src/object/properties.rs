@@ -9,8 +9,8 @@ use url::form_urlencoded;
 use citius_store_http::STRICT;
 use citius_understore::{CONTENT_TYPE_DEFAULT, FileId};
 
-/// Content type, metadata, tags, encryption, storage class and the like, as headers of a request that creates an
-/// object. Only the [`Protocol`](super::Protocol) that has read them understands them.
+/// An object's content type, metadata, tags, encryption, storage class and so on, kept as the request headers that set
+/// them on a new object. They are specific to the [`Protocol`](super::Protocol) that has read them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Properties(Vec<(String, String)>);
 
@@ -24,7 +24,7 @@ pub struct NewObject {
 }
 
 impl Properties {
-    /// The headers of an answer that `is_property` selects by name.
+    /// Collects the response headers whose names `is_property` accepts.
     pub(crate) fn select(headers: &HeaderMap, is_property: impl Fn(&str) -> bool) -> Self {
         let selected = headers.iter().filter(|(name, _)| is_property(name.as_str()));
         Self(
@@ -86,7 +86,7 @@ impl TagSet {
         pairs.join("&")
     }
 
-    /// The document of a request that sets these tags, with this root element.
+    /// Serializes the tags as an XML request body whose root element is named `root`.
     pub(crate) fn to_xml(&self, root: &str) -> String {
         let element =
             |tag: &Tag| format!("<Tag><Key>{}</Key><Value>{}</Value></Tag>", escape(&tag.key), escape(&tag.value));

@@ -25,18 +25,19 @@ use citius_understore::{
 
 /// The maximum number of files of a renamed directory that are reported to the caller.
 const MOVED_FILES_MAX: usize = 100_000;
-/// Bulk deletions in flight. Amazon counts each of their keys against its limit of requests.
+/// The maximum number of concurrent bulk deletes. Amazon counts each deleted key against its request rate limit.
 const BULK_DELETES_IN_FLIGHT_MAX: usize = 8;
-/// How far the servers of a store may disagree about the time.
+/// The maximum clock skew that is assumed between the servers of a store.
 const CLOCK_DIFFERENCE_MS_MAX: i64 = 60_000;
-/// Keys that a recursive deletion lists before it deletes them, in about 200 MB. Then the same listing goes on.
+/// The maximum number of keys that a recursive delete buffers (about 200 MB). At this limit it deletes them, and then
+/// resumes its listing.
 const LISTED_KEYS_MAX: usize = 1_000_000;
 /// How many times a listing is repeated while it still shows deleted keys. The next constant is the pause between the
 /// attempts.
 const DELETE_IDLE_ROUNDS_MAX: usize = 10;
 const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The state in which a rename of a directory starts.
+/// The progress that earlier attempts of a directory rename have made. The default stands for a new rename.
 #[derive(Default)]
 pub(super) struct MoveBegun {
     /// The keys of copies that exist already, with the versions of their sources.
@@ -46,7 +47,7 @@ pub(super) struct MoveBegun {
 }
 
 impl MoveBegun {
-    /// Moves the start time of the rename back to the time of an object that the rename has written.
+    /// Lowers the rename's estimated start time to the mtime of `object`, which the rename itself has written.
     pub(super) fn record_write(&mut self, object: &Object) {
         if let Ok(mtime_ms @ 1..) = u64::try_from(object.mtime_ms) {
             self.at_ms = self.at_ms.map(|at_ms| at_ms.min(mtime_ms));
@@ -140,14 +141,15 @@ impl Inner {
         self.protocol.delete(&dir_key, None).await
     }
 
-    /// The keys and versions of the markers that a directory hides; `None` if it has entries.
+    /// Returns `None` if a directory is not empty. Otherwise returns the keys and versions of the hidden `_$folder$`
+    /// markers in it.
     async fn list_empty(&self, dir_key: &str) -> Result<Option<Vec<(String, String)>>> {
         let is_entry = |key: &str| key.strip_prefix(dir_key).is_some_and(|name| !name.contains('/'));
         let mut hidden = Vec::new();
         let mut next = Some(ListStart::First);
         while let Some(from) = next {
-            // Only a delimiter shows empty folders. Other stores get none, because SeaweedFS would then list
-            // directories that are gone, until it has cleaned up.
+            // Use a delimiter only if the store can have empty directories without markers, since only a delimited
+            // listing shows them. With a delimiter, SeaweedFS keeps listing deleted directories for a while.
             let is_delimited = self.protocol.has_empty_folders();
             let (keys, more) = self.keys(dir_key, is_delimited, KEYS_MAX, &from).await?;
             for Key { name, object } in keys {
@@ -177,7 +179,8 @@ impl Inner {
         };
         let source = self.seen_object(from, token).await?;
         let copy = match self.copy_file(from, &source, to, seen.target.clone()).await {
-            // Another program has changed one of the paths since. A `Conflict` is final: it may have replaced our copy.
+            // Another program has changed the source or the target since the caller's stat, so start over. `Conflict`
+            // is not retried, because that program may have overwritten our copy.
             Err(Error::VersionChanged { .. } | Error::AlreadyExists { .. }) => {
                 return self.rename_file(from, to, condition).await.map(|_| Vec::new());
             }
@@ -202,7 +205,7 @@ impl Inner {
         self.copy(&from_key, source, &to_key, &replaced.map_or(Condition::MustNotExist, Condition::Replaces)).await
     }
 
-    /// Deletes only the copied version. A newer one belongs to another writer.
+    /// Deletes the source of a rename, but only the version that was copied. A newer one belongs to another writer.
     async fn delete_source(&self, from: &StorePath, source: &Object, to: &StorePath) -> Result<()> {
         let from_key = self.object_key(from)?;
         self.protocol.delete(&from_key, Some(&source.version)).await?;
@@ -264,13 +267,13 @@ impl Inner {
         let from_key = self.dir_key(from)?;
         let to_key = self.dir_key(to)?;
         if to_key.starts_with(&from_key) {
-            // The source is a hidden directory, and the target is below the object that hides it.
+            // The source directory is shadowed by a file of the same name, and the target path leads through that file.
             return Err(Error::NotADirectory { path: to.to_string() });
         }
         let mut next = ListStart::First;
         let mut deletions = Vec::new();
         let mut moved = Vec::new();
-        // Success markers are copied last, because readers take them as the sign that the directory is complete.
+        // `_SUCCESS` files are copied last, because readers take them as the sign that the directory is complete.
         let mut copied_last = Vec::new();
         let mut is_emptied = true;
         loop {
@@ -290,7 +293,8 @@ impl Inner {
                 self.keep_parent(from, Some(to)).await?;
                 self.markers.forget(from);
                 if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
-                    // Listings do not return this marker. Copying it also moves empty directories.
+                    // The listing does not include the directory's own marker, so create the target's marker
+                    // explicitly. This also makes renames of empty directories work.
                     self.put_marker(&to_key, to).await?;
                 }
             }
@@ -322,7 +326,8 @@ impl Inner {
 
     async fn copy_all(&self, dir_key: &str, objects: &[MovedKey], condition: &Condition) -> Result<Vec<MovedFile>> {
         if let Some(first) = objects.first() {
-            // Probe the store once up front. Otherwise each copy would repeat a probe that fails.
+            // Find out once, before the copies start, which preconditions the store enforces. Otherwise, if that probe
+            // fails, every copy would repeat it.
             self.copy_method(&first.object, condition).await?;
         }
         let copies = objects.iter().map(|moved| async move {
@@ -355,7 +360,7 @@ impl Inner {
         Ok(())
     }
 
-    /// The new keys of objects in a renamed directory. Fails if the store cannot hold one of them.
+    /// Computes the target key for each object of a renamed directory. Fails if a target key is invalid in this store.
     async fn plan_moves(&self, keys: Vec<Key>, from_key: &str, to_key: &str) -> Result<Vec<MovedKey>> {
         let targets = keys.into_iter().map(|found| self.plan_move(found, from_key, to_key));
         let moving = targets.collect::<Result<Vec<_>>>()?;
@@ -382,8 +387,8 @@ impl Inner {
         Ok(MovedKey { key, object, target })
     }
 
-    /// Creates directory markers, parents first. A store with real directories creates missing parents without a
-    /// marker, and two concurrent requests for the same directory may leave it so.
+    /// Creates directory markers, parents first. A store backed by real directories creates a missing parent
+    /// implicitly, without a marker. If that races with the parent's own request, the parent may stay unmarked.
     async fn put_markers(&self, markers: &[MovedKey]) -> Result<()> {
         let depth = |marker: &&str| marker.matches('/').count();
         let mut markers: Vec<&str> = markers.iter().map(|marker| marker.target.as_str()).collect();
@@ -395,7 +400,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Deletes the sources of copies, each only in the copied version.
+    /// Deletes the source objects of a directory rename, each only if it still has the version that was copied.
     async fn delete_copied(&self, keys: Vec<(String, Option<String>)>) -> Result<()> {
         let (markers, objects): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.ends_with('/'));
         let objects: Vec<_> = objects.into_iter().filter_map(|(key, version)| Some((key, version?))).collect();
@@ -462,8 +467,8 @@ impl Inner {
         self.delete_markers(markers).await
     }
 
-    /// Checks that a directory has no objects left. A store with real directories lists those that have just become
-    /// empty, and they are deleted too.
+    /// Checks that a directory has no objects left. A store backed by real directories still lists the emptied
+    /// subdirectories, so this deletes them too.
     async fn delete_emptied_tree(&self, dir_key: &str) -> Result<()> {
         let mut last_markers = Vec::new();
         let mut idle_rounds = 0;
@@ -495,7 +500,7 @@ impl Inner {
 struct ListedTree {
     /// Keys with their versions.
     objects: Vec<(String, String)>,
-    /// Keys that end in a slash. They are deleted in any version.
+    /// Directory markers, whose keys end in a slash. They are deleted without a version check.
     markers: Vec<(String, Option<String>)>,
 }
 

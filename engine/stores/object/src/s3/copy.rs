@@ -1,11 +1,11 @@
-//! Copies within a bucket: with a single request, or part by part for large objects.
+//! Server-side copies within a bucket: with a single request, or as a multipart upload for large objects.
 //!
 //! Amazon copies at most 5 GiB with a single request, and sends nothing until it is done. Parts are copied in parallel,
-//! and each answers in time. Each part names the version of the source, so the copy fails if the source is replaced
-//! meanwhile. Either way the copy gets the properties of the source (`properties.rs`).
+//! and are small enough not to time out. Each part copy is conditional on the source's version, so the copy fails if
+//! the source is replaced meanwhile. Either way the copy gets the source's properties (`properties.rs`).
 //!
-//! These copies are made for renames and keep the identity of the source. A copy that a user makes is a new write,
-//! whose parts are copied.
+//! These copies implement renames, so they keep the write id in the source's metadata. A copy that a user requests is
+//! instead a new write, built from part copies.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,7 +25,7 @@ use citius_understore::{
     COPY, Condition, ConditionalRequest, ConditionalWrite, Error, Operation, PARTS_MAX, Part, Result,
 };
 
-/// Length of a part, unless the object would have too many.
+/// The part size of a multipart copy. Larger parts are used if the object would exceed the limit on their number.
 const PART_BYTES: u64 = 128 << 20;
 /// Amazon copies a range only if the source object is longer than this; see the API reference of UploadPartCopy.
 const UNRANGED_BYTES_MAX: u64 = 5 << 20;
@@ -34,8 +34,8 @@ const PARTS_IN_FLIGHT_MAX: usize = 4;
 const ENCRYPTION: &str = "x-amz-server-side-encryption";
 
 impl S3 {
-    /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its
-    /// request ids, in the answer about any existing key.
+    /// Whether the store is a Ceph RADOS Gateway, on which Citius avoids server-side part copies. Ceph is recognized by
+    /// the format of the request id in a response. `key` can be any existing object.
     async fn is_ceph(&self, key: &str) -> Result<bool> {
         if !self.needs_probes() {
             return Ok(false);
@@ -146,7 +146,7 @@ impl S3 {
         if new == old || made.is_empty() || new.trim_matches('"') == made { Ok(copy) } else { Err(replaced_copy(to)) }
     }
 
-    /// The error of a refused copy: the target exists, or `other` if it does not.
+    /// Chooses the error for a refused copy: one that reports an existing target if `to` exists, and `other` otherwise.
     async fn target_exists_or(&self, to: &str, refusal: &BufferedResponse, other: Error) -> Error {
         match self.head(to).await {
             Err(Error::NotFound { .. }) => other,
@@ -154,7 +154,8 @@ impl S3 {
         }
     }
 
-    /// Checks the target just before a copy. The rename checked it before the first copy, which may be long ago.
+    /// Checks `condition` on the target just before a copy, unless the store is guaranteed to enforce it. A rename also
+    /// checks its target when it starts, but that may be long ago.
     async fn check_copy_target(&self, to: &str, condition: &Condition) -> Result<()> {
         match *condition != Condition::Any && !self.has_guaranteed_conditions {
             true => self.check_target(to, condition).await,
@@ -255,7 +256,7 @@ impl S3 {
                 return Err(self.cannot_copy_parts());
             }
             Some(failure) => return Err(self.copy_error(from, &failure)),
-            // The store has ignored the source, and has taken the request for an empty part.
+            // The store has ignored the copy-source header, and treated the request as the upload of an empty part.
             None if answer.body.is_empty() => return Err(self.cannot_copy_parts()),
             None => {}
         }

@@ -1,6 +1,6 @@
-//! Deletions. They name the version of each object, so that a request that arrives late deletes nothing newer.
+//! Deletes objects. Each delete is conditional on the object's version, so a delayed request deletes nothing newer.
 //!
-//! Stores that refuse or misread such a condition get further requests without it.
+//! If a store rejects or misinterprets that precondition, later deletes are sent without it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -118,8 +118,8 @@ impl S3 {
         Ok(false)
     }
 
-    /// Sends a bulk deletion. Returns the keys that were not deleted, with the reasons. A failure of the whole request
-    /// is given to the first key.
+    /// Sends a bulk delete. Returns the keys that were not deleted, with the reasons. If the whole request fails, the
+    /// failure is reported for the first key.
     async fn send_bulk_delete(&self, objects: &[(String, String)], has_etags: bool) -> Result<Vec<(String, Failure)>> {
         let first = &objects[0].0;
         let content = delete_body(objects, has_etags);

@@ -1,8 +1,8 @@
-//! Finds out which conditions a store checks, if its service does not document that.
+//! Finds out which preconditions (such as `If-Match`) a store enforces, if its provider does not document that.
 //!
-//! A probe is a request whose condition cannot hold. If the store ignores the condition, the request takes effect, so
-//! it must not name an object that another program could write. Probes therefore use objects of their own, once for
-//! each kind of request and mount, and delete them. Listings leave these objects out, also if a crash has left them.
+//! A *probe* is a request whose precondition is false. A store that ignores the precondition executes the request, so
+//! probes use their own temporary objects. Listings hide these objects, even if a crash leaves them behind. Each kind
+//! of request is probed once per mount.
 //!
 //! Budget: three to six requests for a probe.
 
@@ -26,7 +26,7 @@ use citius_understore::{ConditionCheck, ConditionalRequest, Error, Operation, Re
 /// An ETag that no object has.
 pub(super) const OTHER_ETAG: &str = "\"00000000000000000000000000000000\"";
 
-/// The results of the probes of a mount.
+/// Records which request preconditions a mount's store was found to enforce.
 pub(super) struct Probes {
     /// The result for each kind of request, in the order of [`ConditionalRequest::ALL`].
     checks: [OnceCell<ConditionCheck>; ConditionalRequest::ALL.len()],

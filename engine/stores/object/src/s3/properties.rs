@@ -26,7 +26,7 @@ const RETENTION_MODE: &str = "x-amz-object-lock-mode";
 const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
 const GOOGLE_KEY: &str = "x-goog-encryption-kms-key-name";
-/// How often a bucket in which objects are copied is asked whether it has ACLs.
+/// How long to cache whether a bucket has ACLs enabled. Copies need to know this to preserve an object's ACL.
 const ACL_SETTING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Whether the bucket allows object ACLs, and when that was checked. At Amazon, new buckets have had ACLs disabled
@@ -35,7 +35,8 @@ const ACL_SETTING_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct AclSetting(Mutex<Option<(bool, Instant)>>);
 
 impl S3 {
-    /// All properties of a version, and the id of the write that created it. Costs three concurrent requests.
+    /// Reads all properties of an object version, and the id of the write that created it. Costs three concurrent
+    /// requests.
     pub(super) async fn all_properties(&self, key: &str, version: &str) -> Result<(Properties, Option<String>)> {
         let dialect = self.client.dialect;
         let (head, grants, tags) = try_join3(self.head_of(key, version), self.grants(key), self.read_tags(key)).await?;
@@ -49,9 +50,9 @@ impl S3 {
         Ok((properties, header_of(&head, dialect.file_id).map(str::to_owned)))
     }
 
-    /// The properties of a version that a copy with a single request does not keep by itself.
+    /// Reads the properties of an object that CopyObject does not preserve, such as its storage class and ACL.
     ///
-    /// Budget: one request if the object comes from a listing, and one at the same time if the bucket has ACLs.
+    /// Budget: one request if `object` comes from a listing, plus a concurrent one if the bucket has ACLs.
     pub(super) async fn uncopied_properties(&self, key: &str, object: &Object) -> Result<Properties> {
         let of_storage = async {
             match &object.properties {
@@ -106,7 +107,8 @@ impl S3 {
             return has_acls;
         }
         let answer = self.subresource("", "ownershipControls").await.ok().flatten();
-        // A server that ignores the query returns a listing instead, which can reveal that the server is rclone.
+        // A server that ignores the `?ownershipControls` query returns a bucket listing instead. Use that listing to
+        // detect `rclone serve s3`, which needs workarounds.
         if let Some(answer) = &answer
             && let Ok(page) = answer.document("")
         {
@@ -124,8 +126,8 @@ impl S3 {
     }
 
     pub(super) async fn write_tags(&self, key: &str, tags: &TagSet) -> Result<()> {
-        // Check first that the server supports tags. A server that ignores the query would overwrite the object with
-        // the document.
+        // Check first that the server supports tags. A server that ignores `?tagging` would treat the request as a
+        // plain PUT, and overwrite the object with the tag XML.
         if self.read_tags(key).await?.is_none() {
             return Err(no_tags(self.endpoint()));
         }
@@ -161,8 +163,8 @@ impl S3 {
         match Failure::of(&answer) {
             None => Ok(Some(answer)),
             Some(failure) if matches!(failure.status.as_u16(), 400 | 403..=405 | 501) => Ok(None),
-            // The moto emulator answers like this for every object that was uploaded in parts. All retries have already
-            // failed.
+            // The moto S3 emulator returns a bare 500 for the ACL of any multipart object. Retries have already failed,
+            // so continue without the ACL.
             Some(failure)
                 if name == "acl" && failure.status == 500 && failure.code.is_empty() && self.needs_probes() =>
             {

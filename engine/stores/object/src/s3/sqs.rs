@@ -1,4 +1,4 @@
-//! The SQS queue into which a bucket puts its change events. It is read with the keys of the mount.
+//! Reads a bucket's event notifications from an SQS queue, using the mount's AWS credentials.
 //!
 //! Source: Amazon SQS API Reference, `ReceiveMessage` and `DeleteMessageBatch`, in the JSON protocol.
 

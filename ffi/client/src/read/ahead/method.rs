@@ -13,15 +13,15 @@ pub(crate) const MAP_BYTES_MIN: u64 = 256 << 10;
 const MAP_READS_MIN: u32 = 4;
 /// The rest of a block is fetched once `1 / COMPLETE_DIVISOR` of it has been read.
 const COMPLETE_DIVISOR: u64 = 4;
-/// Replaces `COMPLETE_DIVISOR` from the second read of a sequence on. Sequential readers fetch the block earlier,
-/// because the under-store is nearly idle until they do.
+/// Used instead of `COMPLETE_DIVISOR` from the second sequential read on. The rest of the block is fetched sooner in
+/// that case, because small reads leave the under-store nearly idle.
 const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
 
 /// After this many reads, a small file is worth moving to its own page so that it can be mapped.
 const SMALL_FILE_READS_MIN: u32 = 256;
 
-/// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to whole pages of
-/// its own.
+/// Whether mapping a small, rarely read file would waste worker memory. Such files are packed together into 2 MiB
+/// pages, and a file must move to pages of its own to be mapped.
 pub(crate) fn wastes_memory(first_block_bytes: u32, reads: u32) -> bool {
     wastes_pages(first_block_bytes as usize) && reads < SMALL_FILE_READS_MIN
 }
@@ -33,7 +33,7 @@ pub(crate) struct BlockRead {
     pub(crate) block_bytes: u64,
     /// Bytes to read from the block now.
     pub(crate) length: u64,
-    /// The length of the sequence that the read continues, or 0.
+    /// The length in bytes of the sequential run that this read continues, or 0 if there is none.
     pub(crate) sequence_bytes: u64,
     /// Requests to the worker for this block so far, including this one.
     pub(crate) reads: u32,
@@ -51,7 +51,7 @@ pub(crate) enum ReadMethod {
         /// Whether to have the rest of the block fetched in the background.
         completes: bool,
     },
-    /// Have the worker complete the block, wait for that, and map it.
+    /// Have the worker fetch the rest of the block, wait for the fetch, and map the block.
     CompleteAndMap,
 }
 
@@ -88,7 +88,8 @@ mod tests {
     const BLOCK: u64 = 64 << 20;
     const MIB: u64 = 1 << 20;
 
-    /// Reads `length` bytes at a time from one block, and returns the methods other than inline, by number of the read.
+    /// Simulates reads of `length` bytes from one block. Returns the number and method of each read that is not
+    /// `Inline`.
     fn methods(length: u64, reads: u32, is_sequential: bool) -> Vec<(u32, ReadMethod)> {
         let pattern = |read: u32| BlockRead {
             block_bytes: BLOCK,

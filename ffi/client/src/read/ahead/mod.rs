@@ -1,11 +1,9 @@
 //! Read-ahead within a file, for every interface. The client does the predicting, because a worker's shard sees only
 //! the reads of its own blocks.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `pattern` | decides which bytes are fetched ahead (pure) |
-//! | `method` | decides whether a reader on the worker's host waits for its whole block, and maps it (pure) |
-//! | `map_queue` | maps the blocks that lie ahead, in the background |
+//! - `pattern` decides which bytes to fetch ahead. It does no I/O.
+//! - `method` decides whether a reader on the worker's host should wait for the whole block and map it. It does no I/O.
+//! - `map_queue` maps upcoming blocks in the background.
 //!
 //! Read-ahead ignores errors. They show up when the bytes are read.
 //!
@@ -32,16 +30,16 @@ use std::sync::Arc;
 const MEMORY_PARTS: u64 = 4;
 
 impl AsyncFile {
-    /// Has the workers fetch a range of bytes in the background, if the read type caches. It is for callers that know
-    /// the format of the file. Errors are left to the read that follows.
+    /// Asks the workers to prefetch a byte range in the background, unless the read type is `no-cache`. Use it when the
+    /// file format tells you what will be read next. Errors are reported only when the range is read.
     pub fn read_ahead(&self, range: Range<u64>) {
         self.0.fetch_range(self.0.current(), range);
     }
 }
 
 impl FileState {
-    /// Records a read within one block, and fetches ahead of it. Returns the length of the sequence that it continues,
-    /// or 0.
+    /// Records a read within one block, and starts read-ahead. Returns the length of the sequential run that the read
+    /// continues, or 0.
     pub(crate) fn note_read(self: &Arc<Self>, version: &Version, read: &Range<u64>, outlook: Outlook) -> u64 {
         if version.read_type == ReadType::NoCache || read.end - read.start == version.info.length {
             return 0;
@@ -49,8 +47,8 @@ impl FileState {
         let index = version.block_index(read.start);
         let blocks_ahead = u64::from(self.client.config.readahead_blocks);
         let horizon = (u64::from(index) + 1 + blocks_ahead) * u64::from(version.info.block_bytes);
-        // At a client's first read, the ring has not been fetched yet, so the workers' memory is unknown and reads as
-        // 0.
+        // Limit read-ahead by the workers' memory. That size is 0 (unknown) until the client has fetched the list of
+        // workers.
         let horizon = match self.client.memory_bytes() {
             0 => horizon,
             memory_bytes => horizon.min(read.end + memory_bytes / MEMORY_PARTS),
@@ -73,8 +71,8 @@ impl FileState {
         forecast.sequence_bytes
     }
 
-    /// As `note_read`, for a read from mapped memory. Only the first read of each grain is recorded, so it counts as a
-    /// read of the whole grain.
+    /// As `note_read`, for a read from mapped memory. Only the first access to each 32 KiB grain is recorded, and it
+    /// counts as a read of the whole grain.
     #[inline]
     pub(crate) fn note_mapped_read(self: &Arc<Self>, version: &Version, read: Range<u64>, touch: Touch) {
         if touch == Touch::First {

@@ -1,10 +1,8 @@
 //! Predicts the next reads of an open file from its earlier reads. This module does no I/O.
 //!
-//! | the reads | what is fetched |
-//! |---|---|
-//! | follow each other | a window that grows with the sequence |
-//! | belong to a range whose end is known | a window within that range |
-//! | jump back and forth | each block that they touch |
+//! - For sequential reads (a *sequence*), it fetches a window that grows with the sequence.
+//! - For reads within a range whose end is known, it fetches a window inside that range.
+//! - For random reads, it fetches each block that they touch.
 
 use core::ops::Range;
 use std::collections::{BTreeSet, VecDeque};
@@ -13,8 +11,8 @@ use std::collections::{BTreeSet, VecDeque};
 /// `STEP_BYTES_MAX` is the largest request that a worker sends.
 const STEP_BYTES_MIN: u64 = 256 << 10;
 const STEP_BYTES_MAX: u64 = 16 << 20;
-/// A sequence is steady after this many reads. A shorter one may come from a single page fault, so read-ahead goes only
-/// as far as the sequence is long.
+/// A sequential run counts as steady after this many reads. A shorter run may come from a single page fault, so its
+/// read-ahead window is only as large as the run itself.
 const STEADY_READS_MIN: u64 = 5;
 /// The smallest read-ahead window of a steady sequence. Above it, the window is twice the length of the sequence.
 const STEADY_WINDOW_BYTES_MIN: u64 = 1 << 20;
@@ -90,7 +88,8 @@ impl Pattern {
         forecast
     }
 
-    /// Records a read outside any sequence that has to ask a worker. Returns whether to fetch all of its block.
+    /// Records a non-sequential read that has to go to a worker. Returns whether to fetch the whole block that contains
+    /// it.
     pub(super) fn record_miss(&mut self, offset: u64, block: u32, file_bytes: u64) -> bool {
         self.misses += 1;
         let is_jump_back = offset + file_bytes / 4 < core::mem::replace(&mut self.last_miss, offset);

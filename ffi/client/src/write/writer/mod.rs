@@ -83,7 +83,8 @@ pub struct AsyncWriter {
     routes: Arc<Routes>,
     lease: Lease,
     publisher: Publisher,
-    /// The copies of the block being written. Opened once the block has more data than fits the buffer.
+    /// One writer for each replica of the current block. They are opened once the block's data no longer fits in the
+    /// buffer.
     copies: Vec<BlockWriter>,
     index: u32,
     /// Bytes written to this block so far, including those in the buffer.
@@ -114,7 +115,8 @@ impl AsyncClient {
         self.create_with(path, options, &WriteTerms::default()).await
     }
 
-    /// As [`AsyncClient::create`], with a condition, attributes and properties. They cost no further request.
+    /// As [`AsyncClient::create`], with a precondition, attributes and properties for the file, which are sent in the
+    /// same request.
     ///
     /// # Errors
     /// As `create`, and as described for [`WriteTerms`] and [`AsyncClient::set_attributes`].
@@ -169,7 +171,7 @@ impl AsyncClient {
             if write_type != WriteType::AsyncThrough {
                 break unfinished::create(&client, operation, Status::is_retryable).await;
             }
-            // Each attempt has a new serial, because the master accepts only a client's recent serials.
+            // Each attempt gets a new request serial number, because the master rejects numbers that are too old.
             match unfinished::create(&client, operation.clone(), |status| {
                 status.is_retryable() && status != Status::Busy
             })
@@ -192,8 +194,8 @@ impl AsyncClient {
         });
         let (routes, lease) = match prepared {
             Ok(prepared) => prepared,
-            // The master keeps a ring while a file uses it, so a missing ring means that the write was aborted. The
-            // caller would mistake `NotFound` for a missing directory.
+            // The master keeps a version of the worker ring as long as a file uses it, so a missing ring means that the
+            // write was aborted. Report `Aborted`, because the caller would mistake `NotFound` for a missing directory.
             Err(error) if error.status() == Status::NotFound => {
                 let message = "the write was aborted just after it had begun: create the file again";
                 return Err(Error::new(Status::Aborted, message).with_path(&path));
@@ -321,7 +323,8 @@ impl AsyncClient {
         copied
     }
 
-    /// The mount of a directory, which need not exist yet if it `is_created` by the copy.
+    /// Returns the mount that contains `directory`. Set `is_created` if the copy creates missing parents: the nearest
+    /// existing ancestor is then used.
     #[boxed]
     async fn mount_around(&self, mut directory: NamespacePath, is_created: bool) -> Option<MountId> {
         loop {
@@ -400,7 +403,8 @@ impl AsyncWriter {
         self.created.write_type
     }
 
-    /// Whether the path had no file when the write began. This is known only for a write with terms.
+    /// Whether no file existed at the path when the write began. This is known only if the write was created with
+    /// non-default `WriteTerms`.
     pub fn is_new_file(&self) -> bool {
         self.created.is_new_file
     }
@@ -410,8 +414,8 @@ impl AsyncWriter {
         self.created.is_tentative
     }
 
-    /// Replaces the terms of the write. If the upload has already begun, the object keeps the metadata of the old
-    /// terms.
+    /// Replaces the precondition, attributes and properties of the write. If the upload has already begun, the object
+    /// in the bucket keeps the metadata given earlier.
     ///
     /// # Errors
     /// As [`WriteTerms`] says; `Aborted` if the write has ended.
@@ -420,7 +424,7 @@ impl AsyncWriter {
         AsyncClient(Arc::clone(&self.client)).change_objects(ObjectChange::SetTerms(self.key(), terms)).await
     }
 
-    /// Replaces the terms of the write by these properties.
+    /// Sets the properties of the new file, and clears the write's other `WriteTerms`.
     pub(crate) async fn set_properties(&mut self, properties: Properties) -> Result<(), Error> {
         self.set_terms(WriteTerms { properties, ..WriteTerms::default() }).await
     }
@@ -431,7 +435,8 @@ impl AsyncWriter {
         self.discard().await;
     }
 
-    /// As [`AsyncWriter::abort`], but a reserved name stays reserved for the next writer.
+    /// As [`AsyncWriter::abort`], but the name of an exclusive create stays reserved, so that the caller can retry with
+    /// a new writer.
     pub(crate) async fn abort_for_restart(mut self) {
         self.copies.clear();
         self.unfinished.discard_by(|file| Operation::RestartWrite { file }).await;
@@ -449,7 +454,8 @@ impl AsyncWriter {
         Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
     }
 
-    /// Does every step of closing an unpersisted file except making it visible, which then takes one log entry.
+    /// Sends all remaining content to the workers, for a file whose close does not wait for the under-store. Closing it
+    /// afterwards takes only one entry in the master's log.
     pub(crate) async fn prepare_close(&mut self) -> Result<(), Error> {
         self.check_failure()?;
         self.is_interrupted = true;
@@ -546,8 +552,8 @@ impl AsyncWriter {
             }
             return Ok(());
         }
-        // A mapped block takes all of its memory at once and cannot be spilled, so the file must have proved to be
-        // large.
+        // Map a block only once the file has proved to be large, because a mapped block takes all of its memory at once
+        // and cannot be spilled to disk.
         let is_large = *index > 0 || *block_filled >= created.block_bytes / 2;
         let use_map = use_map && is_large && client.config.map;
         for holder in replication::holders(routes, created, *index)? {
@@ -575,7 +581,8 @@ impl AsyncWriter {
         result
     }
 
-    /// Seals the current block and has it staged. The next write starts a new block.
+    /// Seals the current block and, if the write type requires it, starts its upload to the under-store. The next write
+    /// starts a new block.
     #[boxed]
     async fn end_block(&mut self) -> Result<(), Error> {
         // Use the long deadline, because the last writes of a block may have to wait for memory too.
@@ -680,7 +687,8 @@ impl AsyncWriter {
             }
             Err(error) => error,
         };
-        // An aborted write may first show up as a missing directory or ring, so ask the master for the real reason.
+        // `NotFound` may only be a side effect of the master having aborted the write, so ask the master for the real
+        // reason.
         if error.status() == Status::NotFound
             && let Some(abort) = abort_reason(&self.client, self.created.file).await
         {

@@ -1,9 +1,9 @@
 //! Lets a new file reuse bytes of another file, without sending them to a store or worker that already has them.
 //!
-//! | the other file | this one | who reuses them | unit |
-//! |---|---|---|---|
-//! | is in the same bucket | is persisted by its close | the bucket copies them | any long range |
-//! | is the pending version before it | is `async-through` | the workers' journals share them | a block, with its changes |
+//! - Copying: if the source is in the same bucket and the new file is persisted when it is closed, the bucket can copy
+//!   any long range on the server side.
+//! - Patching: if the new file is `async-through` and its previous version still awaits upload, the workers can build a
+//!   block from the old block in their journals plus the changed bytes.
 //!
 //! A store or a worker may refuse either shortcut. The writer then fails, and the caller should retry with a new writer
 //! that sends all bytes.
@@ -32,8 +32,8 @@ const PATCHES_IN_FLIGHT_MAX: usize = 16;
 pub(super) struct Reused {
     /// The copied ranges that begin in the current block.
     ranges: Vec<CopiedRange>,
-    /// The source ranges of the current block, as long as the store copies all of it. Such a block is neither read nor
-    /// sent to a worker.
+    /// The source ranges that make up the current block, as long as it consists only of server-side copies. The client
+    /// neither reads such a block nor sends it to a worker.
     unread: Vec<(AsyncFile, Range<u64>)>,
     /// Patched blocks that have not been sent to their workers yet.
     patches: Vec<BlockPatch>,
@@ -45,7 +45,7 @@ impl Reused {
         !self.unread.is_empty()
     }
 
-    /// Clears the unread ranges, and returns whether there were any.
+    /// Forgets the ranges that the bucket copies without this client reading them. Returns whether there were any.
     pub(super) fn forget_unread(&mut self) -> bool {
         !core::mem::take(&mut self.unread).is_empty()
     }
@@ -84,7 +84,8 @@ impl AsyncWriter {
     }
 
     /// Returns the byte range of the next block, if [`AsyncWriter::append_patched`] can build it from `source`. This
-    /// write must be `async-through`, and `source` must be the file's previous version, still pending and not small.
+    /// write must be `async-through`. `source` must be the file's previous version, must still await upload, and must
+    /// not be small.
     pub fn patchable_block(&self, source: &AsyncFile) -> Option<Range<u64>> {
         let info = source.info();
         let created = &self.created;
@@ -96,8 +97,8 @@ impl AsyncWriter {
     }
 
     /// Appends the corresponding block of `source`, with the `changed` ranges replaced by `bytes`: at most 2 MiB in
-    /// 4,096 ranges. Only the file's last block may `end` early. All offsets are file offsets. The block is not cached
-    /// until it is read.
+    /// 4,096 ranges. `end` is where the block ends, and only the file's last block may be short. All offsets are file
+    /// offsets. The block is not cached until it is read.
     ///
     /// # Errors
     /// `InvalidArgument` if the block is not an [`AsyncWriter::patchable_block`], or if workers have joined or left
@@ -180,8 +181,8 @@ impl AsyncWriter {
         Ok(())
     }
 
-    /// Reads and sends the copied start of the current block, which is needed now because new bytes follow in the same
-    /// block.
+    /// Reads and sends the start of the current block, which was skipped because the bucket copies it. The worker needs
+    /// those bytes after all, because new bytes follow in the same block.
     #[boxed]
     pub(super) async fn send_unread(&mut self) -> Result<(), Error> {
         let unread = core::mem::take(&mut self.reused.unread);

@@ -1,4 +1,4 @@
-//! Ranges of other objects in a write, which the store copies as parts of its upload.
+//! Appends byte ranges of existing objects to a multipart upload, using server-side part copies.
 //!
 //! Only the last part of an upload may be short. So the start of a range is downloaded if it is needed to fill the
 //! previous part. A short range is downloaded entirely, unless it ends the file.
@@ -46,7 +46,8 @@ impl StagedObject {
     pub(super) async fn add_range(&mut self, mut rest: CopiedRange) -> Result<()> {
         while rest.len() > 0 {
             let part_bytes = self.part_sizes.part_bytes(self.next_number);
-            // Parts grow only to save part numbers, so small parts are fine while half of the numbers are left.
+            // The part size normally grows so that the upload stays within the limit on the number of parts. While half
+            // of the part numbers are unused, a part of the initial size is still acceptable.
             let has_numbers = self.next_number as usize <= PARTS_MAX / 2;
             let bytes_min = if has_numbers { self.inner.protocol.rules().part_bytes } else { part_bytes };
             let copied_bytes = COPIED_PART_BYTES.max(part_bytes);

@@ -1,16 +1,14 @@
-//! Temporary access keys from Amazon. The library `reqsign` speaks the protocols, and only this module uses it.
+//! Obtains temporary AWS credentials. The `reqsign` library implements the protocols, and only this module uses it.
 //!
-//! Keys come from one [`Source`], and are then exchanged for the keys of each role in a chain. The library's default
-//! chain is not used: it cannot assume a role with the keys of a process or a web identity, and it does not know which
-//! files may name a command. Amazon's `aws-config` was rejected because it brings eight times as much code, and does
-//! not kill a process that hangs.
+//! Credentials come from one [`Source`], and are then used to assume each IAM role of a chain. `reqsign`'s default
+//! provider chain is not used: it cannot assume a role with credentials from a process or a web identity, and it does
+//! not know which config files are trusted to run a command. Amazon's `aws-config` was rejected because it brings eight
+//! times as much code, and does not kill a `credential_process` that hangs.
 //!
-//! | file | content |
-//! |---|---|
-//! | `chain.rs` | follows `source_profile` to the source of a profile's keys |
-//! | `sso.rs` | the login that `aws sso login` has stored |
-//! | `process.rs` | runs a `credential_process` |
-//! | `transport.rs` | gives the library our HTTP client and cryptography, and keeps secrets out of errors |
+//! - `chain.rs` follows `source_profile` links to the source of a profile's credentials.
+//! - `sso.rs` uses the login that `aws sso login` has stored.
+//! - `process.rs` runs a `credential_process`.
+//! - `transport.rs` gives `reqsign` our HTTP client and cryptography, and keeps secrets out of errors.
 
 mod chain;
 mod process;
@@ -48,9 +46,9 @@ pub(super) const SESSION_NAME: &str = "citius";
 /// Requested lifetime of a role's keys, unless its profile gives one.
 const ROLE_DURATION_S: u32 = 3600;
 
-/// The source of the first keys of a chain.
+/// The source of the initial AWS credentials, before any further role is assumed.
 pub(super) enum Source {
-    /// The keys in the files of a profile. They are read for each renewal, so they can be rotated.
+    /// Static access keys in a profile's files. The files are read again at each renewal, so keys can be rotated.
     Profile(Profile),
     /// A role of IAM Identity Center.
     Sso(Box<Sso>),
@@ -63,7 +61,7 @@ pub(super) enum Source {
     /// The role of this EC2 instance, from its metadata service.
     Instance {
         server: String,
-        /// Whether to try version 1, without a session, if the service refuses to start one.
+        /// Whether to fall back to IMDSv1 if the service refuses to issue an IMDSv2 session token.
         allows_imds_v1: bool,
     },
 }
@@ -75,7 +73,7 @@ pub(super) enum ContainerAuth {
     TokenFile(PathBuf),
 }
 
-/// A role that is assumed with other keys.
+/// An IAM role to assume through STS, using the credentials from the previous step of the chain.
 struct Role {
     /// The profile that names the role.
     profile: String,
@@ -85,7 +83,7 @@ struct Role {
     duration_s: u32,
 }
 
-/// Gets the access keys at the end of a chain.
+/// Provides AWS credentials: gets them from the chain's source, then assumes each of the chain's roles.
 pub(super) struct AwsKeyProvider {
     pub(super) chain: Chain,
     pub(super) transport: Transport,
@@ -133,8 +131,8 @@ impl CredentialSource for AwsKeyProvider {
             && self.chain.roles.is_empty()
             && let Some(lifetime) = issued.lifetime
         {
-            // Cap the renewal margin. Otherwise a command that prints the same keys until they expire would be run
-            // constantly in their last minutes.
+            // Renew no earlier than halfway through the credentials' lifetime. Otherwise a `credential_process` that
+            // returns the same credentials until they expire would be run constantly in their last minutes.
             issued.margin = issued.margin.min(lifetime / 2);
         }
         Ok(issued)
@@ -216,8 +214,8 @@ impl Source {
                 "no other source of keys is configured: give the machine a role, or set access keys"
             }
         };
-        // All other sources are configured explicitly, so their service must exist. The metadata service may simply be
-        // absent.
+        // Only the EC2 metadata service may legitimately be absent. All other credential sources are configured
+        // explicitly, so their service is expected to answer.
         let error = if matches!(self, Self::Instance { .. }) { error } else { error.expect_service() };
         error.with_advice(advice)
     }

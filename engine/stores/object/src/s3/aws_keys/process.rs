@@ -1,7 +1,8 @@
-//! Runs the `credential_process` of a profile.
+//! Runs the `credential_process` of an AWS profile.
 //!
-//! Arguments and output of the command may contain secrets, so neither appears in a log or an error. The library would
-//! log the arguments and quote the output. It therefore gets only the output to parse, and its error is dropped.
+//! The command's arguments and output may contain secrets, so neither may appear in a log or an error. The `reqsign`
+//! library would leak both. So this module runs the command itself, uses `reqsign` only to parse the output, and
+//! discards its error messages.
 
 use std::{fmt, io, process::Stdio, time::Duration};
 
@@ -79,7 +80,7 @@ struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // A child has an id only until it is reaped, so the id cannot belong to another process.
+        // `id()` returns `None` once the child is reaped, so this never kills a process that has reused the pid.
         if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             let _ = kill_process_group(leader, Signal::KILL);
         }
