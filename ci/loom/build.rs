@@ -27,7 +27,8 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the documentation of the module, its child modules and its unit tests. All other lines keep their numbers.
+/// Strips a source file of its module documentation, its `mod` declarations and its unit tests, so that `include!`
+/// accepts it. The remaining lines keep their numbers.
 fn includable(source: &str) -> String {
     let code = source.split_once("#[cfg(test)]\nmod tests").map_or(source, |(code, _)| code);
     let is_removed = |line: &str| line.starts_with("//!") || (line.starts_with("mod ") && line.ends_with(';'));

@@ -93,7 +93,8 @@ fn bucket_keeps_the_commits_of_others_and_takes_no_own_copy_for_one() {
     let prefix = Prefix::new("conflicts/bucket");
     let local = prefix.local();
     let client = local.client();
-    // An object that was uploaded in parts gets another version when it is copied.
+    // Use an object that is large enough for a multipart upload. The copy that a rename makes of it has a different
+    // ETag, which must not be mistaken for another program's write.
     prefix.put("old/large", noise(20 << 20, 1));
     write(&client, "/data/old/large", b"ours");
     let error = client.rename("/data/old", &format!("/data/{}", long_directory(&client)), false).unwrap_err();

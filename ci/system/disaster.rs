@@ -115,8 +115,8 @@ fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
     assert!(old.fails(1, &["master", "--listen=127.0.0.1:0"]).contains("recovered without this master"));
 }
 
-/// A delayed delete from the lost masters could otherwise remove a file that the recovered master has just
-/// acknowledged.
+/// After a disaster recovery, the master must wait before it changes a bucket. A delayed delete from the lost masters
+/// could otherwise remove a file that it has just acknowledged.
 #[test]
 fn a_recovered_master_changes_no_bucket_while_former_requests_may_arrive() {
     let prefix = Prefix::new("recovered");

@@ -72,7 +72,8 @@ impl Distant {
         requests
     }
 
-    /// Runs `action`, and returns the number of S3 requests that it caused.
+    /// Runs `action`, and returns the number of S3 requests sent meanwhile. Requests that list or begin multipart
+    /// uploads are not counted.
     fn count(&self, action: impl FnOnce()) -> usize {
         self.requests();
         action();
@@ -176,7 +177,8 @@ fn a_burst_of_new_files_costs_a_request_for_each_and_replaces_no_foreign_one() {
         if requests == (Requests { puts: 5, ..Requests::default() }) { Ok(()) } else { Err(format!("{requests:?}")) }
     });
     assert_eq!(write(&client, "x\n", WriteType::AsyncThrough).unwrap_err().status(), Status::InvalidName);
-    // Put an object behind the master's back. The create then succeeds only if it relies on the cached listing.
+    // Put an object behind the master's back. The master's cached listing may let the create pass, but then the close
+    // must fail instead of replacing the object.
     bucket.prefix.put("d/taken", b"theirs".to_vec());
     let exclusive = client.create("/data/d/taken", CreateOptions { overwrite: false, ..CreateOptions::default() });
     let status = exclusive.and_then(citius_client::Writer::close).unwrap_err().status();
@@ -323,7 +325,8 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
     client.mkdir("/data/d/_temporary/0", true).unwrap();
     bucket.requests();
     (0..9).for_each(|part| write(&client, &format!("_temporary/0/{part}"), WriteType::AsyncThrough).unwrap());
-    // Files are persisted oldest first, and this `_SUCCESS` does not wait for the files of another job.
+    // Check that the files in `_temporary` are held back from upload. Uploads run oldest first, so they would otherwise
+    // be in the bucket once this later file is. This `_SUCCESS` does not wait for them.
     write(&client, "_SUCCESS", WriteType::AsyncThrough).unwrap();
     client.persist("/data/d/_SUCCESS").unwrap();
     assert_eq!(bucket.prefix.entries("d/_temporary/0"), []);
@@ -386,7 +389,8 @@ fn missing_names_after_the_first_cost_one_request_each() {
     read(&client, 0);
 }
 
-/// The order is shuffled, because a POSIX mount lists names in the order of their hashes.
+/// The directories are walked in reverse order. Programs on a FUSE mount do not walk in sorted order either, because
+/// the mount lists names in the order of their hashes.
 #[test]
 fn a_cold_walk_in_any_order_lists_many_directories_with_each_request() {
     let bucket = Distant::new("far-shuffled-walk", (0, 0), &[HOUR]);

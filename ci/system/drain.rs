@@ -17,7 +17,8 @@ fn id(worker: &Process) -> String {
     journal_dir(worker).file_name().unwrap().to_str().unwrap().to_owned()
 }
 
-/// Makes every write to a worker's journal fail, or lets the writes succeed again.
+/// Makes every write to a worker's on-disk journal fail, by renaming its folder away. If `is_broken` is false, renames
+/// it back.
 fn set_journal_broken(dir: &std::path::Path, is_broken: bool) {
     let away = dir.with_extension("away");
     if is_broken { std::fs::rename(dir, away) } else { std::fs::rename(away, dir) }.unwrap();
@@ -176,7 +177,7 @@ fn drain_moves_all_files_and_waits_for_open_ones() {
     store.assert_holds(&[("pending", &bytes), ("memory", &bytes), ("open", &bytes)]);
 }
 
-/// Regression: SIGTERM dropped must-cache files without a word.
+/// Regression: on SIGTERM, workers silently dropped their must-cache files, which exist only in memory.
 #[test]
 fn workers_that_stop_together_keep_their_must_cache_files() {
     for store in [Store::accepting(), Store::refusing()] {

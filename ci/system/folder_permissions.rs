@@ -79,7 +79,8 @@ fn a_folder_is_guarded_by_its_own_modes_and_acls() {
     assert_eq!(readers("open"), [false; 2]);
     assert_eq!(clients[1].read_file("/nfs/private").unwrap_err().status(), Status::NotFound, "although it is cached");
 
-    // The owner of a directory can replace it by a link between the check and the open.
+    // Race opens against a swap of the directory with a symlink to a forbidden one. A swap between the master's
+    // permission check and the open must not expose the forbidden file.
     let [own, swap] = ["own", "swap"].map(|name| folder.path().join(name));
     std::thread::scope(|scope| {
         let reader =
@@ -138,8 +139,8 @@ fn content_for_another_group_does_not_go_to_that_of_the_replaced_file() {
     assert!(refusal.to_string().contains("change its group first"), "{refusal}");
 }
 
-/// The servers run as root. After the master has checked a path, the directory's owner replaces it with a link, or with
-/// a directory of root.
+/// The servers run as root, so they must not rely on an earlier permission check of a path. While a user makes changes
+/// in their directory, the test keeps swapping it with symlinks and with a directory that root owns.
 #[test]
 fn a_user_who_races_links_and_renames_changes_nothing_beyond_their_rights() {
     let team = Team::start(&[]);

@@ -31,7 +31,8 @@ pub(crate) fn get(process: &Process, path: &str) -> String {
     response
 }
 
-/// Regression: the log stopped without an error: clients retried until their timeout, and `/healthz` reported ok.
+/// Regression: when the master could not write its Raft log, it reported no error. Clients retried until their timeout,
+/// and `/healthz` reported ok.
 #[test]
 fn full_disk_is_reported_immediately_and_everywhere() {
     let mut local = Process::local_limited();
@@ -83,7 +84,7 @@ fn on_small_disk(test: impl FnOnce(&Path)) {
     assert!(output.status.success() && said.contains(" 1 passed"), "{said}");
 }
 
-/// Fills a disk as another program would, and returns the file.
+/// Fills a disk as another program would, and returns the path of the filler file.
 fn fill(disk: &Path) -> PathBuf {
     let filler = disk.join("filler");
     std::io::copy(&mut std::io::repeat(0), &mut std::fs::File::create(&filler).unwrap()).unwrap_err();
@@ -161,7 +162,7 @@ fn a_master_goes_on_by_itself_when_its_disk_has_room_again() {
     on_small_disk(|disk| {
         let local = Process::start_at(disk.join("home"), &LOCAL);
         let client = local.client();
-        // Only the log and the worker's memory know this file.
+        // This file is in no under-store, so it survives only if the master's log and the worker's memory do.
         write(&client, &long_path(0), b"unpersisted", WriteType::MustCache).unwrap();
         let mut number = 0;
         for _ in 0..2 {

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Enough files for each of a few workers to own some.
+/// Enough files that the hash ring assigns some to each of a few workers.
 pub(crate) const FILES: usize = 24;
 const SIZES: [&str; 2] = ["--memory=64MiB", "--shards=1"];
 /// A folder URI that depends on the working directory, so that each process can see a different folder at the same
@@ -148,7 +148,8 @@ fn twin_is_refused_for_good_and_a_restart_is_not() {
     assert_refused();
 }
 
-/// The working directory of a process, which decides what it finds at [`FOLDER`].
+/// A simulated host: the working directory of a process. Its symlink `data` determines which folder the process finds
+/// at [`FOLDER`].
 struct Host(tempfile::TempDir);
 
 impl Host {
@@ -177,7 +178,7 @@ impl Host {
             format!("#!/bin/sh\ncd {} && exec {wrapper} {program} \"$@\"\n", dir.display()).as_bytes(),
         );
         // Let `cp` create the script. If this process wrote it, another test's child could inherit the descriptor and
-        // make the script busy.
+        // make the script's exec fail with `ETXTBSY`.
         assert!(Command::new("cp").arg(dir.join("text")).arg(&script).status().unwrap().success());
         std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).unwrap();
         Process::start_program(script.to_str(), arguments)

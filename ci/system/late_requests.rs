@@ -57,7 +57,7 @@ impl DelayingProxy {
         self.held.lock().unwrap().pattern = Some([method, part_of_url]);
     }
 
-    /// Waits for a request whose last bytes are `end`.
+    /// Waits until the proxy has held back a request that ends with the text `end`.
     fn wait_until_held(&self, end: &str) {
         poll("a request is held", || {
             self.held.lock().unwrap().request.ends_with(end.as_bytes()).then_some(()).ok_or(String::new())

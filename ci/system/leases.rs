@@ -92,8 +92,9 @@ fn a_restarted_master_waits_out_the_leases_that_it_has_forgotten() {
     assert_eq!(reader.stat("/data/old").unwrap_err().status(), Status::NotFound);
 }
 
-/// Programs rely on this visibility. One that loses a commit race reads the winner's file next, and a job's driver
-/// passes the files that it has listed to its executors.
+/// Once the master has seen a direct write to the bucket, no client's cache may hide it. Programs rely on that: the
+/// loser of a commit race reads the winner's file next, and a job's driver passes the files that it has listed to its
+/// executors.
 #[test]
 fn a_change_by_another_program_is_visible_once_the_master_has_seen_it() {
     let (prefix, local) = cluster("leases-foreign");

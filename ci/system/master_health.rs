@@ -17,7 +17,7 @@ use std::time::Duration;
 fn add_master(masters: &mut Vec<Process>, dir: &Path, flags: &[&str]) {
     let script = format!("#!/bin/sh\ntrap '' XFSZ\ncd {dir:?} && exec {:?} \"$@\"\n", citius().get_program());
     // Let a shell write the script. If this process wrote it, another test's child could inherit the descriptor and
-    // make the script busy.
+    // make the script's exec fail with `ETXTBSY`.
     let write = ["-c", "printf %s \"$0\" >citius && chmod +x citius", &script];
     assert!(Command::new("sh").args(write).current_dir(dir).status().unwrap().success());
     let mut arguments = vec!["master".to_owned()];
@@ -100,8 +100,8 @@ fn a_leader_hands_over_only_to_a_master_that_reaches_more() {
     ["/a/x", "/b/y"].iter().for_each(|path| client.mkdir(path, false).unwrap());
 }
 
-/// Starts a throttling proxy, and returns its address. Small messages pass at once. Larger ones pass at `rate` bytes
-/// per second, and are blocked while the rate is 0.
+/// Starts a throttling proxy, and returns its address. Messages under 1 KiB pass at once. Larger ones pass at `rate`
+/// bytes per second, or close the connection if the rate is 0.
 pub(crate) fn start_link(to: String, rate: &Arc<AtomicU64>) -> String {
     fn forward(mut from: TcpStream, mut to: TcpStream, rate: &AtomicU64) {
         let mut buffer = [0; 8192];

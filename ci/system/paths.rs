@@ -50,7 +50,7 @@ fn commands_expand_patterns() {
     local.run(&["mkdir", "/out"]);
     local.run(&["cp", "/data/d/e/*", "/out"]);
     local.fails(USAGE, &["mv", "/data/*.csv", "/out/one"]);
-    // Two matches have the same name.
+    // Two matches are both named `a.csv`. The second must be skipped, or it would overwrite the first in `/out`.
     assert!(local.fails(PARTIAL, &["mv", "--force", "/data/**/?.csv", "/out"]).contains("skipped /data/d/a.csv"));
     assert_eq!(local.text(&["cat", "/out/*"]), "a.csvd/e/c.csvd/e/x.txt");
     assert!(local.fails(NOT_FOUND, &["rm", "/data/bb.csv", "/data/*.none"]).contains("matches /data/*.none"));

@@ -98,7 +98,7 @@ fn a_ttl_is_not_replaced_by_one_with_the_other_action() {
         assert!(local.fails(FAILURE, command).contains("citius ttl rm /data/"), "{command:?}");
     }
     Api::of(&local).expect(409, "PUT /ttls", &json!({ "path": "/data/deleted", "ttl_ms": 1 }));
-    // No worker has the ability that this job asks for, so the job stays queued.
+    // This job needs a worker with the ability `rare`. There is none, so the job stays queued.
     let load = JobSpec::new(JobKind::Load, vec!["/data/busy".into()]);
     client.submit_job(JobSpec { ability: Some("rare".into()), ttl, ..load }).unwrap();
     assert!(local.fails(FAILURE, &["ttl", "set", "/data/busy", "1h", "--action", "delete"]).contains("job 1"));

@@ -47,7 +47,9 @@ enum Plan {
     /// Calls fail at the limit. The first field optionally lowers the limit for the test. The second is a call that
     /// consumes some of the resource, given a new path and a sequence number.
     Refused(Option<u64>, fn(&Taker<'_>, &str, usize) -> Taken),
-    /// Calls wait at the limit instead of failing, so the test checks that at most this many units are held.
+    /// Calls do not fail at the limit: they wait, or go on without the resource. The first field is the limit to set,
+    /// and the test checks that the greedy user holds exactly that much. The second is a call that consumes some of the
+    /// resource.
     Queued(u64, fn(&Taker<'_>, &str, usize) -> Taken),
     /// Another test exhausts the limit. The fields name that test and its file.
     Elsewhere(&'static str, &'static str),
@@ -146,7 +148,8 @@ impl Cluster {
         self.team.local.run(&["user", "set", name, &format!("--limit={}={amount}{unit}", limit.name())]);
     }
 
-    /// The greedy user, another one, and an administrator.
+    /// Returns the users who compete for a limit: the greedy `eve`, the ordinary user `bo`, and the administrator
+    /// `chief`.
     fn takers(&self) -> [Taker<'_>; 3] {
         ["eve", "bo", "chief"].map(|name| {
             let token = self.team.token(name);
@@ -301,7 +304,8 @@ fn reported(
     rows.iter().any(|row| row.limit == limit.name() && is_expected(row)).then_some(()).ok_or(format!("{rows:?}"))
 }
 
-/// Without a per-user share, the uploads would take all slots for slow calls, and the next slow call would be aborted.
+/// One user starts many HTTP uploads that block. Without a per-user limit, they would take all of the API's slots for
+/// slow calls, and other users' slow calls would be aborted.
 #[test]
 fn waiting_http_calls_of_one_user_leave_room() {
     let cluster = Cluster::start(SharedLimit::HttpCalls, None);

@@ -124,7 +124,7 @@ fn a_host_keeps_what_it_reads() {
     hosts.load();
     for host in hosts.others() {
         assert!((1..MODEL_BYTES as u64 / 4).contains(&hosts.read_all(Some(host))));
-        // This read makes the host copy the small file.
+        // The host makes its own copy of the small file only on this second read.
         hosts.read_all(Some(host));
         assert_eq!(hosts.read_all(Some(host)), 0);
     }

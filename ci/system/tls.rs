@@ -174,7 +174,8 @@ fn threads_share_an_encrypted_connection_for_large_files() {
             });
         }
     });
-    // This client does not insist on TLS, and learns that the server does.
+    // The command line's client does not ask for TLS here. It must switch to TLS when it learns that the server
+    // requires it.
     assert!(local.run(&["cat", "/2"]) == noise(100_000, 2));
 }
 

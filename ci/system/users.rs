@@ -20,7 +20,8 @@ pub(crate) struct Team {
 }
 
 impl Team {
-    /// Starts a cluster with a folder at `/data`. Its sync interval makes clients get metadata leases, as for a bucket.
+    /// Starts a cluster with a local-folder under-store at `/data`. The mount has a sync interval, so that clients
+    /// cache its metadata as they would for a bucket.
     pub(crate) fn start(flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let local = Process::local(flags);
@@ -480,7 +481,8 @@ fn a_lineage_command_has_only_the_rights_of_its_owner() {
     std::fs::copy(citius().get_program(), programs.path().join("citius")).unwrap();
     let path = format!("{}:{path}", programs.path().display());
     let flags = ["local", "--listen=127.0.0.1:0", "--memory=256MiB", "--shards=1", "--runner=local"];
-    // Put the folder inside a directory that is visible in the sandbox.
+    // Put the under-store's folder inside a directory that the sandbox exposes, to check that the sandbox still hides
+    // it.
     let folder = tempfile::tempdir_in(programs.path()).unwrap();
     let local = Process::start_in(&[("PATH", &*path.leak())], &flags);
     put(folder.path().join("plain"), b"plain");

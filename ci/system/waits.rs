@@ -66,7 +66,7 @@ fn a_writer_without_memory_is_told_why_and_leaves_the_queue_at_its_time_limit() 
     wait_for_warning(&local, "writers wait for memory", false);
 }
 
-/// The rename keeps its locks while its store does not answer.
+/// The path is locked by a rename, which keeps its locks for as long as its under-store does not answer.
 #[test]
 fn changes_and_readers_of_a_locked_path_are_told_why_they_wait() {
     let local = Process::local(&[]);

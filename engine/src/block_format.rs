@@ -17,7 +17,7 @@ const MAGIC: [u8; 8] = *b"CITIUSJ1";
 const CRC_BYTES: usize = size_of::<u32>();
 const FOOTER_BYTES: usize = 32;
 
-/// The content of a footer, from which the layout of the file follows.
+/// The footer of a block file: the block's id and length. The length determines the layout of the file.
 #[derive(Clone, Copy)]
 pub(crate) struct Footer {
     pub(crate) block: BlockId,

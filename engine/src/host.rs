@@ -81,7 +81,7 @@ impl HostedAgent {
         self.0.view().ring.epoch
     }
 
-    /// The keys that sign capabilities.
+    /// The keys that sign capabilities, the permissions that clients present to workers to access a file.
     pub fn keys(&self) -> Vec<MacKey> {
         self.0.view().keys.clone()
     }
@@ -91,7 +91,7 @@ impl HostedAgent {
         self.0.store(mount).await
     }
 
-    /// Writes a sealed block to the under-store.
+    /// Uploads a completely written block to the under-store. The file stays invisible there until it is published.
     pub async fn stage(&self, claims: &Arc<Claims>, index: u32, length: u32) -> Result<(), Failure> {
         self.step(claims, |done| Step::Stage { index, length, copied: Vec::new(), done }).await
     }

@@ -1,4 +1,5 @@
-//! Decodes and checks ID tokens. No input can have a valid signature, because nobody has the private keys.
+//! Fuzzes the decoding and verification of OpenID Connect ID tokens. No input may pass the signature check, because
+//! nobody has the private keys.
 #![no_main]
 
 mod corpus;

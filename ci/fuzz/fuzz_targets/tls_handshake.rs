@@ -1,6 +1,6 @@
-//! Sends bytes to the code that tells TLS from plain connections, runs handshakes and buffers records. The first byte
-//! of an input chooses the receiver. Keys are new for each connection, so no input can complete a handshake or forge a
-//! record.
+//! Fuzzes the code that tells TLS from plain connections, runs handshakes and buffers records. The first byte of an
+//! input selects what receives the rest: an RPC server, an HTTP server, a client or an established connection. Keys are
+//! new for each connection, so no input can complete a handshake or forge a record.
 #![no_main]
 
 mod corpus;

@@ -13,7 +13,7 @@ pub(crate) enum Cue {
     Success,
     /// Delete a directory of the bucket, and write it again.
     Rewrite,
-    /// Pass the lock of a file from one mount to another.
+    /// Pass a file lock from a program on one FUSE mount to a program on another.
     Handover,
     /// Compete for a file with `O_EXCL`.
     LockFile,

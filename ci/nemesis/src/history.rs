@@ -11,9 +11,9 @@ pub(crate) const SUCCESS: Name = 3;
 
 /// An index into [`NAMES`].
 pub(crate) type Name = usize;
-/// Identifies the bytes of one write. No two writes of a history have the same.
+/// Identifies the content of one write. It is unique within a history.
 pub(crate) type ContentId = u8;
-/// Identifies a line, a row or a commit that a program adds. No two additions of a history have the same.
+/// Identifies a line, a row or a commit that a program adds. It is unique within a history.
 pub(crate) type Entry = u32;
 
 /// The precondition of an S3 PUT.
@@ -50,7 +50,7 @@ pub(crate) enum Operation {
     FinalRead(Name),
     /// A read directly from the under-store, after all faults have ended and the backlog is persisted.
     FinalStoreRead(Name),
-    /// A read directly from the under-store, which may lack pending files.
+    /// A read directly from the under-store during the run, when some files may not be uploaded yet.
     StoreRead(Name),
     /// Another program creates the file directly in the under-store, unless one is there.
     StoreCreate {
@@ -81,7 +81,8 @@ pub(crate) enum Operation {
     /// up to the one that makes the entry visible.
     Add {
         entry: Entry,
-        /// The length that the list had under the program's lock, or 0 after its exclusive create.
+        /// The index at which the program expects its entry: the length of the list that it read under a lock, or 0
+        /// after an exclusive create. `None` if it appends without knowing the length.
         position: Option<usize>,
         write_type: WriteType,
     },
@@ -197,8 +198,8 @@ pub(crate) struct History {
 }
 
 impl Call {
-    /// Whether this call is a successful write that reached the under-store. Such a write proves that a master, a
-    /// worker and the store are all working.
+    /// Whether this call is a successful write that had to reach the under-store before it was acknowledged. Such a
+    /// write proves that a master, a worker and the store are all working.
     pub(crate) fn is_persisted_write(&self) -> bool {
         let is_persisted = match self.operation {
             Operation::Write { write_type, .. } | Operation::Add { write_type, .. } => {

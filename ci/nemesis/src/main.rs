@@ -1,4 +1,4 @@
-//! The command line of the nemesis.
+//! The command line of the nemesis, the tool that injects faults into a real cluster.
 #![allow(clippy::print_stdout)]
 
 use std::env;

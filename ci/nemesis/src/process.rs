@@ -20,7 +20,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 
-/// The command-line argument that makes the nemesis run [`serve_system_calls`].
+/// The command-line argument that makes this binary act as the child process, by running [`serve_system_calls`].
 pub const SERVE_ARGUMENT: &str = "--serve-system-calls";
 /// The size of a read. It exceeds every file of the workload, so one read returns a whole file.
 const READ_BYTES: usize = 128 << 10;

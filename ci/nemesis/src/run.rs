@@ -21,11 +21,13 @@ use crate::record::Record;
 use crate::workload::{self, Directory, Workload};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-/// How long after the start of a long packet loss the kernel has retransmitted all delayed requests.
+/// The time from the start of an `UploadsHeldUp` fault until TCP has certainly retransmitted the requests that it
+/// dropped.
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(90);
 /// The maximum number of violations of each kind that are printed. All are saved in the folder of the run.
 const PRINTED_MAX: u64 = 5;
-/// In the first `1 / CALM_DIVISOR` of a run, faults hit only FUSE servers, and not the cluster.
+/// If the workload uses FUSE mounts, then in the first `1 / CALM_DIVISOR` of a run, faults hit only FUSE servers, and
+/// not the cluster.
 const CALM_DIVISOR: u32 = 3;
 
 /// The parameters of a run. The run lasts until `seconds`, `faults` and `operations` have all been reached.
@@ -171,7 +173,8 @@ fn disturb(
     })
 }
 
-/// Waits until all delayed requests have arrived, and all background uploads have finished.
+/// Waits until the requests that faults have delayed have reached the store, and the background uploads have finished
+/// or are stuck.
 fn settle(cluster: &Cluster, faults: &[Fault]) -> Result<()> {
     println!("{:5} s: all faults have ended; waiting for the backlog", cluster.now().as_secs());
     if let Some(last) = faults.iter().rfind(|fault| fault.kind == faults::Kind::UploadsHeldUp) {

@@ -30,7 +30,7 @@ use crate::{Violation, faults};
 pub(crate) const HOSTS: usize = 2;
 const PROGRAMS: usize = 3;
 const BUCKET: &str = "dir";
-/// The object key that all kinds of writes compete for. [`LOCK`] is in the same bucket.
+/// The object key that all kinds of writes compete for. A second key, [`LOCK`], is written only with `If-None-Match`.
 const SHARED: Name = 2;
 /// Attempts to complete a multipart upload. Each may go to a different endpoint.
 const COMPLETIONS_MAX: usize = 3;
@@ -160,7 +160,7 @@ async fn put(target: Target) {
     target.record(began, &result);
 }
 
-/// Sends two parts, the last one first. Each request goes to a random endpoint.
+/// Writes an object as a multipart upload of two parts, the last one first. Each request goes to a random endpoint.
 async fn upload(target: Target) -> S3Result<()> {
     let input = CreateMultipartUploadInput { bucket: BUCKET.into(), key: key_of(target.name), ..Default::default() };
     let create = request(input, HeaderMap::new());

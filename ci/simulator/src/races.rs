@@ -16,7 +16,8 @@ const NAME: Name = 0;
 const NAME_IN_DIRECTORY: Name = 2;
 const FOUNDER: Machine = Machine::Master(0);
 
-/// The leader is cut off while its delete is unanswered. The file is then written again under its successor.
+/// The leader is cut off from the other masters while its delete request to the object store is unanswered. The file is
+/// then written again under the new leader.
 pub(crate) async fn interrupted_delete() {
     let client = form(Size { masters: 3, workers: 1 }).await;
     client.write(NAME, false, WriteType::Through).await;

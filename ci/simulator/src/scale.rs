@@ -22,7 +22,7 @@ pub(crate) async fn run() {
         writer.0.write_file(&path_of(file), b"content", options).await.expect("there are no faults");
     };
     join_all((0..FILES).map(&write)).await;
-    // Let all workers fetch the final ring before the counting starts.
+    // Let all workers fetch the final hash ring before the counting starts.
     pause().await;
     count("1. workers alone", pause()).await;
 

@@ -81,8 +81,8 @@ async fn load(client: &AsyncClient, page: u64) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Checks that the directory still exists and is within its size, that each file in it can be read, and that workers
-/// keep no other blocks.
+/// Checks the scratch directory after the faults: reads and writes work again, it stays within its size limit, and the
+/// workers drop the blocks of evicted files.
 async fn check_recovery() -> Result<(), Error> {
     let Client(client) = Client::connect(LONG_TIMEOUT).await;
     for page in PAGES {

@@ -154,8 +154,8 @@ impl Drop for Connection {
 }
 
 impl Socket for Connection {
-    /// Reports a direct route to turn TLS off. TLS would take randomness from the kernel, and a run could not be
-    /// replayed.
+    /// Reports a direct route, because such connections skip TLS. TLS would take randomness from the kernel, so a run
+    /// could not be replayed.
     fn route(&self) -> citius_rpc::Route {
         citius_rpc::Route::Direct
     }

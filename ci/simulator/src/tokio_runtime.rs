@@ -32,7 +32,7 @@ impl TokioRuntime {
         self.runtime.enter()
     }
 
-    /// Whether one of its tasks was spawned or woken since its last turn.
+    /// Whether a task of this runtime was spawned or woken since the last `take_turn`.
     pub(crate) fn has_ready_tasks(&self) -> bool {
         self.metrics.global_queue_depth() > 0
     }

@@ -62,7 +62,7 @@ fn read_source(path: &str) -> String {
 }
 
 /// Runs all test cases. Each operation must have a case whose name starts with the operation's name. The first case
-/// must be read-only.
+/// must be read-only, because it is also sent repeatedly to probe whether a token works.
 fn check<I: Interface>(team: &Team, interface: &I, operations: &[String], cases: &[Case<I::Request>]) {
     let is_of = |case: &Case<_>, operation: &String| {
         case.name.strip_prefix(operation).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '?', '(', ')']))

@@ -139,7 +139,7 @@ fn nobody_gains_by_inherited_permissions() {
         write(&team.admin, "/data/of-admin").unwrap();
         assert_eq!(write(&eve, "/data/of-admin").unwrap_err().status(), Status::PermissionDenied);
 
-        // Others can take files out of this directory, but cannot read them.
+        // With this mode, other users can move files out of the directory, but cannot read them.
         run(&team, "chmod 753 /data/team");
         for name in ["file", "tree/file", "changed"] {
             write(&team.admin, &format!("/data/team/{name}")).unwrap();

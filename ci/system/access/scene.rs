@@ -37,7 +37,7 @@ impl<'a> Scene<'a> {
         cell.get_or_init(|| self.make(placeholder).unwrap()).clone()
     }
 
-    /// Whether the entries of `{dir}` still have their original names, versions and attributes.
+    /// Whether the entries of the test directory still have their original names, versions and attributes.
     pub(super) fn is_intact(&self) -> bool {
         self.original.get().is_none_or(|original| *original == self.listing())
     }

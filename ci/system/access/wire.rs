@@ -122,7 +122,7 @@ const CASES: &[(&str, Build)] = &[
     ("server", |_| workers(W::Locate { file: KEY, index: 0 })),
     ("server", |_| workers(W::Report(CopyReport { worker: WORKER, incarnation: RUN, journal: JournalUsage::default(), ended: vec![], is_idle: true }))),
 
-    // A job's tasks need further rights. The cases of the command line test those.
+    // These are only the rights to submit a job. Its tasks need further rights, which the cases in `commands.txt` test.
     ("reader dir:x", |s| job(J::Submit(JobSpec::new(JobKind::Load, vec![s.get("file")]).into()))),
     ("writer dir:x", |s| job(J::Submit(JobSpec { targets: vec![s.get("new")], ..JobSpec::new(JobKind::Copy, vec![s.get("file")]) }.into()))),
     ("reader owner", |s| job(J::Get { job: JobId(number(s, "job")), wait_ms: 0 })),
@@ -283,7 +283,8 @@ impl Master {
         Ok(self.call(token, &batch)?.results.remove(0)?)
     }
 
-    /// Sends a request with a token. All callers claim the same client id.
+    /// Sends a request with `token`, or without any handshake if there is none. All callers claim the same client id,
+    /// so the master must tell them apart by their tokens.
     fn call<R: Request>(&self, token: Option<&Token>, request: &R) -> Result<R::Reply, Fault> {
         let Some(token) = token.cloned() else { return self.call_without_handshake(request) };
         let mut connections = self.connections.lock().unwrap();

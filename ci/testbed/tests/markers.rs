@@ -121,7 +121,8 @@ async fn trees_are_listed_like_their_directories() {
     }
 }
 
-/// Regression: an empty first page was taken for the end of its listing, so a directory with files did not exist.
+/// Regression: an empty first page was taken for the end of a listing, so a directory with files was reported as
+/// missing.
 #[tokio::test]
 async fn empty_pages_decide_nothing() {
     for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
@@ -158,7 +159,7 @@ async fn keys_that_are_no_paths_have_escaped_names() {
     }
 }
 
-/// Regression: the object `page/` was taken for the marker of an empty directory, and deleted with it.
+/// Regression: an object `page/` that had content was taken for the marker of an empty directory, so rmdir deleted it.
 #[tokio::test]
 async fn rmdir_deletes_no_object_with_content() {
     let bucket = Bucket::default();
@@ -213,7 +214,8 @@ async fn no_hidden_object_is_renamed_onto_itself() {
     assert_eq!(bucket.all_keys(), ["a", "a/d/x"]);
 }
 
-/// The directory with the empty name is listed first, although its keys sort after all other keys of this test.
+/// The key `d//f` implies a directory with an empty name. Its escaped name must be listed first, although the store
+/// returns that key last.
 #[tokio::test]
 async fn escaped_names_keep_their_places_in_long_listings() {
     let bucket = Bucket::default();

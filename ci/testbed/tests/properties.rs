@@ -99,7 +99,7 @@ fn serve(spec: impl Fn(&str) -> MountSpec, headers: Headers) -> (Arc<dyn UnderSt
     (open(&spec(&endpoint.unwrap()).option("retries_max", "0")).unwrap(), requests)
 }
 
-/// Checks the headers of the request that has written the target.
+/// Checks that the first PUT request has the `expected` headers, and none of the `absent` ones.
 fn assert_sent(requests: &Requests, expected: &[Headers], absent: &[&str]) {
     let put = requests.try_iter().find(|head| head.starts_with("put ")).unwrap();
     for (name, value) in expected.concat() {

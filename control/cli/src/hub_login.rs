@@ -9,8 +9,9 @@ use citius_hub_store::{ENDPOINT_OPTION, TOKEN_OPTION};
 use citius_s3::{HUB_PATH, HUB_TOKEN_PREFIX};
 use std::path::PathBuf;
 
-/// Adds the user's Hub token and endpoint to the options of a mount. If the options name an endpoint, nothing is added,
-/// because the token is for another server. The variables of `citius hub env` are ignored.
+/// Adds the user's Hugging Face token and endpoint to the options of an `hf://` mount. If the options name an endpoint,
+/// nothing is added, because the token may be for another server. Environment variables that `citius hub env` has set
+/// are ignored, since they point to Citius itself.
 pub(crate) fn with_hub_login(uri: &str, mut options: Vec<(String, Secret)>) -> Vec<(String, Secret)> {
     let is_given = |wanted: &str| options.iter().any(|(name, _)| name == wanted);
     if !uri.starts_with(URI_PREFIX) || is_given(ENDPOINT_OPTION) {
@@ -23,8 +24,8 @@ pub(crate) fn with_hub_login(uri: &str, mut options: Vec<(String, Secret)>) -> V
     options
 }
 
-/// Refuses a change of mount options that would send the mount's Hugging Face token to a different endpoint. The token
-/// may have been added automatically, without its owner noticing.
+/// Refuses a change of mount options that changes the Hugging Face endpoint but not the token, which would then be sent
+/// to a different server. The token may have been added automatically, without its owner noticing.
 pub(crate) fn check_token_stays(options: &[(String, Secret)], unset: &[String]) -> Result<(), CliError> {
     let is_changed =
         |wanted| options.iter().map(|(name, _)| name).chain(unset).any(|name| name.eq_ignore_ascii_case(wanted));

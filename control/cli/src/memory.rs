@@ -7,7 +7,8 @@ use std::time::Duration;
 
 const PURGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The master allocates about a dozen times per created file: with this allocator, a core creates 10% more files.
+/// With mimalloc, a master creates 10% more files per core than with the system allocator, because each create
+/// allocates about a dozen times.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -15,7 +16,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 pub(crate) async fn keep_purging() {
     loop {
         tokio::time::sleep(PURGE_INTERVAL).await;
-        // SAFETY: any thread may call it at any time.
+        // SAFETY: any thread may call `mi_collect` at any time.
         #[allow(unsafe_code)]
         unsafe {
             libmimalloc_sys::mi_collect(true);

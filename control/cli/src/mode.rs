@@ -28,7 +28,7 @@ enum Permissions {
     OfClass(u32),
 }
 
-/// Returns the mode of a path. If no mode was ever set, it allows everything, as in Hadoop.
+/// Returns the mode of a path. If none was ever set, it is 777 for a directory and 666 for a file, as in Hadoop.
 pub(crate) fn mode_of(info: &FileInfo) -> u32 {
     let default = if info.kind == EntryKind::Directory { 0o777 } else { 0o666 };
     info.attributes.as_ref().and_then(|attributes| attributes.mode).map_or(default, |mode| mode & 0o7777)
@@ -84,7 +84,7 @@ impl FromStr for ModeChange {
     }
 }
 
-/// Parses classes and their changes, such as `go-w+r`.
+/// Parses one clause of a symbolic mode, such as `go-w+r`.
 fn parse_clause(text: &str) -> Option<Vec<Step>> {
     const OPERATORS: [char; 3] = ['+', '-', '='];
     let mut pieces = text.split(OPERATORS);

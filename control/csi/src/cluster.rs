@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 /// The timeout of calls to the cluster. It is well below the kubelet's two minutes, after which the kubelet would
 /// report no reason.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limit for the names that each mount's client caches, which take about 16 MB.
+/// The most entries in the metadata cache of each mount's client. That many take about 16 MB.
 const CACHED_NAMES_MAX: usize = 32 << 10;
 
 /// The cluster that has the volumes.
@@ -26,7 +26,7 @@ impl Cluster {
         Self { endpoint, config: Config { interface: "csi", ..config }, client: OnceCell::new() }
     }
 
-    /// The client with the driver's own rights.
+    /// Returns the client that acts as the driver's own user, and connects it on first use.
     pub(crate) async fn client(&self) -> Result<&AsyncClient, Status> {
         let config =
             Config { timeout: CALL_TIMEOUT, cached_names_max: 0, cached_listings: false, ..self.config.clone() };

@@ -19,7 +19,7 @@ use tonic::Status;
 /// The enum value for both the plugin capability `CONTROLLER_SERVICE` and the controller capability
 /// `CREATE_DELETE_VOLUME`.
 const CAN_CREATE_VOLUMES: Choice = Choice { value: 1 };
-/// The pause after an error that only time resolves, such as too many open files.
+/// The pause after a failed `accept`, such as when the process has too many open files.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 type Request = http::Request<Incoming>;

@@ -37,13 +37,13 @@ pub(crate) const MOUNTS_MAX: usize = 1024;
 /// The format version of the mounts' state files, and of the ids under which their descriptors are kept across
 /// restarts.
 const FORMAT: Format = Format(1);
-/// Limit for the mounts that connect at the same time after a restart. Each takes one of the master's slots for
+/// The most mounts that reconnect at once after a restart. Each counts against the master's limit of concurrent
 /// handshakes.
 const CONNECTS_MAX: usize = 4;
 /// How often a stopping driver checks whether files are still being written.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a stopping driver waits for a mount to become idle before it syncs the open files. Mounts that have already
-/// stopped are blocked meanwhile.
+/// How long a stopping driver waits for a mount to become idle before it syncs the mount's open files. The wait is
+/// short, because programs hang meanwhile on the mounts that have already stopped.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an unmount waits for the mount's server to finish its last files. The server keeps running if a process
 /// still uses the mount.
@@ -82,7 +82,7 @@ pub(crate) struct Mounts {
 }
 
 impl Mounts {
-    /// Takes over the mounts of the previous driver. Blocks.
+    /// Takes over the FUSE mounts of the previous driver process. This call does blocking I/O.
     pub(crate) fn take_over(
         dir: &Path,
         cluster: Arc<Cluster>,
@@ -273,8 +273,8 @@ impl Mounts {
         self.mount(number, record).await
     }
 
-    /// Reconnects a mount. It retries while no master answers or the driver's token is invalid, and fails only if the
-    /// mount's user is refused.
+    /// Connects a new client for a mount that was taken over after a restart. It retries while no master answers or the
+    /// driver's token is invalid, and gives up if the cluster refuses the mount's user.
     async fn reconnect(&self, record: &Record) -> Result<AsyncClient, Status> {
         let write_type = Options::parse(&record.options)?.write_type;
         let warning = Once::new();

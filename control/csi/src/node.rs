@@ -142,7 +142,8 @@ impl Node {
         let permissions = volume.permissions()?;
         match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
             Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => {
-                // Somebody else may have mounted the bucket, so this checks that it is not open to every user.
+                // Somebody else may have mounted the bucket, so check that its root has a mode. Without one, it is open
+                // to every user.
                 let advice = "give it a mode with `citius chmod`, or leave out uri";
                 return match has_mode(client, path).await? {
                     true => Ok(()),

@@ -6,7 +6,7 @@ use citius_client::{Attributes, NamespacePath, WriteType};
 use core::time::Duration;
 use tonic::Status;
 
-/// `SINGLE_NODE_READER_ONLY` and `MULTI_NODE_READER_ONLY`.
+/// The values of the CSI access modes `SINGLE_NODE_READER_ONLY` and `MULTI_NODE_READER_ONLY`.
 const READ_ONLY_MODES: [i64; 2] = [2, 3];
 const MODE_DEFAULT: u32 = 0o770;
 /// The prefix of the volume attributes that are passed on as under-store options.
@@ -118,7 +118,7 @@ pub(crate) fn parse_path(text: &str) -> Result<NamespacePath, Status> {
     NamespacePath::parse(text).map_err(invalid)
 }
 
-/// Refuses a request that lacks a field.
+/// Refuses a request whose required field `name` is empty.
 pub(crate) fn require<T>(name: &str, value: impl AsRef<[T]>) -> Result<(), Status> {
     if value.as_ref().is_empty() { Err(invalid(format!("the request has no {name}"))) } else { Ok(()) }
 }

@@ -8,13 +8,14 @@ use citius_wire::{SEARCH, SETGID};
 const READ_BY_ALL: u32 = 0o044;
 const LISTED_BY_ALL: u32 = 0o055;
 
-/// Returns the mode for a copy of a source with this mode, or `None` if the default will do. The owner can always write
-/// the copy.
+/// Returns a restricted mode for the copy of a file whose mode is `source`. Returns `None` if the source has no mode or
+/// everybody can read it, so that the default will do. The owner can always read and write the copy.
 pub fn closed_mode(source: Option<u32>) -> Option<u32> {
     source.filter(|mode| mode & READ_BY_ALL != READ_BY_ALL).map(|mode| mode & 0o750 | 0o600)
 }
 
-/// The mode to set on the copy of a local file, which is about to be created at `to`.
+/// Returns the mode to set on a copy at `to` of a local file whose mode is `source`. Returns `None` if `to` exists
+/// already, or the copy needs no restriction.
 ///
 /// # Errors
 /// If the master does not answer, or the user cannot reach the path.
@@ -35,7 +36,8 @@ pub fn mode_of_copy(client: &Client, source: Option<u32>, to: &str) -> Result<Op
     Ok((!is_guarded).then_some(mode))
 }
 
-/// Creates the copy of a local directory with this mode, unless it exists.
+/// Creates the directory `to`, unless it exists, as the copy of a local directory whose mode is `source`. The copy of a
+/// private directory is private too.
 ///
 /// # Errors
 /// As [`Client::mkdir_with`].

@@ -52,8 +52,8 @@ const SETTINGS: [&str; 12] = [
     "resolv.conf",
 ];
 
-/// Returns the command-line prefix that runs a program in the sandbox. `programs` are further directories that it can
-/// read, except for the `private` paths in them.
+/// Returns the command-line prefix that runs a program in the sandbox, with `folder` as its writable working directory.
+/// The program can also read the system's directories and those in `programs`, except for the paths in `private`.
 pub(crate) fn sandbox_words(
     programs: impl Iterator<Item = PathBuf>,
     private: &[PathBuf],
@@ -95,7 +95,8 @@ pub(crate) fn sandbox_words(
     all.0
 }
 
-/// Gives a working directory and its files to the user of the sandbox.
+/// If the worker runs as root, makes the sandbox user `nobody` the owner of a working directory and of its direct
+/// entries.
 pub(crate) fn hand_over(folder: &Path) -> io::Result<()> {
     if !is_root() {
         return Ok(());
@@ -153,7 +154,7 @@ fn real_path(path: &Path) -> Option<PathBuf> {
     path.canonicalize().ok().or_else(|| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)))
 }
 
-/// Whether a path is one of the files, or one with further extensions, such as `audit.jsonl.1.gz`.
+/// Whether `path` is one of `files`, or a rotated copy of one, such as `audit.jsonl.1.gz` for `audit.jsonl`.
 fn is_version_of(files: &[PathBuf], path: &Path) -> bool {
     let rest = |file: &PathBuf| path.as_os_str().as_encoded_bytes().strip_prefix(file.as_os_str().as_encoded_bytes());
     files.iter().any(|file| matches!(rest(file), Some([] | [b'.', ..])))

@@ -31,9 +31,9 @@ const PIECE_BYTES: u64 = 8 << 20;
 /// A state from which a master can continue.
 pub struct RecoveredState {
     machine: StateMachine,
-    /// The part of the old log that this state covers.
+    /// The position in the old Raft log at which this state was taken, with the log's time and members at that point.
     pub coverage: Coverage,
-    /// The work in progress that is not continued.
+    /// The operations that were in progress in the old cluster, and that the recovery gives up.
     pub abandoned: Abandoned,
 }
 
@@ -88,8 +88,7 @@ impl RecoveredState {
         self.machine.state.mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT)
     }
 
-    /// Checks that none of the old masters is running, because the recovered master would permanently stop it from
-    /// serving.
+    /// Checks that none of the old masters is running. A recovery would permanently stop such a master from serving.
     ///
     /// # Errors
     /// `FileBusy` if one is running.

@@ -18,7 +18,7 @@ pub(crate) const LINK_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Device and inode.
 type FileId = (u64, u64);
 
-/// The folder of this machine that a mount with this URI shows; `None` for other under-stores.
+/// Returns the local directory that a mount's URI refers to, or `None` if the under-store is not a local folder.
 pub fn mounted_folder(uri: &str) -> Option<PathBuf> {
     folder_of_store(&*Registry::new(&[FOLDERS]).open(&store_spec(uri, &[], false)).ok()?)
 }
@@ -43,7 +43,7 @@ pub fn is_copy_into_source(from: &Path, to: &Path, mount: Option<&Path>) -> bool
     let can_reach_target = mount.and_then(id_of).is_none_or(|mount| around_target.contains(&mount));
     let started = Instant::now();
     let mut linked = HashSet::from([source]);
-    // Each directory of the source, with its target if that exists.
+    // The source directories still to search, each with the corresponding destination directory if that exists.
     let mut pending = vec![(from.to_owned(), to.is_dir().then(|| to.to_owned()))];
     while let Some((dir, target)) = pending.pop().filter(|_| started.elapsed() < LINK_SEARCH_TIMEOUT) {
         if !can_reach_target && target.is_none() {
@@ -83,7 +83,8 @@ fn ids_around(path: &Path) -> Vec<FileId> {
     real_path(path).ancestors().filter_map(id_of).collect()
 }
 
-/// Resolves the links in a path whose last names may not exist.
+/// Makes a path absolute and resolves its symbolic links. Unlike `canonicalize`, this accepts trailing components that
+/// do not exist.
 pub fn real_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolve = |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));

@@ -22,7 +22,7 @@ pub(crate) struct IdToken<'a> {
     signature: Vec<u8>,
 }
 
-/// The holder of a valid token.
+/// The user whose identity a sign-in has proved.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Subject {
     /// The Citius user name. A Kubernetes service account becomes `NAME@NAMESPACE.svc`, because user names cannot
@@ -32,7 +32,7 @@ pub struct Subject {
     pub lifetime: Duration,
     /// The role with which an unknown user is added; `None` if such a user is refused.
     pub role_if_new: Option<UserRole>,
-    /// The groups of the user, if the provider decides on them.
+    /// The groups that the ID token lists for the user, or `None` if groups are managed in Citius instead.
     pub groups: Option<Vec<String>>,
 }
 
@@ -108,7 +108,8 @@ impl<'a> IdToken<'a> {
         Ok(Subject::new(user, lifetime))
     }
 
-    /// The names in a claim, which is a list or one name. Keycloak writes groups as paths, with a slash in front.
+    /// Returns the group names in a claim, which is a list or a single string. Leading slashes are stripped, because
+    /// Keycloak writes groups as paths.
     pub(crate) fn groups(&self, claim: &str) -> impl Iterator<Item = &str> {
         let value = &self.claims[claim];
         let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
@@ -126,7 +127,7 @@ mod tests {
     use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as P256, EcdsaKeyPair, KeyPair as _};
     use serde_json::json;
 
-    /// Signs with a new key, and returns its public part too.
+    /// Signs a token with a new key pair. Returns the token, and the public key as a JSON Web Key.
     fn sign(header: &Value, claims: &Value) -> (String, Value) {
         let random = ring::rand::SystemRandom::new();
         let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);

@@ -1,4 +1,5 @@
-//! A provider that the cluster trusts. Its keys are found by OpenID Connect Discovery, at the first sign-in.
+//! An OpenID Connect provider that the cluster trusts. Its keys are found by OpenID Connect Discovery, at the first
+//! sign-in.
 //!
 //! Budget: two requests for each [`KEYS_INTERVAL`], and at most two for each [`FETCH_INTERVAL`] however many wrong
 //! tokens arrive.

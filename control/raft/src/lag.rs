@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// How many election ticks a follower may take to get an entry before it counts as lagging. Ticks stretch when the
 /// leader's machine stalls.
 const LAG_TICKS: usize = 50;
-/// How long a report of another member stays valid. Reports are repeated with each tick.
+/// How long a leader's notice of lag, or a follower's report of a log error, stays valid unless it is repeated.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Tracks which followers lag behind the leader's log.
@@ -20,7 +20,8 @@ pub(crate) struct Lag {
     lengths: VecDeque<u64>,
     /// On the leader, the members that can no longer write their logs, each with its error and the time of its report.
     stopped: BTreeMap<u64, (String, Instant)>,
-    /// On a follower, the index up to which it must apply the log, and when the leader said so.
+    /// On a follower that the leader has declared lagging, the log index that it must reach, and when the notice
+    /// arrived.
     notice: Option<(u64, Instant)>,
 }
 

@@ -46,8 +46,8 @@ impl From<SnapshotHeader> for Coverage {
     }
 }
 
-/// Applies the whole log in `dir` to an empty machine. That includes entries which this member never saw committed:
-/// they may have been acknowledged.
+/// Restores an empty state machine from the snapshot in `dir`, and applies the whole log after it. That includes
+/// entries which this member never saw committed, because they may have been acknowledged to clients.
 pub fn replay<M: Machine>(dir: &Path, mut machine: M) -> Result<(M, Coverage)> {
     let Stores { log, snapshots, .. } = Stores::open(dir, &Config::default())?;
     let (_, header) = SnapshotDir::open(snapshots, &mut machine)?;
@@ -78,7 +78,8 @@ pub fn import<M: Machine>(file: &mut std::fs::File, mut machine: M) -> io::Resul
     Ok((machine, header.into()))
 }
 
-/// Creates a log in `dir`, which must have none, with the state of `machine` and one member.
+/// Creates a Raft log for a new single-member cluster whose initial state is `machine`. `dir` must not contain a log
+/// yet.
 pub fn bootstrap(dir: &Path, machine: &mut impl Machine, old: &Coverage) -> Result<()> {
     let Stores { id, log, snapshots, .. } = Stores::open(dir, &Config { is_joining: true, ..Config::default() })?;
     // The term comes from the clock, so that two recoveries from the same state get different terms.

@@ -6,7 +6,8 @@
 //! path belongs to another program. The file then gets another name in its directory, and the conflict is recorded
 //! until a user renames or deletes it.
 //!
-//! No other command is accepted or refused because of a condition, so a log from before conditions replays as it did.
+//! No other command is accepted or refused because of a condition, so a log written by a release without conditions
+//! replays with the same results.
 
 use super::State;
 use super::command::{Effect, Reply};
@@ -25,7 +26,7 @@ const CONFLICTS_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
 pub enum PersistCondition {
     /// The path must not exist in the under-store.
     Absent,
-    /// The version with this token.
+    /// The under-store must still have the version with this token.
     Version(Vec<u8>),
     /// Any version may be overwritten. This is for files restored from a snapshot of an older release, which recorded
     /// no preconditions.
@@ -110,7 +111,8 @@ impl State {
         self.files_below(path).filter(hides).map(|file| (file.key, self.path_of(file))).collect()
     }
 
-    /// The conflicts that nobody has resolved yet. Allocates.
+    /// Returns the files that were renamed because another program had written their path, and that no user has dealt
+    /// with yet. Allocates.
     pub fn conflicts(&self) -> impl Iterator<Item = Conflict> {
         self.entries.indexes().conflicts.iter().filter_map(|((mount, store_path), name)| {
             let kept_at = self.path_in(*mount, store_path)?;

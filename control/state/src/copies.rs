@@ -53,10 +53,12 @@ pub struct CopyTarget {
 /// Describes which workers an unpersisted file depends on, and whether it needs more copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exposure {
-    /// The workers that hold a block which no other worker of the ring has. While there is a `target`, this includes
-    /// the draining holders.
+    /// The workers that the file depends on, because each holds a block that no other live, non-draining worker is
+    /// known to have. While the file waits to be copied to `target`, all draining workers with its blocks count too.
+    /// For a lost `must-cache` file, these are the stopped workers that had its blocks.
     pub needed: BTreeSet<WorkerId>,
-    /// For a pending file that is not lost, the lowest number of running workers that hold any one of its blocks.
+    /// For an `async-through` file that is not lost, the lowest number of running workers that hold any one of its
+    /// blocks.
     pub running_copies: Option<usize>,
     /// Where the file should be copied, if it needs new copies.
     pub target: Option<CopyTarget>,
@@ -139,7 +141,9 @@ impl State {
         self.holders(file, index).filter(survives).filter_map(|holder| holder.now)
     }
 
-    /// Whether files that were placed in this epoch may have fewer copies than the cluster could give them now.
+    /// Whether files that were placed by this version of the worker ring may lack copies. That is so if one of its
+    /// workers has stopped, restarted or begun to drain, or if the cluster now has a second worker or host that it
+    /// lacked.
     pub fn is_ring_degraded(&self, epoch: Epoch) -> bool {
         let Some(ring) = self.ring_of(epoch) else { return false };
         let spread = Spread::of(&ring.members);
@@ -153,7 +157,8 @@ impl State {
         self.workers.rings().any(|(ring, files)| files > 0 && self.is_ring_degraded(ring.epoch))
     }
 
-    /// Works out which workers a complete file depends on. This computes the placement of every block, and allocates.
+    /// Works out which workers a closed, unpersisted file depends on, and whether it needs new copies. This computes
+    /// the placement of every block, and allocates.
     pub fn exposure(&self, file: WrittenFile) -> Exposure {
         let all_holders = || (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(file, index));
         if self.is_lost(file) {
@@ -189,8 +194,8 @@ impl State {
         Exposure { needed, running_copies: is_pending(file).then_some(running), target }
     }
 
-    /// Chooses the workers that should copy a file. If all workers are draining, the present holders write the blocks
-    /// to their own journals instead.
+    /// Chooses the workers that should copy a file. If all running workers are draining, the present holders write the
+    /// blocks to their own journals instead.
     fn copy_target(&self, file: WrittenFile) -> Option<CopyTarget> {
         let is_in_place = self.ring().members.is_empty();
         let epoch = if is_in_place { file.epoch } else { self.ring().epoch };
@@ -209,7 +214,7 @@ impl State {
         Some(CopyTarget { epoch, workers })
     }
 
-    /// Whether all holders of a block of a complete file were removed.
+    /// Whether a closed, unpersisted file has a block whose workers were all removed from the cluster.
     pub(super) fn has_removed_block(&self, file: WrittenFile) -> bool {
         let is_removed = |index| self.holders(file, index).all(|holder| holder.now.is_none());
         self.workers.has_removed_member(file.epoch) && (0..self.blocks_on_workers(file)).any(is_removed)
@@ -270,8 +275,8 @@ impl State {
         }
     }
 
-    /// Queues a file to be persisted in the background. For a `must-cache` `_SUCCESS` file, this also queues all files
-    /// below its directory, because it must not reach the under-store without them.
+    /// Queues a file to be persisted in the background. For a `must-cache` `_SUCCESS` file, this also queues the
+    /// mount's other unpersisted files below its directory, because it must not reach the under-store without them.
     pub(super) fn add_to_backlog(&mut self, file: WrittenFile, since_ms: u64) {
         let directory = (!is_pending(file) && self.is_marker(file)).then(|| self.path_of(file).parent()).flatten();
         let marked = directory.iter().flat_map(|directory| self.files_below(directory));
@@ -281,8 +286,9 @@ impl State {
         self.backlog.add(file, since_ms);
     }
 
-    /// Records that a file was copied to the ring of `epoch`. Does nothing if the file has left the backlog or that
-    /// ring is outdated.
+    /// Records that a file's blocks were copied to the workers that ring version `epoch` assigns, which makes the file
+    /// `async-through`. Does nothing if the file has left the backlog, or if `epoch` is neither the current one nor the
+    /// file's.
     fn copied(&mut self, key: FileKey, epoch: Epoch) {
         let Some(slot) = self.files.find(key).filter(|_| self.backlog.get(key).is_some()) else { return };
         let file = self.files.get(slot);

@@ -9,7 +9,7 @@
 //!
 //! The rest of the state treats a deferred change as if the bucket had already applied it. The bucket *catches up*
 //! later through an ordinary intent (a logged under-store change), with the usual protection against delayed requests.
-//! A change that cannot be deferred is refused until the deferred changes above, at and below its paths have reached
+//! A change that cannot be deferred is refused until the deferred changes that affect its paths have reached
 //! the bucket, and its client retries.
 //!
 //! Invariants:
@@ -36,7 +36,7 @@ use std::iter::successors;
 const DEFERRED_FORMAT: u32 = 3;
 /// Limit for deferred changes. Beyond it, a change is acknowledged only after the bucket has applied it.
 const DEFERRED_MAX: usize = if cfg!(test) { 8 } else { 1 << 14 };
-/// A deferred change blocks an unmount only until it is this old.
+/// How long a mkdir or delete that has not reached its bucket blocks an unmount. After that, the unmount discards it.
 const KEEPS_MOUNT_MS: u64 = 60_000;
 
 /// The operation that a deferred change has yet to apply to the bucket.
@@ -81,7 +81,7 @@ pub enum DeferredChange {
 
 /// How a namespace operation affects the table of deferred changes.
 enum Plan {
-    /// The table stays as it is, because the change concerns only unpersisted files.
+    /// The operation adds no work for the bucket, because it concerns only files or directories that are not there yet.
     Keep,
     Add(Lack),
     /// The change cancels the deferred change at its path.
@@ -215,12 +215,12 @@ impl DeferredTable {
 }
 
 impl State {
-    /// The number of deferred changes.
+    /// The number of acknowledged mkdirs and deletes that have not reached their buckets yet.
     pub fn deferred_count(&self) -> usize {
         self.deferred.count
     }
 
-    /// The deferred change at a path.
+    /// Returns the mkdir or delete of this path that was acknowledged but has not reached the bucket yet.
     pub fn deferred_at(&self, path: &str) -> Option<&Deferred> {
         self.deferred.get(path)
     }
@@ -301,7 +301,8 @@ impl State {
         })
     }
 
-    /// Refuses a new file that must wait for deferred changes.
+    /// Refuses a new file that conflicts with an acknowledged mkdir, delete or rename which has not reached the bucket
+    /// yet. The client retries.
     pub(crate) fn check_file_caught_up(&self, path: &NamespacePath, write_type: WriteType) -> Result<(), Failure> {
         let is_allowed = self.deferred.is_empty() || self.fits_unpersisted_file(path.as_str(), write_type);
         match write_type.is_persisted_at_close() {

@@ -81,7 +81,7 @@ impl Exchange {
 }
 
 impl State {
-    /// The exchanges in progress.
+    /// Returns the swaps of two paths that are in progress.
     pub fn exchanges(&self) -> impl Iterator<Item = &Exchange> {
         self.intents.exchanges.values()
     }

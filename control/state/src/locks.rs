@@ -13,8 +13,8 @@ use citius_wire::{
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Limit for locked files, counting a file once for each client that locks it. Every lock change, rename and delete
-/// scans all of them.
+/// Limit for locked files, counting a file once for each client that locks it. Taking a lock, renaming and deleting
+/// each scan all of them.
 pub(super) const LOCKED_FILES_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
 
 /// The client that holds the locks, and the number by which that client identifies the file.
@@ -112,7 +112,8 @@ impl State {
         let Err(refusal) = self.check_share(SharedLimit::Locks, is_new.into()) else {
             return self.locks.change(change, now_ms);
         };
-        // Expired locks are removed lazily, only when a new lock needs their space in the table.
+        // The user has reached their share of the lock table, so expired locks are removed to make room. They are put
+        // back if the request still fails, because a refused command must change nothing.
         let expired = Vec::from_iter(self.locks.0.extract_if(.., |_, held| held.until_ms <= now_ms));
         let changed =
             self.check_share(SharedLimit::Locks, 1).or(Err(refusal)).and_then(|()| self.locks.change(change, now_ms));
@@ -124,7 +125,7 @@ impl State {
         self.locks.0.contains_key(&(file.holder, file.number))
     }
 
-    /// The advisory locks on a file.
+    /// Returns the advisory locks on a file: the caller's own, and up to `LOCKS_MAX` unexpired ones of other holders.
     pub fn locks(&self, file: &LockedFile, now_ms: u64) -> FileLocks {
         let key = (file.holder, file.number);
         let own = self.locks.0.get(&key);

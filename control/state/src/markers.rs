@@ -23,7 +23,8 @@ impl State {
         self.namespace.name(file.inode) == SUCCESS_MARKER
     }
 
-    /// Whether a file holds data of an unfinished S3 multipart upload. Such a file does not count as a job's output.
+    /// Whether a file holds temporary data of an S3 multipart upload, judging by its name. Such a file does not count
+    /// as a job's output.
     pub fn is_upload_file(&self, file: WrittenFile) -> bool {
         self.namespace.name(file.inode).starts_with(UPLOAD_FILE_PREFIX)
     }

@@ -59,7 +59,8 @@ pub struct Rights<'a> {
 pub(super) struct InForce<'a> {
     owner: Option<&'a str>,
     group: Option<&'a str>,
-    /// The entry that has the mode and the ACL.
+    /// The attributes that supply the mode and the ACL: the path's own, or those of the ancestor from which it
+    /// inherits.
     source: Option<&'a AttributeEntry>,
     /// Whether `source` belongs to a directory above the path.
     is_inherited: bool,
@@ -278,7 +279,7 @@ impl Rights<'_> {
         }
     }
 
-    /// Whether the permissions of a path have more than a mode can express.
+    /// Whether a path has an extended access ACL or a default ACL, which mode bits cannot express.
     pub fn has_acl(&self, mount: MountId, store_path: &str) -> bool {
         let mount = self
             .state
@@ -320,7 +321,7 @@ impl Rights<'_> {
         self.state.walk(mount.id, last).try_for_each(|(end, found)| check(end, found))
     }
 
-    /// As [`Self::check_rights`], but the user needs no right on the paths that it owns.
+    /// As [`Self::check_rights`], but skips the check for the path or any ancestor if the user owns it.
     ///
     /// # Errors
     /// `PermissionDenied`.
@@ -349,7 +350,7 @@ impl Rights<'_> {
         })
     }
 
-    /// Checks that a user owns a path.
+    /// Checks that a user owns a path, or is a superuser.
     ///
     /// # Errors
     /// `PermissionDenied`.
@@ -429,7 +430,8 @@ impl State {
         found
     }
 
-    /// The permissions of each path from the root of a mount down to `store_path`, with the length of that path.
+    /// Yields the effective permissions of each path from the mount's root down to `store_path`, each with its length
+    /// as a prefix of `store_path`.
     fn walk<'a>(&'a self, mount: MountId, store_path: &str) -> impl Iterator<Item = (usize, InForce<'a>)> {
         let root = InForce::of(self.entries.attributes(mount, ""));
         let first = (0, root.clone());
@@ -525,8 +527,8 @@ impl State {
             || self.entries.has_attributes_below(found.mount.id, found.store_path)
     }
 
-    /// Whether the path's own entry names an existing user as the owner. The entry remains if another program deletes
-    /// the file.
+    /// Whether the attributes set on exactly this path name an existing user as the owner. They remain if another
+    /// program deletes the file.
     pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
         let own = self
             .locate_in_mount(path)

@@ -18,7 +18,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 const FORMER_MASTERS_MAX: usize = 32;
 /// The start of 2026. After a disaster recovery, id counters restart at values derived from the seconds since then.
 const ID_ORIGIN_MS: u64 = 1_767_225_600_000;
-/// A recovery skips at least this many ids of each kind.
+/// How far a disaster recovery advances id counters at least, to pass the ids that the lost part of the log may have
+/// used.
 const ID_GAP: u64 = 1_000_000;
 
 /// Describes the cluster's last disaster recovery from a backup or a surviving master.
@@ -113,7 +114,7 @@ impl State {
         for worker in self.workers().map(|worker| worker.member.worker).collect::<Vec<_>>() {
             self.release_tasks_of(worker, state_ms, effects);
         }
-        // Errors are ignored, because cancelling a job has already removed its TTLs.
+        // Errors are ignored, because cancelling an expiry job above may already have removed a TTL.
         ttls.iter().for_each(|ttl| drop(self.set_ttl(&ttl.path, None, state_ms)));
         Abandoned { writes, changes, jobs, ttls }
     }
@@ -147,7 +148,8 @@ impl State {
         self.workers.begin_epoch(Epoch(skip(self.ring().epoch.0, 100)));
         self.lineage.last = LineageId(skip(self.lineage.last.0, 100));
         self.jobs.skip_to(JobId(skip(self.job_totals().submitted, 100)));
-        // The view version skips twice the gap, so that old masters stay a whole gap behind even if they keep running.
+        // The cluster view's version advances by at least twice `ID_GAP`. Old masters that keep running thus stay more
+        // than `ID_GAP` behind, which is how they notice that they were replaced.
         self.view_version = skip(self.view_version + ID_GAP, ID_GAP);
     }
 

@@ -16,9 +16,10 @@ use super::{
 use citius_wire::{Account, CACHE_RULES_MAX, ClientId, Failure, SharedLimit, UPLOAD_FILE_PREFIX, UploadId, Usage};
 use std::borrow::Cow;
 
-/// Limit for the files that one worker publishes at a time.
+/// How many concurrent writes each worker adds to the cluster-wide capacity that users share.
 const WRITES_PER_WORKER_MAX: usize = 16 << 10;
-/// Limit for the open uploads of all users. Beginning an upload scans all of them.
+/// The number of open multipart uploads from which users' fair shares are computed. It is small because beginning an
+/// upload scans all of them.
 const UPLOADS_MAX: usize = 16 << 10;
 
 impl State {

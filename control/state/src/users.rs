@@ -25,9 +25,9 @@ static CLIENT: LazyLock<Arc<User>> = LazyLock::new(|| User::new(CLIENT_USER, Use
 pub enum AccessChange {
     /// Adds a user.
     AddUser(User),
-    /// Replaces a user.
+    /// Replaces the record of an existing user, including the role, groups and limits.
     SetUser(User),
-    /// Removes a user with all tokens.
+    /// Removes a user, and revokes that user's tokens.
     RemoveUser(String),
     /// Adds a token, and forgets those that have expired.
     IssueToken(TokenInfo),
@@ -86,7 +86,7 @@ pub(super) struct Users {
     pub(super) version: u64,
 }
 
-/// An entry of a table, in a snapshot.
+/// A user, a token, or the owner of a job, lineage record or upload, as stored in a snapshot.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) enum UserRecord {
     User(User),
@@ -106,7 +106,8 @@ impl UserRecord {
 }
 
 impl Users {
-    /// Takes over the users and tokens of another table.
+    /// Replaces the users and tokens with copies of those in `other`. The owners of jobs, lineage records and uploads
+    /// stay.
     pub(super) fn follow(&mut self, other: &Self) {
         *self = Self { owners: core::mem::take(&mut self.owners), ..other.clone() };
     }
@@ -148,29 +149,29 @@ impl State {
         })
     }
 
-    /// Looks up a user by account, which is a hash of the name. Returns `None` for the cluster's own account and for a
-    /// removed user.
+    /// Looks up a user by account, which is a hash of the name. Returns `None` for the cluster's own account, for an
+    /// unchanged built-in user and for a removed user.
     pub fn user_of(&self, account: Account) -> Option<&Arc<User>> {
         self.users.by_account.get(&account)
     }
 
-    /// The users that were created with `citius user add`.
+    /// Returns all users except the two built-in ones.
     pub fn added_users(&self) -> impl Iterator<Item = &Arc<User>> {
         self.users.by_name.values().filter(|user| user.name != CLIENT_USER)
     }
 
-    /// See [`citius_wire::ClusterView::exceptional_users`].
+    /// Returns the users that workers must treat specially: superusers, and those with individual limits.
     pub fn exceptional_users(&self) -> Vec<User> {
         let all = [ADMIN_USER, CLIENT_USER].into_iter().filter_map(|name| self.user(name)).chain(self.added_users());
         all.filter(|user| is_exceptional(user)).map(|user| User::clone(user)).collect()
     }
 
-    /// Whether there are more users than the two that are built in.
+    /// Whether there are users besides the two built-in ones, or the built-in user `client` has been changed.
     pub fn has_added_users(&self) -> bool {
         !self.users.by_name.is_empty()
     }
 
-    /// The users whose names follow `after`, at most `count`.
+    /// Lists up to `count` users in order of name, starting after the name `after`.
     pub fn users_after(&self, after: &str, count: usize) -> Vec<User> {
         let added = self.users.by_name.range::<str, _>((Excluded(after), Unbounded)).take(count);
         let names = added.map(|(name, _)| name.as_str()).chain([ADMIN_USER, CLIENT_USER]).filter(|name| *name > after);

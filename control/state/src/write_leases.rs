@@ -63,12 +63,12 @@ impl State {
         self.write_leases.by_holder.values().map(|(lease, _)| *lease)
     }
 
-    /// Whether all masters know write leases.
+    /// Whether all masters run a release that supports write leases.
     pub fn has_write_leases_format(&self) -> bool {
         self.log_format >= WRITE_LEASES_FORMAT
     }
 
-    /// The lease that a holder has now.
+    /// Returns the current write lease of the POSIX mount with the id `holder`.
     pub fn write_lease_of(&self, holder: ClientId) -> Option<WriteLease> {
         self.write_leases.by_holder.get(&holder).map(|(lease, _)| *lease)
     }

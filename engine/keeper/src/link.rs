@@ -41,8 +41,8 @@ pub fn take_over(home: &Path, format: Format) -> io::Result<Descriptors> {
     taken
 }
 
-/// The connection to a keeper. A background thread sends the requests in order, so callers never block. Requests fail
-/// while no keeper is running.
+/// The connection to a keeper, the helper process that keeps file descriptors open across a restart. A background
+/// thread sends the requests in order, so callers never block. Requests fail while no keeper is running.
 pub struct Link {
     /// The queue of unsent requests. It needs no bound: each descriptor causes at most two requests, and calls to the
     /// keeper time out.
@@ -137,7 +137,7 @@ impl Link {
 }
 
 /// Sends the queued requests to a keeper that is a child process. If the child fails or does not answer, it is killed,
-/// because it would otherwise keep evicted memory allocated.
+/// because it would otherwise keep the memory of evicted cache blocks allocated.
 fn forward_to_child(queue: mpsc::Receiver<Request>, channel: &Channel, mut child: Child) {
     for (message, reply) in queue {
         match call(channel, &message) {

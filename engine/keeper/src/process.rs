@@ -18,11 +18,13 @@ const CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 const STAT_BLOCK_BYTES: u64 = 512;
 
 /// Runs a keeper as a child of its *owner*, the process whose file descriptors it keeps open across a restart. Standard
-/// input is a socket to the owner. Returns when a new owner has taken the descriptors over, when none has connected
-/// within `timeout` after the first owner exited, or when the keeper's socket is removed from `home`.
+/// input is a socket to the owner.
+///
+/// Once the owner has exited, returns at once if the kept files hold no data, and otherwise when a new owner has taken
+/// them over or `timeout` has passed. Also returns when the keeper's socket is removed from the directory `home`.
 ///
 /// # Errors
-/// If standard input is not an owner, or the socket cannot be created.
+/// If standard input is not a socket to an owner, the listening socket cannot be created, or the handover fails.
 pub fn run_child(home: &Path, timeout: Duration) -> io::Result<()> {
     let owner = Channel::new(io::stdin().as_fd().try_clone_to_owned()?)?;
     let listener = Listener::bind(home)?;

@@ -25,8 +25,8 @@ const CALLS_MAX: usize = 256;
 /// How long calls wait for their batch before they retry alone. The master answers a batch only when its slowest
 /// operation has ended.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// The largest encoded description of a staged (not yet visible) write that a batched operation may carry. Operations
-/// with a larger one are sent alone, so that every batch fits into a frame header.
+/// The size limit for the encoded `record` of a batched `PublishIntent`, which describes a write that is about to
+/// become visible in the under-store. Operations with a larger one are sent alone, so that a batch fits a frame header.
 const RECORD_BYTES_MAX: usize = 8 << 10;
 
 /// The outcome of an attempt to send an operation in a shared batch.

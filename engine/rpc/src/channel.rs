@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// Payloads of at least this length are received directly into the caller's buffer. For shorter ones a copy is cheaper
 /// than another system call.
 const DIRECT_BYTES_MIN: usize = 16 << 10;
-/// Payload bytes received between checksum computations, few enough to be in the CPU cache still.
+/// The maximum number of payload bytes received between checksum computations, few enough to be in the CPU cache still.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// One caller's request stream, multiplexed with others on an authenticated connection to a shard or a master. It gets
@@ -71,7 +71,7 @@ impl Channel {
         &self.connection.welcome.1
     }
 
-    /// Whether this is a Unix socket, over which a worker can pass descriptors of cached blocks for `mmap`.
+    /// Whether the connection is a Unix socket, over which a worker can pass descriptors of cached blocks for `mmap`.
     pub fn is_unix(&self) -> bool {
         self.connection.is_unix
     }
@@ -306,7 +306,8 @@ impl Channel {
         Ok(handle)
     }
 
-    /// Forgets the handles of a file, after the worker rejected its capability.
+    /// Forgets this connection's cached handles for a file, after the worker rejected the file's capability (signed
+    /// permission). The next `attach` then sends a capability again.
     pub fn forget(&self, file: FileKey) {
         self.connection.state.lock().handles.forget(file);
     }

@@ -80,13 +80,14 @@ pub(crate) struct Outgoing {
 #[derive(Default)]
 struct Inbox {
     replies: VecDeque<Reply>,
-    /// The received payload bytes of the replies, concatenated. The unread part starts at `payloads_read`.
+    /// A buffer with the received payloads of the replies, concatenated. The unread part is
+    /// `payloads_read..payloads_filled`.
     payloads: Vec<u8>,
     payloads_read: usize,
     payloads_filled: usize,
 }
 
-/// The head of a reply.
+/// A received reply without its payload.
 pub(crate) struct Reply {
     pub(crate) prelude: Prelude,
     pub(crate) header: Vec<u8>,
@@ -201,8 +202,9 @@ impl Connection {
         }
     }
 
-    /// Takes the head of a channel's next reply. The channel must have read all of the previous payload. `head_bytes`
-    /// is the expected length of the head: reading no more than that leaves the payload in the socket.
+    /// Takes the head (everything before the payload) of a channel's next reply. The channel must have read all of the
+    /// previous payload. `head_bytes` is the expected length of the head: reading no more than that leaves the payload
+    /// in the socket, from where it can be received without a copy.
     pub(crate) fn poll_reply(
         &self,
         state: &mut State,

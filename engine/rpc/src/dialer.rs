@@ -21,7 +21,7 @@ use std::io::{self, IoSlice};
 pub struct Dialer {
     /// The clock and the sockets.
     pub runtime: &'static dyn Runtime,
-    /// The secret that both sides must have.
+    /// The token with which new connections authenticate.
     pub(crate) token: Mutex<Token>,
     /// The identity of the caller.
     pub client: ClientId,
@@ -29,11 +29,12 @@ pub struct Dialer {
     pub user: String,
     /// The user to impersonate. Calls to masters then have that user's rights.
     pub acts_for: Option<String>,
-    /// The kind of program, for the audit log.
+    /// The kind of client program that makes the calls, for the master's audit log.
     pub interface: &'static str,
     /// The address of the client on whose behalf a server makes its calls, for the audit log.
     pub forwarded_for: Option<IpAddr>,
-    /// The name of the S3 key whose requests are forwarded, for the audit log. See [`citius_wire::Login::key_name`].
+    /// For a gateway that forwards S3 requests: the name of the access key that signed them, for the audit log. See
+    /// [`citius_wire::Login::key_name`].
     pub key_name: Option<String>,
     /// Whether all of the client's changes are persisted in the background. See [`Login::is_async_through`].
     pub is_async_through: bool,
@@ -44,7 +45,8 @@ pub struct Dialer {
     pub authorities: Option<Vec<u8>>,
     /// Time limit of one attempt to connect, including authentication.
     pub connect_timeout: Duration,
-    /// The number of connections to one peer at which calls start to share them. At least 1.
+    /// The number of connections to one peer at which further calls share them instead of opening more. At least 1.
+    /// Connections for writes and listings do not count.
     pub connections_max: usize,
     /// Whether the calls of all threads share one connection to the leader. Extra connections stay open only while that
     /// connection has many calls.
@@ -55,7 +57,7 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// A dialer without a user, which allows 5 s for connecting, and whose calls to a peer all share one connection.
+    /// Creates a dialer with the defaults: no user, 5 s for connecting, and a `connections_max` of 1.
     pub fn new(runtime: &'static dyn Runtime, token: Token, client: ClientId) -> Self {
         let connect_timeout = Duration::from_secs(5);
         let tls = TlsMode::of_process();

@@ -36,7 +36,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// A reply to a request that was not sent, or was answered before.
+    /// The fault for a reply to a request that was never sent, or was already answered.
     pub const UNKNOWN_REPLY: Self = Self::Unexpected("it sent a reply to an unknown request");
 
     /// The failure class that users see.
@@ -56,8 +56,8 @@ impl Fault {
         if matches!(self, Self::TimedOut(_)) { Self::TimedOut(call.allowed()) } else { self }
     }
 
-    /// Turns a handshake's protocol or authentication error into "unreachable", because an unrelated server has
-    /// answered at the address.
+    /// Turns a handshake's protocol or authentication error into `Refused`. For callers that know their token to be
+    /// valid, such an error means that an unrelated server has taken over the address.
     pub(crate) fn unreachable_if_stranger(self) -> Self {
         match self.status() {
             Status::Protocol | Status::Unauthenticated => Self::stranger(&self),

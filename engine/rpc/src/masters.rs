@@ -19,7 +19,7 @@ use std::time::Instant;
 /// The pauses between the checks of [`Masters::stay_connected`]. They grow only while no leader accepts a connection.
 const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// The masters of one cluster.
+/// Tracks the masters of one cluster, and provides connections to their leader.
 pub struct Masters {
     dialer: Arc<Dialer>,
     known: Arc<Mutex<KnownMasters>>,
@@ -27,7 +27,8 @@ pub struct Masters {
     fallback: OnceLock<Arc<Mutex<KnownMasters>>>,
     /// The most recently known leader.
     leader: Mutex<Arc<Peer>>,
-    /// Locked during a search for the leader, so that concurrent calls do not each query all masters.
+    /// Locked during a search for the leader, so that concurrent calls do not each query all masters. Holds the result
+    /// of the latest check for a failover.
     search: AsyncMutex<Option<Probe>>,
     pub(crate) open_batch: OpenBatch,
 }
@@ -106,7 +107,7 @@ impl Masters {
         *leader = Peer::leader(&self.dialer, leader.name().to_owned(), &self.known);
     }
 
-    /// A channel to the leader. If the leader has changed, each master is asked once.
+    /// Returns a channel to the leader. If the last known leader gives none, tries each other master once.
     ///
     /// # Errors
     /// The most informative of the errors from all masters; `NotLeader` if only followers answer.
@@ -157,7 +158,8 @@ impl Masters {
             loop {
                 self.dialer.runtime.sleep(LEADER_PROBE_INTERVAL).await;
                 let found = self.probe(&peer).await;
-                // Tell the leaders apart by their handshake replies, because one master may have two addresses.
+                // Compare handshake replies instead of addresses: the leader that was found may be the same master
+                // under a second address.
                 if found.is_some_and(|found| found != connection.welcome.1) {
                     return Err(Fault::Broken(io::Error::other("another master has become the leader")));
                 }
@@ -212,7 +214,7 @@ impl Masters {
                     *self.leader.lock() = peer;
                     return Ok(checkout);
                 }
-                // Report the most informative fault. An answer beats silence, and `NotLeader` beats all because it
+                // Keep the most informative fault: a failure reply replaces any earlier fault except `NotLeader`, which
                 // proves that the cluster is up.
                 Err(answer @ Fault::Failed(_)) if fault.status() != Status::NotLeader => fault = answer,
                 // Prefer a timeout to a refusal: the master may only be slow, so a retry is worthwhile.
@@ -227,7 +229,7 @@ impl Masters {
         own.or_else(|| self.fallback.get()?.lock().next(tried))
     }
 
-    /// The time that one master gets before others are asked.
+    /// The deadline for connecting to one master. It is shortened if there are other masters to try.
     fn attempt(&self, deadline: Deadline) -> Deadline {
         if self.known.lock().addresses().len() > 1 { deadline.at_most(LEADER_PROBE_INTERVAL) } else { deadline }
     }

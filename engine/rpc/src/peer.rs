@@ -31,8 +31,8 @@ pub enum Usage {
     Small,
     /// Many requests, or long payloads. Shares a connection only once [`Dialer::connections_max`] are open.
     Bulk,
-    /// Writes of small files, or by a client that has many files open. They share connections only with each other,
-    /// because a worker stops reading from a connection while a write on it waits for memory.
+    /// Writes of small files, and writes by a client that has many files open. They share connections only with each
+    /// other, because a worker stops reading from a connection while a write on it waits for memory.
     SharedWrites,
     /// Gets a dedicated connection, which does not count towards the connection limit. Used for traffic that can stall
     /// a connection: writes, and listings, which the master sends only as fast as the client reads them.
@@ -69,8 +69,7 @@ struct Entry {
     id: u64,
     connection: Connecting,
     users: usize,
-    /// The kind of traffic on the connection, set by the first of its current channels. `thread` is that channel's
-    /// thread.
+    /// The kind of traffic on the connection. The channel that takes a new or idle connection sets this and `thread`.
     usage: Usage,
     thread: usize,
 }
@@ -264,7 +263,8 @@ fn close_spare(entries: &mut Vec<Entry>) {
 
 /// A channel on a connection of a pool. Dereferences to [`Channel`].
 pub struct Checkout {
-    /// This field is dropped before the seat, because dropping the channel may retire the connection.
+    /// Declared before `seat` so that it is dropped first. Dropping the channel may mark the connection as not
+    /// reusable, which `seat` checks when it returns the connection to the pool.
     channel: Channel,
     seat: Seat,
     was_idle: bool,

@@ -87,7 +87,7 @@ pub trait Socket: Send {
         None
     }
 
-    /// The route of the connection, which decides whether it is encrypted.
+    /// Whether the connection stays on this machine. Together with the TLS mode, this decides whether it is encrypted.
     fn route(&self) -> Route {
         Route::Remote
     }

@@ -1,5 +1,5 @@
-//! Polls for a moment before a thread sleeps. Waking an idle core takes longer than a cached request, most of all in a
-//! virtual machine.
+//! Busy-polls for a moment before a thread sleeps. Waking an idle core takes longer than serving a request from the
+//! cache, especially in a virtual machine.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,8 @@ pub struct Spin {
 }
 
 impl Spin {
-    /// Spins until `is_ready` returns true. Returns false if the caller should sleep instead.
+    /// Busy-polls `is_ready` until it returns true, for up to `SPIN_TIMEOUT`. Returns false if the caller should sleep:
+    /// the time has run out, or spinning was skipped because it has not paid off lately.
     pub fn until(&mut self, mut is_ready: impl FnMut() -> bool) -> bool {
         self.waits = (self.waits + 1) % WAITS_PER_PROBE;
         if self.credit == 0 && self.waits != 0 {

@@ -24,7 +24,7 @@ use std::sync::Arc;
 const TOKEN: Token = Token([1; 32]);
 const LONG: Duration = Duration::from_secs(60);
 
-/// The server's end of a socket.
+/// A fake socket. The test plays the server: it supplies the incoming bytes and inspects those that were sent.
 #[derive(Clone, Default)]
 struct Wire(Arc<Mutex<WireState>>);
 
@@ -113,7 +113,8 @@ async fn read(mut channel: Channel, length: usize) -> Result<Vec<u8>, Fault> {
     channel.read_sectors(0..length as u64, 0, &mut bytes).await.map(|()| bytes)
 }
 
-/// Whether a simulated caller reads its whole reply, or stops after a given number of pieces have arrived.
+/// Whether a simulated caller reads its whole reply, or stops once the test has delivered more than the given number of
+/// chunks to the socket.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Completes,

@@ -14,16 +14,17 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// A heavy user is limited to `1 / THREADS_PART` of the threads' time. The fraction is small because requests also
-/// cause work that is not measured here: in the kernel, in the log and on workers.
+/// A user who floods the server is limited to `1 / THREADS_PART` of its threads' time. The fraction is small because
+/// requests also cause work that is not measured here: in the kernel, in the log and on workers.
 const THREADS_PART: u32 = 8;
-/// A user counts as heavy if their requests in flight outnumber another active user's by this factor.
+/// A user is throttled if their requests in flight outnumber another active user's by at least this factor.
 const HEAVY_FACTOR: u32 = 8;
 /// A user counts as active for this long after a request. The users' loads are compared at the same interval.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(20);
-/// Shorter pauses are skipped, because they are below the resolution of the timers.
+/// A throttled request starts at once if its pause would be shorter than this, the resolution of the timers.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest pause. Pauses also delay the renewals of a user's writes and locks, which must not expire.
+/// The longest pause of a throttled request. Pauses also delay the lease renewals of the user's writes and locks, which
+/// must not expire.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The cost of a request is a moving average over about this many requests.
 const AVERAGED_REQUESTS: u32 = 8;
@@ -35,7 +36,8 @@ pub struct Pacer(Mutex<Schedule>);
 struct Schedule {
     threads: u32,
     users: BTreeMap<Account, Load>,
-    /// The lowest number of requests in flight among the users who were active in the last interval.
+    /// The peak number of requests in flight of the least busy user in the last interval. `u32::MAX` if fewer than two
+    /// users were active, so that nobody is throttled.
     lightest: u32,
     compared: Instant,
 }

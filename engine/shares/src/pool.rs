@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// A pool of units, such as slots or bytes, that enforces one limit in one process. Clones refer to the same pool.
+/// A semaphore for one limited resource of a process, counted in units such as slots or bytes. No user gets more than a
+/// fair share. Clones refer to the same pool.
 #[derive(Clone)]
 pub struct SharedPool(Arc<Pool>);
 
@@ -19,7 +20,7 @@ struct Pool {
     released: Notify,
 }
 
-/// Units that are held until this is dropped.
+/// Units taken from a `SharedPool`. Dropping the permit gives them back.
 #[must_use]
 pub struct Permit {
     pool: Arc<Pool>,

@@ -3,7 +3,8 @@
 //!
 //! - For a local-folder under-store, the master confirms that it sees the same directory as this worker. This check
 //!   runs regularly, after a change of leader, and before a write if the directory was replaced.
-//! - Any other under-store runs its own health check, but only after a request has failed and if other workers exist.
+//! - Any other under-store runs its own health check if it could not be opened. If other workers exist, it also does so
+//!   after a request has failed or gone unanswered.
 //!
 //! A failed check is repeated until it succeeds. Meanwhile this worker reads the mount through other workers, and the
 //! master assigns the mount's writes to them.
@@ -36,8 +37,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a starting worker waits for its first checks of access to the under-stores.
 const FIRST_CHECKS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of other workers that are asked to read from an under-store on this worker's behalf. Those that
-/// cannot use the under-store either refuse at once.
+/// The maximum number of other workers that are asked, one after another, to read from an under-store on this worker's
+/// behalf. A worker that also lacks access refuses at once, so trying many is cheap.
 const RELAYS_MAX: usize = 16;
 
 /// Tracks whether this worker can use the under-store of one mount.
@@ -55,7 +56,8 @@ struct Findings {
     proof: Option<Proof>,
 }
 
-/// This worker's id and the master's id for a local-folder under-store, confirmed to refer to the same directory.
+/// The directory ids that this worker and the master see for a local-folder under-store, confirmed to refer to the same
+/// directory.
 #[derive(Clone, Copy)]
 struct Proof {
     own: FolderId,
@@ -77,8 +79,8 @@ impl Access {
     }
 }
 
-/// Checks access to all under-stores once, so that the master sends this worker no writes for one that it cannot use.
-/// Returns the background task that runs the later checks.
+/// Runs the first access checks of the under-stores and reports the results, so that the master sends this worker no
+/// writes for one that it cannot use. Returns the background task that runs the later checks.
 pub(crate) async fn run_access_checks(worker_state: Arc<SharedWorkerState>) -> JoinHandle<()> {
     let mut leader = worker_state.master.named_cluster.subscribe();
     let mut is_reported = false;
@@ -112,8 +114,9 @@ impl SharedWorkerState {
         Ok(store)
     }
 
-    /// Checks a mount's under-store after a read has failed with `status`. If this worker cannot use the under-store at
-    /// all, returns the reason.
+    /// After a read has failed with `status`, checks whether this worker has lost access to the mount's under-store,
+    /// and returns the reason if so. A worker without peers checks only after `VersionChanged`, which may mean that the
+    /// directory of a local-folder under-store was replaced.
     pub(crate) async fn diagnose(self: &Arc<Self>, mount: MountId, status: Status) -> Option<String> {
         if status == Status::VersionChanged {
             self.store_to_write(mount).await.err()?;
@@ -270,8 +273,8 @@ impl SharedWorkerState {
             if folder.id().await.ok() != Some(own) {
                 return Err(Failure::new(Status::Unavailable, format!("{} was just replaced: try again", store.uri())));
             }
-            // Two empty folders may still be different folders. That is harmless, since nothing can be read from them
-            // or written to them.
+            // Both sides see an empty read-only directory. That does not prove that it is the same one, so record no
+            // proof. It is no fault either, since nothing can be read or written.
             if is_empty && master.is_some() {
                 return Ok(None);
             }

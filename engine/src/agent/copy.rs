@@ -24,12 +24,13 @@ use tokio::task::JoinSet;
 const COPIES_MAX: usize = 8;
 /// Time limit for a report to the master. If it fails, the next heartbeat triggers another report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a batch with a failure, so that a full journal is not tried without end.
+/// The pause after a batch in which a copy failed, so that a lasting error such as a full journal causes no busy loop.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 
 type Ended = (FileKey, Epoch, Result<(), Failure>);
 
-/// Reports to the master and follows its orders, until the worker stops.
+/// Asks the master for unpersisted files to re-replicate, copies them to this worker and reports the results, until the
+/// worker stops.
 pub(crate) async fn run_copier(worker_state: Arc<SharedWorkerState>) {
     let mut batch: JoinSet<Vec<Ended>> = JoinSet::new();
     loop {
@@ -52,8 +53,8 @@ async fn copy_all(worker_state: Arc<SharedWorkerState>, CopyOrders { epoch, jobs
         async move { (job.source.file, job.epoch, worker_state.copy_file(&job, epoch).await) }
     };
     let mut ended: Vec<Ended> = stream::iter(jobs).map(copy).buffer_unordered(COPIES_MAX).collect().await;
-    // Do not report failures from before the last change of the worker ring. The master plans the copies anew for the
-    // current workers.
+    // Do not report failures if the worker ring has changed since these copies were ordered. The master plans the
+    // copies anew for the current workers.
     ended.retain(|(.., result)| result.is_ok() || !worker_state.is_past(epoch));
     if ended.iter().any(|(.., result)| result.is_err()) {
         tokio::time::sleep(FAILURE_PAUSE).await;
@@ -87,7 +88,8 @@ impl SharedWorkerState {
         Ok(())
     }
 
-    /// Returns the indexes of the file's blocks that version `epoch` of the worker ring assigns to this worker.
+    /// Returns the indexes of the file's blocks that version `epoch` of the worker ring assigns to this worker, as
+    /// owner or as replica.
     pub(crate) async fn held_blocks(&self, file: &Claims, epoch: Epoch) -> Result<Vec<u32>, Failure> {
         let ring = self.ring_of(epoch).await?;
         let is_held = |index: &u32| {

@@ -19,7 +19,7 @@ enum Round {
     #[default]
     Routine,
     InventoryDue,
-    /// A round that reports all dirty files, with no pause between heartbeats.
+    /// A pass that reports all dirty files, with no pause between heartbeats.
     Inventory,
 }
 

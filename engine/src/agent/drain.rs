@@ -17,9 +17,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How often a draining worker asks the master which files still depend on it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a worker with unpersisted files waits for a leader. The masters may have been stopped first.
+/// How long a stopping worker with unpersisted files waits for a leading master. The masters may have been stopped
+/// first.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the worker waits for files that are still being written. None of their data is acknowledged yet.
+/// How long a stopping worker waits for files that are still being written. None of their data is acknowledged yet.
 const OPEN_WRITES_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a draining worker keeps waiting when all attempts to persist its remaining files fail. These files are safe
 /// in its journal.
@@ -28,8 +29,8 @@ const FAILING_TIMEOUT: Duration = Duration::from_secs(3);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SharedWorkerState {
-    /// Waits until the files that only this worker has are saved elsewhere, or until `limit` completes, and leaves the
-    /// cluster. If `limit` is `None`, waits only for the journal to be synced.
+    /// Waits until the files that only this worker has are saved elsewhere, saving them is stuck, or `limit` completes.
+    /// If `limit` is `None`, skips this wait. Then syncs the journal, leaves the cluster, and logs the unsaved files.
     pub(crate) async fn drain(&self, limit: Option<impl Future<Output = ()>>) {
         let mut last = None;
         if let Some(limit) = limit {
@@ -139,7 +140,8 @@ fn is_over(WorkerStatus { state, holdings, writes, .. }: &WorkerStatus, waited: 
     let is_stuck = holdings.memory_only_files + holdings.copying_files == 0
         && holdings.failure.is_some()
         && waited.without_progress >= FAILING_TIMEOUT;
-    // Keep waiting in any other state: a worker that was declared dead registers again with its next heartbeat.
+    // Keep waiting unless the master lists this worker as draining. One that was declared dead registers again with its
+    // next heartbeat, and can then still save its files.
     *state == WorkerState::Draining
         && (holdings.files == 0 || is_stuck)
         && (*writes == 0 || waited.in_total >= OPEN_WRITES_TIMEOUT)

@@ -1,10 +1,10 @@
 //! Group commit for local-folder under-stores: files that are written at the same time share their fsyncs.
 //!
-//! Only a few calls to a folder run at a time, and each call takes all files that have queued up meanwhile. A single
-//! file is not delayed.
+//! Only a few batches run at a time in each under-store, and each batch takes the files that have queued up meanwhile.
+//! A single file is not delayed.
 //!
-//! A group may keep its [`Turn`] during its later steps. More files join the next group meanwhile, so the later steps
-//! are batched too.
+//! A batch may keep its permit (a [`Turn`]) during the later steps of its writes. More files join the next batch
+//! meanwhile, so the later steps are batched too.
 
 use citius_wire::{Failure, MountId, Status};
 use std::collections::{HashMap, VecDeque};
@@ -13,9 +13,10 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
-/// The maximum number of files in one call.
+/// The maximum number of files in one batch.
 const FILES_MAX: usize = 128;
-/// The maximum number of concurrent batches in one local-folder under-store: one writes while the other syncs.
+/// The number of concurrent batches of one kind in a local-folder under-store: one writes while the other syncs. More
+/// start only after files have waited for `WAIT_MAX`.
 const CALLS_MAX: usize = 2;
 /// The longest time that a file waits for earlier batches. They may be stuck on a different file system, mounted
 /// somewhere below the under-store's directory.
@@ -31,8 +32,8 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// Waits until the other files of the group have reached this point or have failed. Their next requests then share
-    /// a batch.
+    /// Waits until the other files of the group have reached this point or have failed, for up to `WAIT_MAX`. Their
+    /// next requests then share a batch.
     pub(super) async fn gather(&mut self) {
         let Some(mut others) = self.underway.take().map(|own| own.subscribe()) else { return };
         drop(timeout(WAIT_MAX, others.changed()).await);
@@ -114,7 +115,7 @@ mod tests {
     use futures::future::join_all;
 
     /// Submits 20 files 1 ms apart, and returns the sizes of the resulting batches. A batch with file 0 or 1 takes
-    /// `time`, and these two files then keep their permits for the duration `kept`.
+    /// `time`, and any other 1 ms. Every file then keeps its batch's permit for the duration `kept`.
     async fn calls(time: Duration, kept: Duration) -> Vec<usize> {
         let groups = GroupCommit::<usize, usize>::default();
         let sizes = Mutex::new(Vec::new());

@@ -1,5 +1,5 @@
 //! Hands the cache of a drained worker over to other workers. After leaving the ring, the worker tells the next owner
-//! of each block to fetch the block from here. The handover causes no requests to masters or under-stores.
+//! of each block to fetch the block from here. The transfers need no lookups at the master and no under-store reads.
 
 use super::SharedWorkerState;
 use super::peers::{PeerRequest, shard_for};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The maximum number of blocks that are transferred to their next owners at the same time.
 const BLOCKS_IN_FLIGHT_MAX: usize = 8;
-/// Time limit for one range of a block.
+/// Time limit for handing one cached byte range of a block over to another worker.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of attempts to hand one block over. Its next owner may change as workers join or leave.
 const ATTEMPTS_MAX: usize = 4;

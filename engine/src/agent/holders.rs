@@ -25,7 +25,8 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// For this long after its start, a worker tries to fetch missing blocks from their former owners. Later they have
 /// probably evicted the blocks, and asking them would only delay the fetch from the under-store.
 const FORMER_OWNER_PERIOD: Duration = Duration::from_secs(3600);
-/// How long a former owner is not asked after it has failed to answer, unless the view of the cluster changes.
+/// After a worker has failed to answer a probe for a block that it may once have owned, it gets no such probes for this
+/// long, or until the view of the cluster changes.
 const SILENCE_PERIOD: Duration = Duration::from_secs(60);
 /// The maximum number of possible former owners that are asked for a block. After a cluster has doubled in size, this
 /// misses the real former owner for one block in 2^8.
@@ -33,7 +34,8 @@ const FORMER_OWNERS_MAX: usize = 8;
 /// The maximum number of workers that are asked where to copy a block from. The block's owner is asked first; if it is
 /// unreachable, the workers that are next in line to own the block are asked.
 const ACTING_OWNERS_MAX: usize = 3;
-/// The bytes read to measure the owner's speed. A thousand such samples cost the owner as much as one copy of a block.
+/// The bytes read from a block's owner to measure how fast it delivers. A thousand such samples cost the owner as much
+/// as one copy of a block.
 const SAMPLE_BYTES: u64 = 64 << 10;
 const DEPARTURES_MAX: usize = 64;
 
@@ -60,7 +62,7 @@ pub(super) struct Absences {
 }
 
 impl Absences {
-    /// Takes note of a new ring.
+    /// Updates the list of departed workers for a new worker ring, and forgets which workers were unresponsive.
     pub(super) fn follow(&mut self, old: &Ring, new: &Ring) {
         let is_gone = |member: &Member| new.members.binary_search_by_key(&member.worker, |other| other.worker).is_err();
         self.departed.retain(is_gone);
@@ -121,8 +123,9 @@ impl SharedWorkerState {
         Some(sample.len() as f64 / began.elapsed().as_secs_f64())
     }
 
-    /// The workers that may still cache a block that this worker is about to fetch. The list is empty if the ring has
-    /// not changed lately.
+    /// The workers that may still cache a block that this worker is about to fetch. The list is empty if this worker
+    /// owns the block, has been running for `FORMER_OWNER_PERIOD`, and did not inherit the block from a departed
+    /// worker.
     pub(crate) fn former_owners(&self, claims: &Claims, index: u32) -> Vec<Holder> {
         if let Origin::Handover(from) = &claims.origin {
             return vec![Holder { peer: ShardAddress::clone(from), mode: ReadMode::Resident }];

@@ -28,7 +28,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a step tries to reach the master before it fails.
+/// How long each step of writing a file to its under-store tries to reach the master before it fails.
 pub(super) const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The operations that error messages name.
@@ -36,7 +36,7 @@ const WRITING: &str = "writing";
 pub(super) const PUBLISHING: &str = "publishing";
 const COPYING: &str = "copying";
 
-/// A version of a file in an under-store.
+/// The source of a server-side copy: one version of a file in an under-store.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CopySource {
     pub(crate) mount: MountId,
@@ -67,7 +67,7 @@ pub(crate) struct SharedSyncs {
     publishing: GroupCommit<(StagedWrite, Condition), (StagedWrite, Result<VersionToken, StoreError>)>,
 }
 
-/// The failure of a step, caused either by the under-store or by the master.
+/// Why a step of writing a file to its under-store failed: because of the under-store or because of the master.
 pub(super) enum StepError {
     Store(Failure),
     Master(Failure),
@@ -215,7 +215,8 @@ impl<'a> Publication<'a> {
         let sealed = self.begin_with_metadata(false).await?.seal().await;
         let record = sealed.map_err(|error| self.store_error(WRITING, &error))?;
         self.log_upload().await?;
-        // This also checks that the worker may still write to the mount.
+        // Besides adjusting the path, this checks that the directory of a local-folder under-store is still the one
+        // that the master sees.
         let record = self.relative_to_mount(record).await?;
         self.turn.gather().await;
         Ok(record)
@@ -404,8 +405,8 @@ fn likely_change(closing: &Attributes, kept: KeptAttributes) -> Option<Attribute
         .then(|| AttributeChange { attributes, ..AttributeChange::default() })
 }
 
-/// Whether writes to this store can use group commit. Only a local store that does not set file owners can, because one
-/// thread writes the whole group with the permissions of one user.
+/// Whether writes to this store can use group commit. Only a local-folder under-store that does not set file owners
+/// can, because one thread writes the whole group with the permissions of one user.
 fn shares_syncs(store: &dyn UnderStore) -> bool {
     store.local().is_some() && store.kept_attributes() != KeptAttributes::All
 }

@@ -49,12 +49,13 @@ pub trait JournaledBlocks: Send + Sync {
     fn has(&self, block: BlockId) -> bool;
     /// Reports how much acknowledged data is not on the disk yet.
     fn usage(&self) -> JournalUsage;
-    /// From now on, blocks are acknowledged only after they are on the disk.
+    /// Prepares the journal for shutdown: from now on, blocks are acknowledged only after they are on the disk.
     fn close(&self);
     /// Removes the blocks of a file that was persisted or deleted. Never blocks.
     fn remove(&self, file: FileKey);
     /// Reads verified bytes of a block of `length` bytes.
     fn read(&self, block: BlockId, length: u32, range: Range<u32>) -> BoxFuture<'_, Result<Bytes, Failure>>;
-    /// Makes sure that a good copy of a block of `length` bytes is on the disk.
+    /// Makes sure that the journal has an intact copy of a block of `length` bytes. If it has none, fetches it with
+    /// `read`.
     fn copy<'a>(&'a self, block: BlockId, length: u32, read: &'a ReadPiece<'a>) -> BoxFuture<'a, Result<(), Failure>>;
 }

@@ -17,7 +17,8 @@ const WRITER_PART: u64 = 2;
 const WRITER_BYTES_MAX: u64 = 2 * BLOCK_BYTES_DEFAULT as u64;
 
 impl Cache {
-    /// Whether writers still have enough memory if no file that clients map as a whole, including `file`, is evicted.
+    /// Whether `file` may stay mapped as a whole by clients. Such files cannot be evicted, so together they must leave
+    /// enough memory for writers.
     pub(crate) fn can_keep_file_map(&self, file: FileKey) -> bool {
         // A pinned file that cannot move to disk needs no further room: `room_max` already excludes its memory.
         let can_move_pins = self.can_move_pins();

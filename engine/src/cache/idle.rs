@@ -1,4 +1,4 @@
-//! Finds idle blocks. A speculative load may evict only these blocks.
+//! Finds idle blocks, which have not been read for a while. A speculative load (a prefetch) may evict only these.
 //!
 //! The eviction policy picks the least useful block, which may still be in use. So idleness is decided by the time
 //! since the last read.
@@ -6,9 +6,9 @@
 use super::Cache;
 use super::event::EntryId;
 
-/// A block that was read once is idle after this time.
+/// A block that was read once counts as idle this long after the read. A prefetch may then evict it.
 pub(super) const IDLE_TIMEOUT_MS: u64 = 60_000;
-/// A block that was read more than once is idle after this time.
+/// A block that was read more than once counts as idle this long after its last read.
 pub(super) const REUSED_IDLE_TIMEOUT_MS: u64 = 600_000;
 
 impl Cache {

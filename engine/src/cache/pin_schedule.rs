@@ -2,19 +2,20 @@
 
 use super::event::PinState;
 
-/// The time between scans of the pinned files if nothing triggers one. Only these scans notice the changes that other
-/// programs make in the under-store.
+/// The time between scans of the pinned files if nothing triggers one. These periodic scans are needed because changes
+/// that other programs make in the under-store trigger none.
 const ROUND_INTERVAL_MS: u64 = 60_000;
 /// The minimum delay between a change and the scan of pinned files that it triggers, so that one scan covers a burst.
 const DELAY_MS: u64 = 1_000;
-/// The pause after a scan of the pinned files is this many times as long as the scan, which bounds the scanning load.
+/// The pause after a scan of the pinned files is this many times as long as the scan, up to `PAUSE_MS_MAX`. This bounds
+/// the scanning load.
 const PAUSE_FACTOR: u64 = 10;
 const PAUSE_MS_MAX: u64 = 300_000;
 
 /// A scan that is due: the worker should compare its cache with the pinned files, and load missing blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PinRound {
-    /// Whether files that were complete in an earlier round may lack blocks now.
+    /// Whether pinned files that an earlier scan found fully cached may lack blocks now.
     pub may_have_lost: bool,
 }
 
@@ -27,7 +28,8 @@ pub struct PinSchedule {
     changed_ms: Option<u64>,
     begun_ms: u64,
     ended_ms: u64,
-    /// The pause before a retry. It doubles with each incomplete round, and is 0 after a complete round.
+    /// The pause before an incomplete scan is retried. It doubles with each incomplete scan, up to `ROUND_INTERVAL_MS`,
+    /// and is 0 after a complete one.
     retry_ms: u64,
 }
 
@@ -51,7 +53,7 @@ impl PinSchedule {
         Some(PinRound { may_have_lost })
     }
 
-    /// Ends the round. A round that has not loaded everything is repeated.
+    /// Records the end of a scan. One that has not loaded all missing blocks is retried after a pause.
     pub fn end(&mut self, is_complete: bool, now_ms: u64) {
         self.ended_ms = now_ms;
         self.retry_ms = if is_complete { 0 } else { (2 * self.retry_ms).clamp(DELAY_MS, ROUND_INTERVAL_MS) };

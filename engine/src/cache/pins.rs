@@ -10,7 +10,7 @@ use super::event::{EntryId, FilePath, PinListing, PinState, Refusal};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{Failure, FairShare, SharedLimit};
 
-/// Pins leave `1 / WRITER_PART` of the memory to writers, up to one block.
+/// Pinned files must leave `1 / WRITER_PART` of the memory to writers, or one block if that is less.
 const WRITER_PART: u64 = 4;
 
 impl Cache {
@@ -48,7 +48,7 @@ impl Cache {
     /// The memory that no eviction frees.
     pub(crate) fn fixed_memory_bytes(&self) -> u64 {
         let totals = self.entries.memory();
-        // Scratch files do not count, because the master evicts them when other files need their room.
+        // Scratch (temporary) files are left out, because the master evicts them when other files need their room.
         let pinned_bytes = if self.can_move_pins() { 0 } else { totals.pinned_by_rules() };
         totals.of(Class::Kept) + pinned_bytes
     }
@@ -92,8 +92,9 @@ impl Cache {
         }
     }
 
-    /// Unpins the blocks that are missing from a fresh listing of a pinned path. Blocks that were pinned after the
-    /// listing began are left alone, because the listing may have missed them.
+    /// Updates the pins from a fresh listing of a pinned path. Cached versions that the listing lacks become obsolete,
+    /// unless they were pinned after the listing began. Of the listed files, only the blocks that this worker owns are
+    /// pinned.
     pub(super) fn apply_listing(&mut self, listing: &PinListing) {
         for key in self.entries.versions_within(&FilePath::new(listing.mount, &listing.path)) {
             let is_newer = self.entries.of_file(key).any(|(_, entry)| entry.pinned_at > listing.serial);

@@ -8,7 +8,8 @@ use super::entries::{Class, Totals};
 use super::event::{EntryId, Key};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 
-/// Scratch files leave `1 / OTHERS_PART` of each tier to other blocks.
+/// Scratch files leave other blocks at least `1 / OTHERS_PART` of the room that pinned and unevictable files leave in
+/// each tier.
 const OTHERS_PART: u64 = 4;
 /// Eviction keeps `1 / HEADROOM_PART` of the room for scratch files free, so that writers need not wait for an
 /// eviction.

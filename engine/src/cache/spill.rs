@@ -30,7 +30,8 @@ impl Cache {
         self.now_ms >= self.spills.paused_until_ms
     }
 
-    /// Spills idle blocks, so that each queued writer has room to finish its block.
+    /// Moves the partly written blocks of idle writers to disk, so that each queued writer has memory to finish its
+    /// block.
     pub(super) fn spill_for_queued(&mut self) {
         self.spill(self.writers.lacking_bytes(self.room()), TURN_MS);
     }

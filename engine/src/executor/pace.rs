@@ -35,7 +35,8 @@ impl Executor {
         self.pace.spent_bytes.update(|spent| spent + bytes);
     }
 
-    /// Passes all bytes to `work`, one step at a time.
+    /// Passes `bytes` to `work` in chunks of up to `STEP_BYTES_MAX`, and waits for the event loop's byte budget before
+    /// each.
     pub(crate) async fn in_steps(&self, bytes: &[u8], mut work: impl FnMut(&[u8])) {
         for piece in bytes.chunks(STEP_BYTES_MAX) {
             self.step(piece.len()).await;

@@ -80,7 +80,8 @@ impl TaskQueues {
         let task = poll_fn(move |context| {
             state.wakers.borrow_mut()[number].get_or_insert_with(|| context.waker().clone());
             if is_background {
-                // The first poll of this future tells glommio to choose a queue anew after this task.
+                // Polling this yield once does not suspend the task, but makes glommio choose between its task queues
+                // again afterwards, so that reads can run next.
                 glommio::executor().yield_task_queue_now().now_or_never();
             }
             run().map(|()| {

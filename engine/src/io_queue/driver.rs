@@ -1,4 +1,4 @@
-//! The interface between a queue and the kernel.
+//! The interface between a shard's I/O queue and its backend, io_uring or epoll.
 
 #![allow(unsafe_code)]
 
@@ -79,10 +79,11 @@ pub(super) trait Driver {
     /// a buffer that it reads into. If the driver is dropped first, this applies forever.
     unsafe fn push(&mut self, slot: u32, request: Request) -> io::Result<()>;
 
-    /// Lets a request complete with `ECANCELED`, unless it is about to complete anyway.
+    /// Tries to cancel a request, which then completes with `ECANCELED`. A blocking call, or a request that is about to
+    /// complete, may still finish normally.
     fn cancel(&mut self, slot: u32);
 
-    /// Cancels all submitted requests.
+    /// Tries to cancel all submitted requests. Blocking calls may still finish normally.
     fn cancel_all(&mut self);
 
     /// Submits the queued requests, and returns their number.

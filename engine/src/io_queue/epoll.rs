@@ -39,7 +39,7 @@ pub(super) struct Epoll {
     queued_max: usize,
     /// The waiting requests of each descriptor. Empty entries are kept, so that the next wait does not allocate.
     watches: HashMap<RawFd, Watch>,
-    /// The descriptor for which each slot waits.
+    /// The descriptor on which each poll request waits, by the request's slot number.
     polled: HashMap<u32, RawFd>,
     disk_threads: Threads,
     memory_threads: Threads,

@@ -164,7 +164,7 @@ impl IoHandle {
         self.core.slots.borrow().in_flight()
     }
 
-    /// Submits all queued operations, and looks for completions without waiting. Returns their number.
+    /// Submits all queued operations without waiting for them, and returns how many were submitted.
     ///
     /// # Errors
     /// If the kernel keeps refusing them. They stay queued.
@@ -197,8 +197,8 @@ impl IoHandle {
     }
 }
 
-/// Operations. Each is queued without a system call, and runs after the next submit whether it is awaited or not.
-/// Dropping the future of an operation that waits for a peer also cancels it.
+/// Operations. Each is queued, normally without a system call, and runs after the next submit whether it is awaited or
+/// not. Dropping the future of a read or of a socket wait requests its cancellation; other operations run on.
 impl IoHandle {
     /// Reads a file at `offset` into `into`. See [`Read`] for short reads.
     pub fn read_at(&self, fd: impl Into<Fd>, into: SpanMut, offset: u64) -> Read {

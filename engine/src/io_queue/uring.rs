@@ -15,12 +15,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-/// Completion entries for each submission entry. Many operations wait for a long time, so more are in flight than are
-/// queued.
+/// The size of the completion queue, as a multiple of the submission queue's. Many operations wait for a long time, so
+/// more are in flight than are queued.
 const CQ_ENTRIES_PER_SQ: u32 = 4;
 /// Attempts to submit a full queue before an operation is refused.
 const SUBMIT_ATTEMPTS_MAX: usize = 16;
-/// `user_data` of entries whose completion is ignored.
+/// The `user_data` of cancellation requests, whose own completions are ignored.
 const USER_DATA_IGNORED: u64 = u64::MAX;
 
 pub(super) struct Uring {
@@ -126,7 +126,8 @@ impl Driver for Uring {
         };
         self.take_completions();
         if has_more {
-            // After an error the flag stays set, so the next call tries again.
+            // The error can be ignored: the kernel's flag for waiting completions stays set, so the next call tries
+            // again.
             let _ = self.uring.submit();
             self.take_completions();
         }

@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 pub struct RescuedFile {
     /// The path of the extracted file. It is named after the file's internal key, since journals do not store names.
     pub path: PathBuf,
-    /// Its length in bytes.
+    /// The length of the extracted file in bytes.
     pub length: u64,
-    /// Whether a block is missing or damaged in all journals. Then the copy ends before that block. Blocks that are
-    /// missing at the end cannot be noticed.
+    /// Whether some block has no intact copy in any journal. The extracted file then ends before that block. Blocks
+    /// that are missing at the end of a file cannot be noticed.
     pub has_gap: bool,
 }
 

@@ -26,11 +26,11 @@ pub(super) struct Table {
 struct JournaledFile {
     /// Indexes of the blocks that are on the disk.
     synced: HashSet<u32>,
-    /// Lengths of the blocks that are being written to the disk, by index.
+    /// The number of bytes being written to the disk for each block in progress, by block index.
     appending: HashMap<u32, u64>,
     /// Whether the writer may have been told that the file is safe.
     is_committed: bool,
-    /// The first failure of an append before the commit. It makes the write fail.
+    /// The first error in writing a block of the file that was not yet acknowledged. It makes the client's write fail.
     failure: Option<Failure>,
 }
 

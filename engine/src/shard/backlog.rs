@@ -16,10 +16,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 impl Shard {
-    /// Starts to write a sealed block to the journal, if its file is `async-through`.
+    /// Starts to write a complete block to the journal, if its file is `async-through` (write-back).
     ///
     /// # Errors
-    /// The failure of the journal for an earlier block of the file.
+    /// If the block cannot be borrowed from memory, or the journal has failed to write an earlier block of the file.
     pub(crate) fn journal(&self, file: &AttachedFile, index: u32) -> Result<(), Failure> {
         if !matches!(file.claims.origin, Origin::Writer { write_type: WriteType::AsyncThrough, .. }) {
             return Ok(());
@@ -73,7 +73,8 @@ impl Shard {
         self.on_agent(move |_| async move { journal.patch(&source, key, block, request.bytes).await }).await
     }
 
-    /// Fetches a range of a block from the journal or from another worker, and returns it with its checksums.
+    /// Fetches a range of an unpersisted block from this worker's replica or from another worker, and returns it with
+    /// its checksums.
     pub(super) async fn fetch_unpersisted(
         &self,
         file: &AttachedFile,
@@ -126,7 +127,8 @@ impl Shard {
         Ok(ColdReply { reply: ReadReply { offset, crcs: crcs.into() }, payload: vec![Span::from(bytes)] })
     }
 
-    /// Runs work on the agent's threads, and waits for its result.
+    /// Runs work on the tokio threads of the agent (the part of the worker that talks to masters and under-stores), and
+    /// waits for its result.
     pub(super) async fn on_agent<T: Send + 'static, Work>(
         &self,
         work: impl FnOnce(Arc<SharedWorkerState>) -> Work,

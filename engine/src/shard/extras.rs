@@ -26,7 +26,7 @@ const SPREADING_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is
 /// The maximum number of other workers' blocks for which this shard counts misses.
 const MISSED_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
 /// Another worker's block is copied to this worker at the first read after the bytes of its cache misses have added up
-/// to `1 / MISSED_PART` of its length. For a small file, that is the second read.
+/// to `1 / MISSED_PART` of its length, if there is room. For a file that is read whole, that is the second read.
 const MISSED_PART: u32 = 4;
 
 /// The state for replicating popular blocks. For recently requested blocks, tracks which workers have copies, how much
@@ -63,7 +63,8 @@ impl Shard {
         self.read_cached(wanted).inspect(|_| add(&self.counters.hits, 1)).ok_or_else(|| not_cached(wanted))
     }
 
-    /// Counts a miss, and returns whether the block should be copied now.
+    /// Counts a cache miss on another worker's block. Returns whether to copy the block here now: if enough bytes have
+    /// missed before, and there is room.
     fn count_miss(&self, wanted: &BlockRange) -> bool {
         let mut spreading = self.spreading.borrow_mut();
         let missed = spreading.missed_bytes.get_or_insert_mut(wanted.block, || 0);

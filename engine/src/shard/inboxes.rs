@@ -1,4 +1,5 @@
-//! Turns the calls of the agent into messages to the shards.
+//! Implements the `Shards` interface, through which the worker's background tasks use the shards, by sending messages
+//! to the shards' inboxes.
 
 use super::{ShardInbox, ShardMessage};
 use crate::agent::{HeldBlock, SealedBlock, Shards};

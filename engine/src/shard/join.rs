@@ -37,7 +37,7 @@ use tokio::sync::oneshot::{self, Sender};
 const ROOM_INTERVAL: Duration = Duration::from_millis(25);
 const ROOM_ATTEMPTS_MAX: usize = 120;
 
-/// How a file is divided into blocks, and where these are.
+/// How a file is divided into blocks, and the placement key that assigns them to workers and shards.
 #[derive(Clone, Copy)]
 pub(super) struct Layout {
     pub(super) key: FileKey,
@@ -65,18 +65,21 @@ pub(super) enum Room {
     OfAnyBlock,
 }
 
-/// A request to the shard that has a block. The shard drops the reply channel unless the whole block is in memory.
+/// A request to the shard that has a block, to move the block's file into one memfd or to open that memfd. If the shard
+/// cannot serve it, as when the block is not in memory, it drops the reply channel.
 pub(crate) enum JoinStep {
-    /// Asks where the block's memory is.
+    /// Asks whether the block is already in a whole-file memfd, and how it is being used.
     Find(Sender<FoundBlock>),
     /// Asks for a descriptor of the whole-file memfd that contains the block.
     Open(Sender<Result<OwnedFd, Failure>>),
     /// Borrows the block's bytes. The block is not evicted while they are borrowed.
     Lend(Sender<SharedBlock>),
-    /// Makes the block use a range of the whole-file memfd as its memory, and returns the bytes borrowed by `Lend`. The
-    /// block is not evicted until the join has ended. The reply says whether a client still maps the old memory.
+    /// Makes the block use a range of the whole-file memfd as its memory, and gives back the bytes borrowed by `Lend`.
+    /// The block is not evicted until that memfd is sealed or given up. The reply says whether a client still maps the
+    /// old memory.
     Move(Arc<JoinedFile>, Range<usize>, SharedBlock, Sender<bool>),
-    /// Sets the flag that says that a client has the whole-file memfd open. The reply says whether the flag changed.
+    /// Sets or clears the flag that says that a client has the whole-file memfd open. The reply says whether it
+    /// changed.
     Mark(bool, Sender<bool>),
 }
 
@@ -103,7 +106,8 @@ impl Shard {
     /// Handles [`citius_wire::MapFile`]: returns a descriptor of one memfd that contains the whole cached file.
     ///
     /// # Errors
-    /// `NotFound`, `NoSpace`; `Unsupported` if this worker's configuration does not allow whole-file memfds.
+    /// `NotFound` if the file is not fully in memory, or is not in one memfd yet, in which case the move is scheduled;
+    /// `NoSpace`; `Unsupported` if this worker's configuration does not allow whole-file memfds.
     pub(crate) async fn map_file(self: &Rc<Self>, file: &AttachedFile) -> Result<OwnedFd, Failure> {
         // Fail early for an empty file, which has nothing to map.
         file.whole_block(0)?;

@@ -1,9 +1,10 @@
 //! Decides when cached files are *joined*: moved into one memfd, as FUSE passthrough requires. The aim is to do so
 //! before a program opens them.
 //!
-//! - A file that is cached by an explicit load is joined before the load returns.
-//! - A file that is cached by reads or a `cache-through` write is joined when such traffic pauses, if there is room.
-//! - Any other fully cached file is joined after its next open on a FUSE mount.
+//! - A large file that is cached by an explicit load is joined before the load returns.
+//! - A large file that is cached by reads or a `cache-through` write is joined when such traffic pauses, if there is
+//!   room.
+//! - Any other fully cached file is joined after a FUSE mount has next asked for its memfd.
 //!
 //! A join costs a copy, and the file can no longer be evicted block by block. So a worker joins nothing until a FUSE
 //! mount on its host has asked for joined files.
@@ -21,8 +22,8 @@ use std::time::Duration;
 
 /// The maximum number of files that wait to be joined (moved into one memfd each). Beyond it, the oldest are forgotten.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
-/// A file is moved into one memfd in the background only when no block has entered the cache for this long. Until then,
-/// readers that wait for fetches need the CPU more.
+/// A file is moved into one memfd in the background only when no block of a large file has entered the cache for this
+/// long. Until then, readers that wait for fetches need the CPU more.
 const PAUSE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Schedules a worker's *joins*, each of which moves the blocks of a cached file into one memfd.
@@ -38,7 +39,7 @@ struct State {
     current: Option<FileKey>,
     /// The files that wait to be moved into one memfd each. Some may not be fully cached yet.
     waiting: LruCache<FileKey, Layout>,
-    /// Whether a block has entered the cache since the background task last checked.
+    /// Whether a file was added to `waiting`, or added again for a new block, since the background task last checked.
     has_arrivals: bool,
 }
 
@@ -84,8 +85,8 @@ impl Shard {
         }
     }
 
-    /// Called after a block of the file was loaded. If the file is large and a FUSE mount uses this worker, tries at
-    /// once to move the file into one memfd for passthrough. Otherwise leaves that for later.
+    /// Called after a block of the file was loaded. If a FUSE mount uses this worker, tries at once to move the file
+    /// into one memfd for passthrough, and otherwise queues it. Files below `JOINED_BYTES_MIN` are skipped.
     pub(super) async fn join_loaded(self: &Rc<Self>, file: Layout) {
         if file.length >= JOINED_BYTES_MIN && self.joins().joiner != Joiner::Unwanted {
             Box::pin(self.join_in_turn(file, Room::OfAnyBlock)).await;
@@ -105,8 +106,8 @@ impl Shard {
         self.executor.spawn(async move { this.join_in_turn(file, Room::OfAnyBlock).await });
     }
 
-    /// Queues a file to be moved into one memfd once no more blocks are entering the cache. Called when a block of the
-    /// file has become complete.
+    /// Queues a file to be moved into one memfd once no more blocks are entering the cache. Files below
+    /// `JOINED_BYTES_MIN` are skipped.
     pub(super) fn join_in_a_pause(self: &Rc<Self>, file: Layout) {
         if file.length < JOINED_BYTES_MIN {
             return;

@@ -20,8 +20,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The unit in which blocks are copied. A worker forwards a piece only when it is complete, so larger pieces add more
-/// delay at each hop of a chain.
+/// The unit in which blocks are copied between workers. A worker forwards a piece only when it is complete, so larger
+/// pieces add more delay at each hop when workers copy from each other in a chain.
 const PIECE_BYTES: u32 = 512 << 10;
 const PIECES_IN_FLIGHT_MAX: usize = 2;
 /// The maximum number of workers from which this worker tries to copy one block.
@@ -35,7 +35,8 @@ const SLOWNESS_MAX: f64 = 8.0;
 
 impl Shard {
     /// Finds a former owner of the block that still caches at least the end of `range`. Returns `None` if there is
-    /// none, or if the under-store is the better source.
+    /// none. Also returns `None` for a local-folder under-store, which is read directly unless a draining worker hands
+    /// the block over.
     pub(super) async fn former_owner(&self, file: &AttachedFile, range: Range<u64>) -> Option<Holder> {
         if !file.is_handed_on() && self.view().store(file.claims.mount).is_ok_and(|store| store.local().is_some()) {
             return None;

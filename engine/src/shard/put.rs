@@ -8,7 +8,7 @@ impl Shard {
     /// Handles [`Put`]: writes a whole small file, and returns the key under which it is cached.
     ///
     /// # Errors
-    /// `Aborted` if it is meant for an earlier run of this worker; the failure of any step.
+    /// `Aborted` if this worker has restarted since the write was assigned to it; otherwise the failure of any step.
     pub(crate) async fn put(self: &Rc<Self>, request: Put) -> Result<FileKey, Failure> {
         let Put { capability, incarnation, must_sync, content, closing } = request;
         let file = Rc::new(AttachedFile::check(&capability, &self.view().keys, self.now_ms())?);

@@ -36,7 +36,8 @@ impl Shard {
         self.on_agent(move |worker_state| async move { Ok(worker_state.diagnose(mount, status).await) }).await.ok()?
     }
 
-    /// Fetches through other workers. Returns `None` if none of them can use the under-store either.
+    /// Has other workers read a range from an under-store that this worker cannot use. Returns `None` if none of those
+    /// asked can do so either.
     pub(super) async fn fetch_relayed(
         &self,
         file: &AttachedFile,
@@ -56,7 +57,7 @@ impl Shard {
         }
     }
 
-    /// Reads from the under-store for a worker that cannot.
+    /// Reads from the under-store on behalf of another worker that has no access to it.
     pub(super) async fn relay(
         self: &Rc<Self>,
         file: &AttachedFile,

@@ -18,7 +18,8 @@ const HEARTBEAT_BYTES_MAX: u64 = 32 << 20;
 /// how often it checks.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
 const ROOM_INTERVAL: Duration = Duration::from_millis(5);
-/// Attempts to get memory. One is not enough, because other requests may take the room that an eviction has freed.
+/// The maximum number of attempts to get memory while scratch files are being evicted. One retry is not enough, because
+/// other requests may take the room that an eviction has freed.
 const ATTEMPTS_MAX: usize = 4;
 
 impl Shard {
@@ -48,7 +49,8 @@ impl Shard {
         if self.is_scratch(claims) { self.wait_for_evictions().await } else { Ok(()) }
     }
 
-    /// Runs `attempt`. If the memory is full, waits for scratch files to be evicted and tries again.
+    /// Runs `attempt`. If it fails with `NoSpace` while this worker holds scratch files, waits until the master has
+    /// evicted those beyond their limit and tries again, up to `ATTEMPTS_MAX` attempts in all.
     pub(super) async fn retry_after_evictions<T>(
         &self,
         attempt: impl AsyncFn() -> Result<T, Failure>,

@@ -22,10 +22,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// Space that spilling leaves to the journal, which is on the same disk.
+/// The disk space that must stay free when unfinished blocks are moved from memory to disk, because the journal is on
+/// the same disk.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// The file of a spilled block. Dropping it removes the file.
+/// The temporary file that holds a partly written block that was moved out of memory. Dropping it removes the file.
 pub(super) struct SpillFile {
     path: PathBuf,
     runtime: Handle,
@@ -104,7 +105,7 @@ impl Shard {
     /// empty file. Returns `None` if the file cannot be written.
     ///
     /// # Errors
-    /// `Aborted` if its file was aborted meanwhile.
+    /// `Aborted` if the client's write was aborted meanwhile.
     pub(super) async fn spill_locked(
         &self,
         claims: &Claims,

@@ -1,11 +1,12 @@
 //! Measures the read traffic for one block at its owner, and decides how many workers should serve copies of the block.
 //!
-//! The owner counts only the bytes that it serves itself, and adds a worker for each [`BYTES_PER_COPY`] of them. So the
-//! number of copies grows more slowly than the demand, and each copy has several readers.
+//! The owner counts only the bytes that it serves itself, and redirects readers to one more worker for each
+//! [`BYTES_PER_COPY`] of them. So the number of copies grows more slowly than the demand, and each copy has several
+//! readers.
 
 use citius_wire::ClientId;
 
-/// The number of clients, counted from a block's first read, that the owner always serves itself. Their reads do not
+/// In each period of `HALF_LIFE_MS`, a block's owner serves this many first readers itself. Their reads do not
 /// count towards replicating the block, because sending a copy costs the owner as much as serving one reader.
 const FIRST_READERS_MAX: usize = 3;
 const BYTES_PER_COPY: u64 = 16 << 20;
@@ -16,7 +17,7 @@ const HALF_LIFE_MS: u64 = 10_000;
 pub(crate) struct Demand {
     first_readers: [Option<ClientId>; FIRST_READERS_MAX],
     bytes: u64,
-    /// The time of the last read, in half-lives.
+    /// The time of the last read, in units of `HALF_LIFE_MS`.
     period: u64,
 }
 

@@ -149,7 +149,7 @@ fn open_files_leave_writers_their_room() {
         [1, 2, 3].map(|seed| cache(&cluster, &mut peer, &seed.to_string(), &noise(length, seed)));
     let mut open = vec![join(&mut peer, first), join(&mut peer, second)];
     assert_eq!(open_when_joined(&mut peer, third), Err(Status::NoSpace));
-    // A file that is open already takes no further room.
+    // Opening an already open file again pins no more memory, so it succeeds.
     drop(join(&mut peer, first));
     open.pop();
     open.push(join(&mut peer, third));

@@ -21,7 +21,7 @@ const ADDRESSES_MAX: usize = 64;
 pub(crate) struct Issued {
     token: Token,
     names: Vec<String>,
-    /// The certificates by local address. They are issued on demand, because a listener on all interfaces learns its
+    /// The certificates by local IP address. They are issued on demand, because a listener on all interfaces learns its
     /// addresses only from its connections.
     by_address: Mutex<BTreeMap<IpAddr, Configs>>,
 }

@@ -139,7 +139,7 @@ async fn every_byte_that_counts_as_sent_arrives_once_through_a_full_socket() {
     let bytes: Vec<u8> = (0..1_u32 << 20).map(|at| (at % 251) as u8).collect();
     let from = |sent: usize| &bytes[sent % 251..];
     let mut sent = 0;
-    // The server runs on this thread, so nothing is read meanwhile.
+    // Fill the socket's buffers. The server runs on this thread, so it reads nothing during this loop.
     while let Poll::Ready(count) =
         stream.poll_send(&mut Context::from_waker(Waker::noop()), &[IoSlice::new(from(sent))])
     {

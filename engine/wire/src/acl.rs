@@ -14,7 +14,7 @@ pub const WRITE: u8 = 2;
 pub const SEARCH: u8 = 1;
 /// On a directory: new entries get its group.
 pub const SETGID: u32 = 0o2000;
-/// On a directory: only owners remove entries.
+/// The sticky bit. An entry of such a directory can be removed only by its owner, the directory's owner or a superuser.
 pub const STICKY: u32 = 0o1000;
 /// The permission bits that are cleared on a new file, unless its directory has a default ACL.
 const UMASK: u32 = 0o022;
@@ -47,8 +47,8 @@ pub struct AclEntry {
     pub rights: u8,
 }
 
-/// An access control list, sorted by the tags of its entries. Only a default ACL can be empty. In text form, commas
-/// separate the entries.
+/// An access control list, sorted by the tags of its entries. Only a directory's default ACL can be empty. In text
+/// form, commas separate the entries.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acl(pub Vec<AclEntry>);
 
@@ -184,7 +184,7 @@ impl Acl {
         self.0.iter().find(|entry| entry.tag == *tag).map(|entry| entry.rights)
     }
 
-    /// Whether a user who is not the owner has all `wanted` rights. `group` is that of the file.
+    /// Whether this ACL grants all `wanted` rights to a user who does not own the file. `group` is the file's group.
     pub fn allows(&self, user: &User, group: Option<&str>, wanted: u8) -> bool {
         let mask = self.get(&AclTag::Mask).unwrap_or(7);
         // Linux does not look at named entries when the mask is empty.
@@ -293,7 +293,8 @@ impl Permissions {
             return None;
         }
         let has = |permissions: &Self, subject: &(AclTag, bool)| permissions.subjects().any(|own| own == *subject);
-        // A named user's entry can deny a read that the user's group would allow, so the copy needs such entries too.
+        // An ACL entry for a named user can deny a read that the user's group would allow. So the copy keeps its group
+        // permissions only if it has the same denying entries as the source.
         let mut kept_out = source.subjects().filter(|subject| matches!(subject, (AclTag::User(_), false)));
         let mut readers = self.subjects().filter(|(tag, can_read)| *can_read && *tag != AclTag::Other);
         let keeps_group = readers.all(|reader| has(source, &reader)) && kept_out.all(|user| has(self, &user));

@@ -6,7 +6,7 @@ use crate::meta::Operation;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// A namespace change that the master may acknowledge before applying it to the bucket; see [`Operation::Deferrable`].
-/// The variants have the same fields as the corresponding `Operation`s.
+/// Recursive deletes, and mkdirs that create parents, cannot be deferred.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum DeferrableChange {
     /// Creates a directory with these attributes. Its parent must exist.
@@ -31,7 +31,7 @@ impl DeferrableChange {
         }
     }
 
-    /// The reverse of [`Self::of`].
+    /// Converts this change to the ordinary, undeferred operation. A `QueuedDelete` loses its expected version.
     pub fn into_operation(self) -> Operation {
         match self {
             Self::Mkdir(path, attributes) => Operation::Mkdir { path, parents: false, attributes },

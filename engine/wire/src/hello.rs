@@ -79,7 +79,7 @@ pub struct Credentials {
     pub target: Target,
 }
 
-/// The first request of a connection. Its fields are those of [`Credentials`].
+/// The first request of a connection. It says who connects to which service, and never contains the token's secret.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The client's nonce.
@@ -161,7 +161,7 @@ impl Request for Proof {
 pub struct Welcome {
     /// The worker; 0 for a master.
     pub worker: WorkerId,
-    /// The newest ring epoch that the server knows.
+    /// The version of the hash ring that the server knows. A master that is not the leader sends 0.
     pub epoch: Epoch,
     /// The number of the server's shards.
     pub shards: u16,
@@ -271,7 +271,7 @@ pub struct ServerHandshake {
     token: Token,
     nonce: Nonce,
     challenged: Option<(Hello, Transcript)>,
-    /// The kind and the id of the last request.
+    /// The request kind and id that a refusal must carry, so that the client accepts it as the reply that it awaits.
     request: (Kind, u64),
     protection: Protection,
     has_sign_in: bool,
@@ -289,7 +289,7 @@ pub struct Authenticated {
 }
 
 impl ServerHandshake {
-    /// Begins a handshake. `token` is the cluster's.
+    /// Begins a handshake. `token` is the cluster's token, from which the other accepted tokens are derived.
     pub fn new(token: &Token, nonce: Nonce) -> Self {
         Self {
             token: token.clone(),

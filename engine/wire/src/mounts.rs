@@ -11,7 +11,7 @@ pub fn without_file_scheme(uri: &str) -> &str {
     uri.strip_prefix("file://").or_else(|| uri.strip_prefix("file:")).unwrap_or(uri)
 }
 
-/// A mount as users see it, without secrets.
+/// The description of a mount that users see. It contains no secrets.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MountInfo {
     /// The id of the mount.
@@ -32,8 +32,8 @@ pub struct MountInfo {
     /// The number of paths whose attributes only the masters keep. These attributes are lost when the mount is removed.
     #[rkyv(with = Added<20>)]
     pub attributed_paths: u64,
-    /// Whether the upload of a file with a temporary name, such as `x.tmp`, is delayed until its rename. This requires
-    /// an object store, and room in the mount's queue of background uploads.
+    /// Whether clients may delay the upload of a file with a temporary name, such as `x.tmp`, until its rename. This
+    /// requires an object store, and room in the mount's queue of background uploads.
     #[rkyv(with = Added<42>)]
     pub holds_back: bool,
     /// Whether a path without permissions of its own inherits them from its directory. Otherwise it gets the

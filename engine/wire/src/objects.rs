@@ -10,8 +10,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The name prefix of files that belong to unfinished uploads. S3 listings hide these files.
 pub const UPLOAD_FILE_PREFIX: &str = ".citius-upload-";
-/// The length of a part's file name after the prefix: two ids and a dash. It tells parts from clients' temporary files,
-/// which have the same prefix.
+/// The length of the file name of a multipart upload's part after `UPLOAD_FILE_PREFIX`: two ids and a dash. It tells
+/// parts from clients' temporary files, which have the same prefix.
 const PART_IDS_BYTES: usize = 65;
 /// The property that marks a directory as created implicitly, as the parent of an S3 key. Only such directories are
 /// removed automatically when they become empty.
@@ -39,7 +39,7 @@ pub type Properties = Vec<(String, String)>;
 /// An operation on objects. It returns `Outcome::Done` unless its documentation names another outcome.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ObjectOperation {
-    /// A change that only updates the masters' replicated state.
+    /// A change to the masters' replicated state. Changed tags are also written to the object in the bucket.
     Change(ObjectChange),
     /// Deletes a file, but never a directory. Fails with `FileBusy` instead of aborting a write in progress, and with
     /// `PermissionDenied` if the path leads through a symbolic link. So do `DeleteDirectory` and `PruneDirectory`.
@@ -57,9 +57,10 @@ pub enum ObjectOperation {
     /// Returns the open [`ObjectOutcome::Uploads`] whose paths begin with the given prefix, starting after the given
     /// upload.
     OpenUploads(String, UploadName),
-    /// Returns [`ObjectOutcome::Uploads`] that have ended a while ago, or have been idle for this many milliseconds.
+    /// Returns, as [`ObjectOutcome::Uploads`], the multipart uploads that are due for cleanup: those that ended a while
+    /// ago, or have been idle for this many milliseconds.
     ExpiredUploads(u64),
-    /// Returns [`ObjectOutcome::Keys`].
+    /// Lists the S3 access keys, as [`ObjectOutcome::Keys`].
     Keys,
     /// Returns as [`ObjectOutcome::Properties`] the metadata that a bucket has for this version of a file, or fails
     /// with `VersionChanged`.
@@ -83,7 +84,7 @@ pub enum TagLookup {
     Always,
 }
 
-/// A change to object metadata, multipart uploads or access keys. The master appends it to the Raft log unchanged.
+/// A change to object metadata, multipart uploads or access keys. The master records it in the Raft log.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ObjectChange {
     /// Replaces the precondition and the metadata (`WriteTerms`) of one of the caller's writes in progress.

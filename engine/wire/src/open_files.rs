@@ -19,7 +19,7 @@ pub const CLOSE_NOTICE: Duration = Duration::from_secs(2);
 pub struct ReservedCreate {
     /// The path. Its directory must exist.
     pub path: String,
-    /// Where the file is stored when `close` returns.
+    /// The write type, which says whether the file is in the cache, the under-store or both when `close` returns.
     pub write_type: WriteType,
     /// The client that owns the reservation, and so may retry the create. It may keep this id across restarts.
     pub holder: ClientId,

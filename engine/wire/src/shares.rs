@@ -1,7 +1,7 @@
 //! Divides the cluster's limited resources fairly among users.
 //!
-//! An eighth of each limit is reserved for superusers and administrators. Any other user may use up to `(limit -
-//! reserve - usage of all others) / 2`, so something is always left for the next user. Network switches divide their
+//! An eighth of each limit is reserved for superusers and administrators. By default, any other user may use up to
+//! `(limit - reserve - usage of all others) / 2`, which leaves room for the next user. Network switches divide their
 //! buffers this way (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998). A
 //! user whose allowance drops below their usage keeps what they have.
 
@@ -231,7 +231,7 @@ impl Usage {
         self.add(account, amount.wrapping_neg());
     }
 
-    /// Returns one user's usage.
+    /// Returns one user's usage. This is always 0 for `Account::CLUSTER`, whose usage counts only in the total.
     pub fn of(&self, account: Account) -> u64 {
         self.by_user.get(&account).copied().unwrap_or(0)
     }

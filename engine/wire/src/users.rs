@@ -158,13 +158,13 @@ pub enum AccessOperation {
     Users(String),
     /// Adds a user.
     AddUser(User),
-    /// Replaces the role and the groups of a user.
+    /// Replaces all settings of a user: role, groups, limits and the right to impersonate.
     SetUser(User),
     /// Removes a user with all tokens.
     RemoveUser(String),
     /// Returns a page of the tokens whose ids follow this one. Only administrators see other users' tokens.
     Tokens(Option<TokenId>),
-    /// Returns [`AccessOutcome::Issued`].
+    /// Issues a new token for a user, and returns it as [`AccessOutcome::Issued`].
     IssueToken {
         /// The user for whom the token is issued.
         user: String,
@@ -182,8 +182,9 @@ pub enum AccessOperation {
     /// Returns the [`AccessOutcome::Usage`] of one user, or of the largest users of each limit. Only administrators see
     /// other users' usage.
     Usage(Option<String>),
-    /// Checks that these users and groups are known at a path, and fails with `NotFound` otherwise. A cluster without
-    /// users accepts any name.
+    /// Checks that these users and groups exist before they get rights on a path, and fails with `NotFound` otherwise.
+    /// Numeric ids always pass. So does any name if the cluster has no users, or if the path takes its permissions from
+    /// a local-folder under-store.
     CheckNames(String, Vec<AclTag>),
 }
 
@@ -203,7 +204,7 @@ pub enum AccessOutcome {
 }
 
 impl AccessOperation {
-    /// Whether the operation needs a log entry.
+    /// Whether the operation changes state, and so must go through the Raft log.
     pub const fn is_mutation(&self) -> bool {
         !matches!(
             self,

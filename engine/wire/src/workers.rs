@@ -145,7 +145,7 @@ pub struct CopyOrders {
 /// its on-disk journal, and verifies and syncs them.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CopyJob {
-    /// The right to read the file.
+    /// The capability claims that identify the file to copy, and allow reading it.
     pub source: Claims,
     /// The epoch of the ring that places the blocks.
     pub epoch: Epoch,

@@ -27,7 +27,8 @@ pub const WRITE_LEASE_TREES_MAX: usize = 64;
 /// Identifies a write lease.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteLeaseId {
-    /// The id of the mount that holds the lease. It stays the same across restarts. A mount has one lease at a time.
+    /// The id of the FUSE mount that holds the lease. It stays the same across restarts. A mount has one lease at a
+    /// time.
     pub holder: ClientId,
     /// A number that grows with each lease, so that a delayed request cannot affect the next lease.
     pub number: u64,

@@ -20,7 +20,7 @@ pub struct Created {
     pub epoch: Epoch,
     /// Block size in bytes.
     pub block_bytes: u32,
-    /// Where the file is stored when `close` returns.
+    /// The write type, which says whether the file is in the cache, the under-store or both when `close` returns.
     pub write_type: WriteType,
     /// The capability to show to workers.
     pub capability: Vec<u8>,

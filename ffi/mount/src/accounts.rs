@@ -56,7 +56,7 @@ impl Accounts for HostAccounts {
 /// Maps all users, or all groups, of the cluster to a single local id.
 pub(crate) struct CommonAccount {
     pub(crate) id: u32,
-    /// The user that the mount acts for.
+    /// The name of the cluster user that the mount acts for, if any.
     pub(crate) name: Option<String>,
 }
 

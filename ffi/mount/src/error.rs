@@ -10,7 +10,7 @@ pub(crate) type Result<T> = core::result::Result<T, Error>;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// A rule of POSIX forbids the call.
+    /// An error that is just an errno, usually because POSIX forbids the call.
     Refused(Errno),
     /// A refusal with a message, for cases that the errno alone does not explain.
     Explained(Errno, String),

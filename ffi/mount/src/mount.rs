@@ -64,7 +64,7 @@ impl Callers {
 pub struct Session {
     /// The open /dev/fuse.
     pub device: OwnedFd,
-    /// A file in memory with the nodes and handles that the kernel knows.
+    /// A memfd with the table of inodes and file handles that the kernel knows, which outlives each server process.
     pub nodes: OwnedFd,
     /// The [`device_number`] of the mount, used to find a process's descriptors for it in `/proc`. Without it, closing
     /// a duplicated descriptor looks like the last close, and publishes the file.
@@ -80,7 +80,8 @@ pub fn check_access() -> io::Result<()> {
     if geteuid().is_root() { Ok(()) } else { run(Command::new(FUSERMOUNT).arg("--version")) }
 }
 
-/// Mounts at a canonical path. Calls wait until a [`Server`](crate::Server) runs.
+/// Mounts at `dir`, which must be a canonical path. File system calls on the mount block until a
+/// [`Server`](crate::Server) runs.
 ///
 /// # Errors
 /// If this process is not allowed to mount.
@@ -127,7 +128,8 @@ pub fn is_mounted(dir: &Path) -> bool {
     device_number(dir).is_some()
 }
 
-/// `MAJOR:MINOR` of the mount at a canonical path; see proc_pid_mountinfo(5).
+/// Returns the device number (`MAJOR:MINOR`) of the mount at the canonical path `dir`, or `None` unless the topmost
+/// mount there is a Citius mount. See proc_pid_mountinfo(5).
 pub fn device_number(dir: &Path) -> Option<String> {
     let escape = |character: char| {
         if " \t\n\\".contains(character) { format!("\\{:03o}", character as u32) } else { character.into() }

@@ -46,7 +46,7 @@ const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The program that a server runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Program {
-    /// The executable that started the mount. It can read all state that the mount's servers have saved.
+    /// The executable that started the mount. It is the fallback if an upgraded one cannot serve.
     Original,
     /// The executable that is now at the program's path, which may be another release.
     Installed,
@@ -208,7 +208,7 @@ impl Drop for Supervisor {
     }
 }
 
-/// Starts a server with the arguments and the variables of `template`.
+/// Starts a server with the arguments and the environment variables of `template`.
 fn spawn(program: &OsStr, template: &Command, [device, nodes]: [&OwnedFd; 2], drafts: &DraftsDir) -> io::Result<Child> {
     let mut command = Command::new(program);
     command.arg0(template.get_program()).args(template.get_args());

@@ -83,7 +83,7 @@ impl Directory {
                 Some(Err(error)) if !is_absent(&error) => return Err(of_source(error, &location)),
                 _ => return Ok((entries, None)),
             };
-            // `Path::join` would encode the name again.
+            // Use `Path::parse`, because `Path::join` would percent-encode special characters in the name.
             let child = Path::parse(format!("{location}/{}", info.path))?;
             match info.kind {
                 EntryKind::Directory if may_contain_later(&child, offset) => entries.common_prefixes.push(child),
@@ -103,13 +103,13 @@ pub(crate) fn object_meta(location: Path, info: &FileInfo) -> ObjectMeta {
         location,
         last_modified: modified.unwrap_or(DateTime::<chrono::Utc>::MAX_UTC),
         size: info.length,
-        // Leave out the ETag if the under-store's listing has no versions.
+        // An all-zero version means that the under-store's listing gave none, so the object gets no ETag.
         e_tag: (info.version != FileKey([0; 16])).then(|| info.version.to_string()),
         version: None,
     }
 }
 
-/// Whether a location below `directory` can come after `offset`.
+/// Whether `directory` may contain an object whose path sorts after `offset`.
 fn may_contain_later(directory: &Path, offset: &Path) -> bool {
     let (prefix, offset): (_, &str) = (format!("{directory}/"), offset.as_ref());
     prefix.as_str() > offset || offset.starts_with(&prefix)

@@ -1,8 +1,9 @@
 //! Reads objects. The result points directly into a worker's shared memory where that pays off, and is a copy
 //! otherwise.
 //!
-//! All bytes of a call are of one version of the file. A get reads its first chunk before it returns, so that it can
-//! start again if the file is replaced meanwhile. Only later chunks can fail for that reason.
+//! All bytes of a call come from one version of the file. A get reads its first chunk before it returns, and starts
+//! again if the file is replaced meanwhile, for up to `VERSIONS_MAX` attempts. Later chunks are not retried: they fail
+//! if their version is gone.
 
 use crate::error::{failure, of_source};
 use crate::list::object_meta;
@@ -48,7 +49,8 @@ impl CitiusStore {
         .await
     }
 
-    /// Opens a file and runs `read` on it. Starts again if the file is replaced during the read.
+    /// Opens a file and runs `read` on it. Starts again if the file is replaced during the read, for up to
+    /// `VERSIONS_MAX` attempts.
     async fn with_file<T, Read: Future<Output = Result<T>>>(
         &self,
         location: &Path,
@@ -59,8 +61,8 @@ impl CitiusStore {
         loop {
             let file = self.client.open(&path).await.map_err(|error| of_source(error, location))?;
             match read(file).await {
-                // Retry only if the error comes from Citius. A failed precondition of the caller has another type of
-                // `source`.
+                // A `Precondition` error from Citius means that the file was replaced, so retry. If the caller's own
+                // condition (such as `if_match`) failed, `source` has another type.
                 Err(object_store::Error::Precondition { source, .. })
                     if source.is::<Error>() && versions < VERSIONS_MAX =>
                 {
@@ -88,7 +90,7 @@ fn get_result(meta: ObjectMeta, range: Range<u64>, chunks: BoxStream<'static, Re
     GetResult { payload, meta, range, attributes: Attributes::new(), extensions: Extensions::new() }
 }
 
-/// The bytes of a range within the file. Each chunk is read when it is asked for.
+/// Returns a stream of the bytes in `range`, which must lie within the file. Each chunk is read on demand.
 fn chunks(file: AsyncFile, range: Range<u64>) -> BoxStream<'static, Result<Bytes, Error>> {
     let next = |(file, rest): (AsyncFile, Range<u64>)| async move {
         if rest.is_empty() {

@@ -1,11 +1,13 @@
-//! A multipart upload: one file being written, to which the parts are appended in the order of `put_part`.
+//! Implements a multipart upload as a single file write, to which the parts are appended in the order of the `put_part`
+//! calls.
 //!
 //! The future of a part first drives the earlier parts, and completes only when its own bytes are written. So parts can
 //! be polled in any order, or dropped. The upload buffers only unfinished parts, so a caller bounds its memory by
 //! limiting the parts in flight.
 //!
-//! If the path has another writer, the upload cannot wait for it as a put does, because one task may feed both. It then
-//! writes a temporary file beside the path, which listings hide, and renames it at the end.
+//! If the path has another writer, the upload cannot wait for it as a put does: one task may feed both writes, and
+//! would deadlock. The upload then writes a temporary file in the same directory, which listings hide, and renames it
+//! at the end.
 
 use crate::error::{failure, of_target};
 use crate::store::CitiusStore;
@@ -44,7 +46,7 @@ pub(crate) struct Upload {
     location: Path,
     /// The path of the temporary file, if the upload does not write to `location` directly.
     temporary: Option<String>,
-    /// `None` once `complete` or `abort` was called.
+    /// The writer of the file. `None` once `complete` or `abort` was called.
     writer: Option<SharedWriter>,
     parts: Arc<PartQueue>,
 }
@@ -132,7 +134,8 @@ impl PartQueue {
     /// Writes the parts up to and including `last`.
     async fn write_through(&self, last: &Append) -> Result<(), Error> {
         loop {
-            // Read the queue before checking the result. An empty queue without a result then reliably means an abort.
+            // Read the queue before checking whether `last` has finished. If the queue was empty and `last` is
+            // unfinished, the upload must then have been aborted.
             let first = self.0.lock().front().cloned();
             if let Some(result) = last.peek() {
                 return result.clone();

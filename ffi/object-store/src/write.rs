@@ -1,8 +1,8 @@
-//! Puts, copies, renames and deletes.
+//! Puts, copies, renames and deletes objects.
 //!
-//! A path of Citius has one writer at a time, while users of an object store expect concurrent writes to take turns. So
-//! a change waits for the other writer. An exclusive create waits too, because the other write may fail, and
-//! `AlreadyExists` would then be wrong.
+//! Citius allows one writer per path, and refuses a second. Users of an object store expect concurrent writes to
+//! succeed, so a refused call is retried until the client's timeout. An exclusive create waits too, because the other
+//! write may fail, and `AlreadyExists` would then be wrong.
 
 use crate::error::{failure, of_source, of_target};
 use crate::store::CitiusStore;

@@ -28,14 +28,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Semaphore};
 
-/// A revoked key works for at most this long.
+/// How long the access keys fetched from the master are cached. A revoked key works for at most this long.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest interval at which requests with unknown access keys make the endpoint refetch the keys from the master.
 const FETCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The prefix of the access key id for a user's token. The token's id follows it.
 const USER_KEY_PREFIX: &str = "CU";
-/// The most failed authentications that are reported to the master at once. Each report takes one of the master's
-/// handshake slots.
+/// The maximum number of concurrent reports of failed authentications. Each report counts against the master's limit on
+/// unauthenticated connections.
 const REPORTS_MAX: usize = 2;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,10 +55,10 @@ const ADMINISTRATIVE_CALLS: [&str; 2] = ["PutBucketCors", "DeleteBucketCors"];
 /// The calls that accept signature version 2, with which boto3 still presigns URLs.
 const VERSION_2_CALLS: [&str; 6] =
     ["GetObject", "HeadObject", "PutObject", "UploadPart", "DeleteObject", "ListObjects"];
-/// s3s parses a request with an unknown subresource as one of these calls, so they must refuse unknown query
-/// parameters.
+/// The s3s library parses a request with an unknown subresource, such as `DELETE /bucket?unknown`, as one of these
+/// calls. They must refuse unknown query parameters, or such a request would destroy data.
 const PLAIN_CHANGES: [&str; 5] = ["PutObject", "CopyObject", "DeleteObject", "CreateBucket", "DeleteBucket"];
-/// The prefixes of the query parameters that `PLAIN_CHANGES` may have.
+/// The allowed prefixes of query parameter names for the calls in `PLAIN_CHANGES`.
 const PLAIN_PARAMETERS: [&str; 7] =
     ["x-", "content-", "cache-control", "awsaccesskeyid", "signature", "expires", "versionid"];
 /// The prefixes of refused header names, without their leading `x-amz-`.
@@ -90,7 +90,8 @@ pub fn new_key(name: String, is_administrator: bool) -> std::io::Result<AccessKe
     })
 }
 
-/// Derives the access key for a user's token. Returns `None` for other tokens.
+/// Derives an S3 access key from a user's Citius token. Returns `None` for a token that has no id, such as the cluster
+/// token.
 pub fn key_of_user(token: &Token) -> Option<AccessKey> {
     let id = format!("{USER_KEY_PREFIX}{}", token.id()?.to_string().to_uppercase());
     Some(AccessKey { name: id.clone(), id, secret: token.to_hex().into(), is_administrator: false })
@@ -198,7 +199,7 @@ impl Access {
             .ok_or_else(|| refusal!(InvalidAccessKeyId, "Citius has no such access key: `citius s3 env` prints one"))
     }
 
-    /// Returns the secret of an access key and its name. A key derived from a user's token has no name.
+    /// Returns the secret and the name of an access key. A key derived from a user's token has no name.
     pub(crate) async fn secret_of(&self, id: &str) -> Result<(Secret, Option<String>)> {
         match token_id(id) {
             Some(id) => Ok((self.0.client.endpoint().token.for_user(id).to_hex().into(), None)),
@@ -285,7 +286,9 @@ pub(crate) fn check_request(request: &S3AccessContext<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the signature covers the request's `x-amz-` headers, as S3 requires.
+/// Checks that the request has one version 4 signature, which covers all its `x-amz-` headers except
+/// `x-amz-content-sha256`, as S3 requires. Anonymous requests, form uploads (`PostObject`) and version 2 presigned URLs
+/// for `VERSION_2_CALLS` are exempt.
 fn check_signature_scope(request: &S3AccessContext<'_>, query: &Query<'_>) -> Result<()> {
     let parameter = |wanted| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
     let call = request.s3_op().name();

@@ -25,13 +25,14 @@ use tokio::sync::oneshot;
 /// The most cluster clients that are kept connected. There is one per access key, or one per source address for a
 /// user's key.
 const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
-/// Unauthenticated connections are limited to the total divided by this number.
+/// At most `1 / STRANGERS_PART` of the allowed connections may be unauthenticated.
 const STRANGERS_PART: usize = 3;
 /// How long a user's role is cached. After that, the next modifying request or new connection fetches it from the
 /// master again.
 const USER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The id of an access key and, for a user's key, the source address.
+/// Identifies a cached cluster client: the access key id and, if the key is derived from a user's token, the request's
+/// source address.
 type CallerKey = (String, Option<IpAddr>);
 
 /// The authenticated sender of a request. It is stored in the request's extensions.

@@ -55,11 +55,13 @@ pub(crate) struct Exchange {
 struct Intake {
     turn: Option<(Permit, Arc<Caller>)>,
     checks: Checks,
-    /// Bytes of XML that may still come; `None` if the body is the content of an object.
+    /// How many more bytes an XML body may have before it is refused as too long. `None` if the body is the content of
+    /// an object, or the request is not authenticated yet.
     xml_bytes_left: Option<usize>,
     /// The number of bytes that s3s has buffered and not passed on yet, and the permits for their memory.
     unparsed: (usize, Vec<Permit>),
-    /// Whether s3s has begun to pass the `unparsed` bytes on. It reads more only after it has passed on all of them.
+    /// Whether s3s has begun to hand its buffered bytes (`unparsed`) to the handler. It reads more only after handing
+    /// over all of them, so their memory permits are released at its next read.
     is_parsed: bool,
     /// Why the body was cut off. s3s would report that as an internal error.
     refusal: Option<Error>,
@@ -83,7 +85,8 @@ impl Exchange {
         self.intake.lock().is_parsed = true;
     }
 
-    /// Allows a slow response to start with status 200 and whitespace. A later error then goes into the body, as in S3.
+    /// Lets the endpoint keep the client from timing out: if the call is slow from here on, the response starts with
+    /// status 200 and whitespace. A later error then goes into the body, as in S3.
     pub(crate) fn allow_padding(&self) {
         self.may_pad.notify_one();
     }
@@ -262,7 +265,8 @@ fn complete_error(mut response: HttpResponse) -> HttpResponse {
     response
 }
 
-/// A response with status 200 that sends whitespace until `response` is ready, and then its document.
+/// Builds a response with status 200 that sends keep-alive whitespace until `response` is ready, and then the XML body
+/// of `response`, even if that is an error.
 fn padded(response: impl Future<Output = HttpResponse> + Unpin + Send + 'static) -> HttpResponse {
     let rest = stream::unfold(Some(response), |response| async move {
         let mut response = response?;
@@ -279,8 +283,8 @@ fn padded(response: impl Future<Output = HttpResponse> + Unpin + Send + 'static)
     padded
 }
 
-/// A fuzzing entry point that parses the bytes of a connection as the endpoint does, and returns the responses. No
-/// request is denied access, and each valid call gets `NotImplemented`. It needs a tokio runtime.
+/// A fuzzing entry point that parses the bytes of a connection as the endpoint does, and returns the responses.
+/// Unsigned requests are let through, and each valid call gets `NotImplemented`. It needs a tokio runtime.
 pub async fn decode_only(bytes: &[u8]) -> Vec<u8> {
     struct NoCluster;
     impl S3 for NoCluster {}

@@ -6,7 +6,7 @@ use core::time::Duration;
 /// The most open connections, further limited to half of the process's file descriptors. A third of them are reserved
 /// for unauthenticated connections.
 pub(crate) const CONNECTIONS_MAX: usize = 24_576;
-/// The receive buffer of a connection, which must hold the head of a request.
+/// The maximum size of a connection's receive buffer, which must hold the request line and all headers.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// The most modifying requests in progress. Each holds up to 2 MiB, and further requests wait.
 pub(crate) const CHANGES_MAX: usize = 256;
@@ -22,14 +22,16 @@ pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
 pub(crate) const FORM_BYTES_MAX: usize = 64 << 20;
 /// The size of the buffers into which a download copies data that is not memory-mapped.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
-/// The most pieces of `PIECE_BYTES` that all downloads hold together.
+/// The maximum number of `PIECE_BYTES` buffers that all downloads together hold in memory.
 pub(crate) const PIECES_MAX: usize = 256;
 /// The smaller buffer size that downloads fall back to while all `PIECES_MAX` full-size buffers are in use.
 pub(crate) const SMALL_PIECE_BYTES: usize = 32 << 10;
 
-/// How long a client may be silent within or between requests, and how long a request waits for a free slot.
+/// How long a client may be silent within or between requests. It also limits waits within the endpoint, such as that
+/// of a modifying request for one of the `CHANGES_MAX` slots.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a client may stop reading a response before it is disconnected.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// Copies and listings send something after this time, because pyarrow gives up after 3 s of silence.
+/// After this time, a slow copy, bulk delete or multipart completion starts sending whitespace, and a slow recursive
+/// listing ends its page early. pyarrow gives up after 3 s of silence.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -1,4 +1,4 @@
-//! Converts between S3 keys and paths, ETags and versions, and the two kinds of timestamps.
+//! Converts between S3 keys and Citius paths, between ETags and file versions, and from Citius times to S3 timestamps.
 
 use crate::error::Result;
 use citius_client::{EntryKind, FileInfo, FileKey, NamespacePath, Status};

@@ -17,7 +17,7 @@ use std::sync::Arc;
 const HEAD_BYTES: usize = 1 << 20;
 const CONTENT_MD5: &str = "content-md5";
 
-/// The algorithms, each with the header that has its checksum.
+/// The supported checksum algorithms, each with the HTTP header that carries its value.
 pub(crate) const ALGORITHMS: [Algorithm; 6] = [
     Algorithm::of::<Crc32>("x-amz-checksum-crc32"),
     Algorithm::of::<Crc32c>("x-amz-checksum-crc32c"),
@@ -86,8 +86,8 @@ impl Checks {
         )
     }
 
-    /// The checks for a call with an XML body, which s3s reads itself. `CompleteMultipartUpload` has none, because its
-    /// checksum describes the object.
+    /// Returns the checksums to verify for a call with an XML body, which s3s reads itself. There are none for uploads
+    /// of content, which `Payload` verifies, or for `CompleteMultipartUpload`, whose checksum describes the object.
     pub(crate) fn of_document(call: &str, headers: &HeaderMap) -> Self {
         if matches!(call, "PutObject" | "PostObject" | "UploadPart" | "CompleteMultipartUpload") {
             Self::default()
@@ -155,8 +155,8 @@ impl Payload {
         if self.head.is_empty() { self.pull().await } else { Ok(Some(core::mem::take(&mut self.head).into())) }
     }
 
-    /// Reads and discards the rest of the body before an error is sent. Most clients read the response only after
-    /// sending their body, and would otherwise report a broken pipe.
+    /// Reads and discards the rest of the body, for up to `IDLE_TIMEOUT`, before an error is sent. Most clients read
+    /// the response only after sending their body, and would otherwise report a broken pipe.
     pub(crate) async fn discard_rest(&mut self) {
         drop(tokio::time::timeout(IDLE_TIMEOUT, async { while let Ok(Some(_)) = self.pull().await {} }).await);
     }

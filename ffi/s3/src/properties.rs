@@ -22,7 +22,8 @@ const TAG_KEY_CHARS_MAX: usize = 128;
 const TAG_VALUE_CHARS_MAX: usize = 256;
 pub(crate) const OBJECT_TAGS_MAX: usize = 10;
 pub(crate) const BUCKET_TAGS_MAX: usize = 50;
-/// Part lengths are stored run-length encoded. An object that needs more runs than this is treated as a single part.
+/// The part lengths of a multipart object are stored run-length encoded. An object that needs more runs than this is
+/// reported as having a single part.
 const RUNS_MAX: usize = 128;
 
 /// Extracts the object metadata from a `PutObject`, `CopyObject` or `CreateMultipartUpload` request.

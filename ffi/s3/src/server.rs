@@ -33,7 +33,7 @@ use tokio::time::timeout;
 
 const THREADS_MAX: usize = 16;
 const ACCEPT_QUEUE_MAX: i32 = 4096;
-/// The pause after an error that only time resolves, such as too many open files.
+/// The pause before `accept` is retried after an error, such as too many open files.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a stopping endpoint waits for the requests in progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +71,8 @@ struct Endpoint {
 }
 
 impl Server {
-    /// Serves a listener. `client` must have the cluster's token, because it fetches the access keys.
+    /// Starts serving S3 requests on `listener`. `client` must have the cluster's token, because it fetches the access
+    /// keys.
     ///
     /// # Errors
     /// If the listener cannot be used, or no thread can be started.
@@ -123,7 +124,7 @@ impl Server {
         self.endpoint.calls.meter.report(&self.endpoint.calls.client).await;
     }
 
-    /// Takes no more requests, and gives those in progress ten seconds.
+    /// Stops accepting requests, and waits up to ten seconds for those in progress.
     pub async fn stop(self) {
         self.stopping.send_replace(());
         drop(timeout(STOP_TIMEOUT, self.stopping.closed()).await);

@@ -20,18 +20,18 @@ use std::io::{self, IoSlice};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The shortest slice that is spliced. Shorter ones are copied, because each could pin a whole hugepage after its block
-/// was evicted.
+/// The shortest slice that is sent with `vmsplice`. Shorter ones are copied, because each could pin a whole hugepage in
+/// the socket's buffer after its block was evicted.
 const SPLICED_BYTES_MIN: usize = 512 << 10;
 /// The size of the pipe, which is the most that Linux allows an unprivileged user by default.
 const PIPE_BYTES: usize = 1 << 20;
 
-/// The number of [`Immutable`] views that end at each address. The end identifies a view, because hyper only ever cuts
-/// off the start of a slice.
+/// The registry of memory that may be sent without a copy: for each end address, the number of [`Immutable`] views that
+/// end there. The end identifies a view, because hyper only ever cuts off the start of a slice.
 static VIEW_ENDS: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
 
 thread_local! {
-    /// The ends of an empty pipe, for reading and for writing.
+    /// The read and write ends of an empty pipe, which this thread reuses for splicing.
     static PIPE: Cell<Option<(OwnedFd, OwnedFd)>> = const { Cell::new(None) };
 }
 
@@ -78,8 +78,8 @@ fn can_splice(bytes: &[u8]) -> bool {
 fn splice_to(stream: &TcpStream, bytes: &[u8]) -> Option<rustix::io::Result<usize>> {
     let new_pipe = || pipe_with(PipeFlags::CLOEXEC).ok().filter(|(end, _)| fcntl_setpipe_size(end, PIPE_BYTES).is_ok());
     let (outlet, inlet) = can_splice(bytes).then(|| PIPE.take().or_else(new_pipe))??;
-    // SAFETY: the descriptor is the writing end, so the kernel only reads the bytes, and they lie in a view, so they
-    // never change.
+    // SAFETY: `inlet` is the pipe's write end, so the kernel only reads the bytes. `can_splice` has checked that they
+    // lie in sealed cache memory, so they never change.
     let queued = unsafe { vmsplice(&inlet, &[IoSliceRaw::from_slice(bytes)], SpliceFlags::NONBLOCK) }.ok()?;
     let sent = splice(&outlet, None, stream, None, queued, SpliceFlags::NONBLOCK);
     // Reuse the pipe only if it is empty, so that leftover bytes cannot reach another client.

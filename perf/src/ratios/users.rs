@@ -1,5 +1,5 @@
-//! Measures the cost of permission checks. It compares a user who has access to a mount through a group with the
-//! administrator of a cluster that has no permissions set.
+//! Measures the cost of permission checks by comparing two clusters. In one, an ordinary user reaches the files through
+//! group permissions. In the other, no permissions are set and the administrator makes the requests.
 
 use super::meta::{MOUNT, PATH, PER_SECOND, PIPELINED, UNPIPELINED, mount_folder};
 use super::{Spec, side};

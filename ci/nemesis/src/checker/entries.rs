@@ -96,8 +96,8 @@ fn check_completeness(read: &Read<'_>, additions: &[Addition<'_>], reads: &[Read
     missed.map_or(Ok(()), |call| Err(Violation::between(kind, read.call, call)))
 }
 
-/// Checks that pausing or replacing the server of a mount only makes programs wait. No system call may fail, and no
-/// exclusive create may be refused unless another has succeeded.
+/// Checks that pausing or replacing a FUSE server only makes programs wait. Before `calm_until_us`, when the faults of
+/// the cluster begin, no system call may fail, and no exclusive create may be refused unless another has succeeded.
 fn check_failures(history: &History, additions: &[Addition<'_>], calm_until_us: u64) -> Result<(), Violation> {
     let mut system_calls = history.calls.iter().filter(|call| matches!(call.operation, Operation::SystemCall(_)));
     let has_no_winner = additions.is_empty() && system_calls.clone().all(|call| call.ended_us < calm_until_us);
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
     use crate::history::Outcome::{Done, Entries, Exists, Hung, Saw};
 
-    /// Faults of the cluster begin at this time.
+    /// The time at which faults begin to hit the cluster in these tests. Earlier faults hit only FUSE servers.
     const STORM: u64 = 100;
 
     fn call(time: Range<u64>, operation: Operation, outcome: Outcome) -> Call {

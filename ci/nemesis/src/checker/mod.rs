@@ -50,7 +50,8 @@ impl Violation {
     }
 }
 
-/// Returns the first violation of a history. The first fault of the cluster began at `calm_until_us`.
+/// Checks a history, and returns the first violation found. `calm_until_us` is when the first fault hit the cluster;
+/// earlier faults hit only FUSE servers.
 pub(crate) fn check(history: &History, calm_until_us: u64) -> Result<(), Violation> {
     check_contents(history)?;
     if history.calls.iter().any(|call| matches!(call.operation, Operation::SystemCall(_))) {

@@ -16,7 +16,8 @@ pub(super) type Files = [Option<ContentId>; NAMES.len()];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct State {
     pub(super) files: Files,
-    /// For each name, the index of a rename that has made its copy but not yet deleted its source.
+    /// For each name, the call index of the unfinished rename by copy that has it as source or target. Such a rename
+    /// has made its copy, but not yet deleted its source.
     locks: [Option<usize>; NAMES.len()],
 }
 

@@ -13,7 +13,8 @@ const VISITS_MAX: usize = 2_000_000;
 
 pub(super) enum Verdict {
     Found,
-    /// No valid order exists. The longest valid prefix ends in the state `files`, in which `step` is impossible.
+    /// No valid order exists. The search got furthest with the directory in the state `files`, and could not apply
+    /// `step` there.
     Blocked {
         step: usize,
         files: Files,

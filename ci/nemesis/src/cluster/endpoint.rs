@@ -25,7 +25,7 @@ pub(crate) struct S3Request<'a> {
     pub(crate) method: &'a str,
     /// The file's path in Citius, which is also the URL path. It must not need percent-encoding.
     pub(crate) path: &'a str,
-    /// Pairs `name=value` in the order of their names, as a signature needs them.
+    /// The query string. Its `name=value` pairs must be sorted by name, as the signature requires.
     pub(crate) query: &'a str,
     /// Extra header lines, each ending in CRLF.
     pub(crate) headers: &'a str,

@@ -88,7 +88,8 @@ impl Fuse {
         Ok(())
     }
 
-    /// Returns a description of the crash, if a process of the mount has exited on its own since the last call.
+    /// Returns a description of the crash, if the FUSE server process has gone or changed unexpectedly since the last
+    /// check.
     pub(crate) fn take_crash(&self) -> Option<String> {
         let newest = self.newest_server();
         if std::mem::replace(&mut *self.server.lock(), newest) == newest {

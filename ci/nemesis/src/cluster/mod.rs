@@ -37,7 +37,7 @@ pub(crate) use self::server::Server;
 pub(crate) use self::stores::{Mount, Stores};
 use crate::random::Random;
 
-/// The folder of all state. It is in memory, and only the processes of the run see it.
+/// The folder for all files of the test cluster. It is on a tmpfs that only the processes of this run see.
 const STATE: &str = "/run/nemesis";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const START_TIMEOUT: Duration = Duration::from_secs(180);

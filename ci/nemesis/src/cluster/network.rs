@@ -115,8 +115,8 @@ impl Loss {
         Self::start(&[(from, to)], &format!("numgen random mod 100 <= {}", percent - 1))
     }
 
-    /// Drops large packets in one direction, as a link with a wrong MTU does. Connections open, and uploads are stuck
-    /// in them.
+    /// Drops large packets in one direction, as a link with a wrong MTU does. Connections can still be opened, but
+    /// uploads stall.
     pub(crate) fn of_large_packets(from: Host, to: Host) -> Result<Self> {
         Self::start(&[(&[from][..], &[to][..])], "meta length > 900")
     }

@@ -97,7 +97,7 @@ impl Proxy {
     }
 }
 
-/// Copies bytes until either side ends.
+/// Copies bytes from one socket to the other until either closes. `inspect` sees each chunk first, and may delay it.
 fn pump(mut from: &TcpStream, mut to: &TcpStream, inspect: impl Fn(&[u8])) {
     let mut buffer = vec![0; BUFFER_BYTES];
     while let Ok(count @ 1..) = from.read(&mut buffer) {

@@ -66,7 +66,7 @@ impl Server {
         self.home().join("endpoint").exists()
     }
 
-    /// The status of a process that has ended without being killed.
+    /// Returns the exit status if the process has exited. Returns `None` while it runs, and after `kill`.
     pub(crate) fn exit_status(&self) -> Option<ExitStatus> {
         self.process.lock().as_mut()?.try_wait().ok()?
     }

@@ -31,7 +31,7 @@ const IDENTITIES: &str = r#"{"identities": [
 pub(crate) enum Mount {
     Bucket,
     Folder,
-    /// A folder whose metadata the master caches, as it does for a bucket.
+    /// A local-folder under-store whose metadata the master caches, as it does for a bucket.
     CachedFolder,
 }
 

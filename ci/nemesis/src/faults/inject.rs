@@ -37,7 +37,8 @@ impl<'a> Injector<'a> {
         Self { operator, random, cluster, cues, began: Duration::ZERO, copies_endangered: Duration::ZERO }
     }
 
-    /// Injects one fault. Returns `None` if the event that should trigger it did not occur.
+    /// Injects one fault, and waits for the recovery. Returns `None` if the fault was skipped, because its trigger or
+    /// its precondition did not occur in time.
     pub(super) fn inject(&mut self, kind: Kind) -> Result<Option<Fault>> {
         if kind.is_of_mount() {
             return self.disturb_mount(kind).map(Some);
@@ -87,7 +88,8 @@ impl<'a> Injector<'a> {
         Ok(chosen)
     }
 
-    /// Applies a fault to `hosts` and heals it again. Returns a description of the parameters that were chosen.
+    /// Applies a fault to `hosts` and heals it again. Returns a description of the parameters that were chosen, or
+    /// `None` if the fault was skipped.
     fn disturb(&mut self, kind: Kind, hosts: &[Host]) -> Result<Option<String>> {
         let stores = &self.cluster.stores;
         Ok(Some(match kind {
@@ -216,8 +218,9 @@ impl<'a> Injector<'a> {
         Ok(format!("by {delay:?} for each sync"))
     }
 
-    /// Replaces a host with an empty one. An earlier fault may have left unpersisted files with only one copy, so this
-    /// first waits until those files are persisted.
+    /// Replaces a worker's host with an empty one. An earlier fault may have left unpersisted files with only one copy,
+    /// so this first waits until those files are persisted. If that takes too long, it skips the fault and returns
+    /// `None`.
     fn replace(&mut self, host: Host) -> Result<Option<String>> {
         let is_safe = || {
             let calm = self.cluster.now() - self.copies_endangered;
@@ -256,8 +259,8 @@ impl<'a> Injector<'a> {
         Ok(format!("{percent}% from {one} to {other}"))
     }
 
-    /// Drops a worker's packets to the store until Citius has given up its uploads. The fault ends before the kernel
-    /// retransmits them, at 72 s.
+    /// Drops a worker's packets to the S3 server for 40 to 46 s, so that Citius gives up its uploads. TCP then
+    /// retransmits the abandoned requests at about 72 s, and they reach the store late.
     fn hold_up_uploads(&mut self) -> Result<String> {
         let worker = self.random.pick(&WORKERS);
         let is_total = self.random.percent(25);

@@ -66,8 +66,8 @@ impl Faults {
         self.is_calm.store(false, Ordering::Relaxed);
     }
 
-    /// Injects faults until `is_over` is set, and returns when all are healed. Sets `is_over` itself if it cannot go
-    /// on.
+    /// Injects faults until `is_over` is set, and returns when all are healed. Sets `is_over` itself if an injection
+    /// fails or the cluster does not recover.
     pub(crate) fn run(&self, cluster: &Cluster, random: &mut Random, is_over: &AtomicBool) -> Result<()> {
         let operator = &Operator::connect(cluster, &self.violations)?;
         thread::scope(|scope| {

@@ -21,7 +21,8 @@ use crate::random::Random;
 
 /// The time limit of a call during the audit, when all faults have ended.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The backlog is stuck if it does not shrink for this long. Retries are at most 30 s apart.
+/// The upload backlog counts as stuck if it does not shrink for this long. Failed uploads are retried at most 30 s
+/// apart.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(120);
 const ATTEMPTS_MAX: usize = 3;
 const THREADS: usize = 8;
@@ -85,7 +86,8 @@ fn audit_list(session: Session<'_>, format: Format) -> Result<()> {
     Ok(())
 }
 
-/// Reads a list with `script`. If it stays unreadable or fails its integrity check, it counts as lost.
+/// Reads the programs' append-only list with `script`, and records the result. If the list stays unreadable or fails
+/// its integrity check, it counts as lost.
 fn read_list(program: &mut Program<'_>, operation: Operation, directory: &Path, script: &str) {
     let began = program.session.cluster.now();
     let text = (0..ATTEMPTS_MAX).find_map(|_| {
@@ -139,8 +141,8 @@ fn audit_names(session: &Session<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Whether a file from a Rust client has lost its modification time, or is public although it was written as private.
-/// The reverse is allowed, because a failed write may have made a public file private.
+/// Whether a file from a Rust client has lost its modification time, or is public although it was written as private. A
+/// public file may turn out private, because a failed write can leave its stricter mode behind.
 fn lacks_attributes(session: &Session<'_>, history: &History, entry: &FileInfo) -> bool {
     let Seen::File(id) = session.identify(entry) else { return false };
     let has_written = |call: &Call| matches!(call.operation, Operation::Write { content, .. } if content == id);

@@ -75,7 +75,7 @@ fn delete(client: &Session<'_>, name: Name) {
     client.record(Operation::DeleteObject(name), || outcome_of(&send(client, "DELETE", name, S3Request::default())));
 }
 
-/// Puts a new content, sometimes in parts. `headers` states the condition.
+/// Writes new content to an object, sometimes as a multipart upload. `headers` is the HTTP form of `condition`.
 fn put(client: &mut Session<'_>, name: Name, condition: Condition, headers: &str) {
     let size = client.random.weighted(&[(15, Size::Small), (1, Size::Medium)]);
     let (content, body) = client.directory.contents.lock().add(size, &mut client.random);

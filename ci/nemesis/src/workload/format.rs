@@ -86,7 +86,8 @@ pub(super) fn line(entry: Entry) -> String {
     format!("{entry}\n")
 }
 
-/// The outcome of a read that has returned this text.
+/// Parses the text that a read returned into list entries, one per line. A malformed or incomplete line gives
+/// `WrongBytes`.
 pub(super) fn parse(text: &str) -> Outcome {
     let entries = text.split_inclusive('\n').map(|line| line.strip_suffix('\n')?.parse().ok());
     entries.collect::<Option<_>>().map_or(Outcome::Saw(Seen::WrongBytes), Outcome::Entries)

@@ -48,12 +48,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Limits on the scenarios that run concurrently through one interface (Rust client, FUSE or S3).
 struct Load {
-    /// Scenarios that may be busy at once.
+    /// The most scenarios that may be busy at once. A scenario is busy during its first `busy_time`.
     busy_max: usize,
     /// A scenario that has run for longer than this is assumed to be waiting, and does not count as busy.
     busy_time: Duration,
-    /// The most concurrent scenarios in the S3 under-store. Local-folder under-stores have a separate limit, so that
-    /// one stuck store cannot take all threads and connections. The limits also protect a slow machine.
+    /// The most concurrent scenarios in the S3 under-store. Each local-folder under-store has its own limit,
+    /// `in_folder_max`, so that one stuck store cannot take all threads and connections. The limits also protect a slow
+    /// machine.
     in_bucket_max: usize,
     in_folder_max: usize,
 }
@@ -81,7 +82,7 @@ struct Running<'scope> {
     thread: ScopedJoinHandle<'scope, ()>,
 }
 
-/// The clients of one host.
+/// The two clients of one host, one with a long timeout and one with a short one.
 struct Clients {
     host: Host,
     patient: Client,

@@ -15,7 +15,8 @@ use crate::interface::Interface::Mounts;
 use crate::process::{Answer, Failure, LockKind, LockMode, OpenMode};
 use crate::random::Random;
 
-/// The most lines that a program appends, with one `write` each, before it makes them visible to other hosts.
+/// The exclusive upper limit for the lines that a program appends, with one `write` each, before it makes them visible
+/// to other hosts.
 const BURST_MAX: usize = 100;
 /// How often a program tries to create a lock file that another program holds.
 const ATTEMPTS_MAX: usize = 500;
@@ -184,8 +185,9 @@ fn git(sessions: Sessions<'_>) {
     }
 }
 
-/// A program makes files through a mount of its own, which has write-back. The mount is paused or restarted, and in the
-/// end loses power. The other hosts read the files meanwhile, and make their own beside them.
+/// A program creates files through its own write-back FUSE mount. The mount's server is paused or killed at random, and
+/// in the end a power loss is simulated. Meanwhile, the other hosts read the files and create their own in the same
+/// directory.
 fn unpack([own, second, third]: Sessions<'_>) {
     let name = own.directory.path.rsplit('/').next().unwrap_or_default();
     let Ok(fuse) = own.cluster.start_write_back(own.host, name) else { return };

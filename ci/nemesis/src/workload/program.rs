@@ -87,8 +87,8 @@ impl<'a> Program<'a> {
         Ok(text)
     }
 
-    /// Opens, reads and closes the file. No other program of this host may be writing it, or the read would see its
-    /// unpublished changes.
+    /// Opens, reads and closes the file. No other program of this host may be writing it, or the read would see changes
+    /// that other hosts cannot see yet.
     pub(super) fn read_without_lock(&mut self) -> Answer {
         self.open(OpenMode::Read)?;
         // The read may fail with `ESTALE` if another host has replaced the opened version, or with `EIO` if the server
@@ -124,7 +124,8 @@ impl<'a> Program<'a> {
         operations.into_iter().map(|operation| Addition { operation, began, written: written.clone() }).collect()
     }
 
-    /// Records lines as acknowledged if their writes and the call that publishes them have succeeded.
+    /// Records the outcome of `additions` in the history. Each counts as acknowledged if both its write and `published`
+    /// succeeded. `published` is the result of the close, sync or unlock that commits the writes.
     pub(super) fn conclude(&self, additions: impl IntoIterator<Item = Addition>, published: &Answer) {
         for Addition { operation, began, written } in additions {
             let result = written.as_ref().and(published.as_ref());

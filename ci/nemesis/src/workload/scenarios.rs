@@ -17,7 +17,8 @@ use crate::history::{Name, Operation, Outcome, SUCCESS, Seen};
 use crate::interface::Interface::{self, Clients};
 use crate::random::Random;
 
-/// The most stat calls by one polling client. Without a limit, it would starve the cluster of CPU while a write waits.
+/// The most stat calls by one polling client during one write. Without a limit, the client would starve the cluster of
+/// CPU while the write waits.
 const WATCHES_MAX: usize = 300;
 /// How long a program looks for `_SUCCESS` in the under-store.
 const SUCCESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,8 +60,8 @@ pub(super) fn cued(cue: Cue) -> (Mount, Scenario) {
         Cue::Supersede => (Mount::Bucket, SUPERSEDE),
         Cue::Success => (Mount::Bucket, AWAIT_SUCCESS),
         Cue::Rewrite => (Mount::Bucket, REWRITE),
-        // This scenario needs clients to cache metadata. They do so for this folder as for the bucket, and the folder
-        // is faster.
+        // This scenario needs clients to cache metadata. They do so for `CachedFolder` and for the bucket, and the
+        // former is faster.
         Cue::Handover => (Mount::CachedFolder, HANDOVER),
         Cue::LockFile => (Mount::CachedFolder, LOCK_FILE),
     }

@@ -18,14 +18,14 @@ use crate::cluster::{Cluster, Fuse};
 use crate::random::Random;
 
 const DIRECTORY: &str = "/scratch/pages";
-/// The size of the scratch directory. About half of the pages fit.
+/// The size limit of the scratch directory. It is below the total size of the test files, so some get evicted.
 const SIZE_BYTES: u64 = 8 << 20;
 const PAGES: usize = 60;
 const CALL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct Scratch {
     pages: Vec<&'static [u8]>,
-    /// The pages that were read and compared.
+    /// The number of successful file reads, each of which was compared with the expected content.
     pub(crate) loads: AtomicU64,
     violations: Mutex<Vec<Violation>>,
 }

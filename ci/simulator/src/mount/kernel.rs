@@ -44,7 +44,8 @@ pub(super) struct Kernel {
 struct Queue {
     last_id: u64,
     unanswered: BTreeMap<u64, Request>,
-    /// The percentage of mutating calls during or just after which the server dies.
+    /// The chance, in percent, that the FUSE server crashes during or just after a call. Lookups, forgets and reads
+    /// never trigger a crash.
     crash_percent: u64,
 }
 
@@ -151,7 +152,7 @@ impl Kernel {
         }
     }
 
-    /// Hands the oldest waiting call to the server, and may crash the server during that call.
+    /// Hands the oldest waiting call to the FUSE server, and may schedule a crash of the server for shortly afterwards.
     fn receive(&self, vfs: &Vfs) -> Option<BoxFuture<'static, ()>> {
         let Queue { last_id, unanswered, crash_percent } = &mut *self.queue.lock();
         let (&id, request) = unanswered.iter_mut().find(|(_, request)| request.progress != Progress::Running)?;

@@ -168,7 +168,7 @@ impl Kernel {
         exchange.await
     }
 
-    /// The metadata that a lookup shows.
+    /// Simulates `stat`, with a FUSE lookup of the path.
     pub(super) async fn stat(&'static self, path: &str) -> Result<Metadata> {
         let Place { directory, name } = self.find_place(path).await?;
         let _shared = directory.lock.read().await;

@@ -80,7 +80,8 @@ enum Change {
     Unlink {
         path: String,
     },
-    /// Removes `files` and then the subdirectory, and creates the subdirectory again.
+    /// Removes `files` and then the subdirectory, and creates the subdirectory again. Sometimes `files` leaves a file
+    /// out, so that the rmdir must fail.
     RemakeDirectory {
         path: String,
         files: Vec<String>,
@@ -118,8 +119,8 @@ impl Tree {
         existing.cloned().unwrap_or_else(|| self.any_path())
     }
 
-    /// Chooses a random change. An empty file may be committed after its close has returned, so it is certain to exist
-    /// only in a run without cluster faults (`is_calm`).
+    /// Chooses a random change. Empty files are created only in runs without cluster faults (`is_calm`), because the
+    /// mount may commit an empty file after its close has returned, so a fault could lose it.
     fn draw_change(&self, is_calm: bool) -> Change {
         let path = self.likely_file();
         let other = std::iter::repeat_with(|| self.any_path()).find(|other| *other != path).unwrap_or_default();
@@ -337,7 +338,8 @@ impl Workload for Trees {
     }
 }
 
-/// Checks that a success, or an error about names, matches the model. Any other error is returned.
+/// Compares a call's result with the model's. An unexpected success, `ENOENT`, `EEXIST` or `ENOTEMPTY` fails the
+/// simulation. Any other error is returned, because a fault may explain it.
 fn compare(call: &dyn std::fmt::Debug, answer: Result<()>, expected: Result<()>) -> Result<()> {
     match answer {
         _ if answer == expected => {}

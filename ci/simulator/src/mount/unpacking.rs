@@ -21,7 +21,7 @@ pub(super) const DIRECTORIES: [&str; HOSTS] = ["unpacked-0", "unpacked-1"];
 
 pub(super) struct Unpacking {
     is_calm: bool,
-    /// The number in the most recently generated name.
+    /// A counter that makes file names and contents unique.
     last_number: AtomicUsize,
     /// The hosts without a running program.
     idle_hosts: Mutex<Vec<usize>>,
@@ -85,7 +85,8 @@ impl Unpacking {
         Ok(())
     }
 
-    /// Deletes some files in the most recent directories, and then recreates one of them.
+    /// Deletes about half of the host's last 12 files. It recreates those in the directory `newest`, and some of the
+    /// others.
     async fn delete(&self, host: usize, newest: &str) -> Result<()> {
         let count = self.closed[host].lock().len();
         for index in (count.saturating_sub(12)..count).filter(|_| chance(50)) {
@@ -107,7 +108,8 @@ impl Unpacking {
         Some(file.clone())
     }
 
-    /// Reads the newest file of the other host, and then an earlier one.
+    /// Reads the newest file of the other host, and then a random one of its files. If the newest is visible, the
+    /// second must be too.
     async fn look(&self, host: usize) -> Result<()> {
         let closed = &self.closed[1 - host];
         let Some(newest) = closed.lock().len().checked_sub(1) else { return Ok(()) };

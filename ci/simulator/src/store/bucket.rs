@@ -10,7 +10,8 @@ use crate::Bug;
 use crate::cluster::cluster;
 use crate::executor::{now_us, true_wall_ms};
 
-/// How long [`Bug::TwoWinners`] hides a new object.
+/// How long a new object stays invisible under the injected bug [`Bug::TwoWinners`], so that a second exclusive create
+/// can succeed.
 const HIDDEN_US: u64 = 1_000_000;
 
 /// Objects by key, and uploads by id.
@@ -36,7 +37,7 @@ struct PendingUpload {
 }
 
 impl Bucket {
-    /// The object at a key, if it has `version`; `None` accepts any.
+    /// Returns the object at `key`. If `version` is given, fails unless the object has that version.
     pub(super) fn get(&self, key: &str, version: Option<&str>) -> Result<Stored> {
         let is_hidden =
             |stored: &Stored| cluster().has_bug(Bug::TwoWinners) && now_us() < stored.written_us + HIDDEN_US;

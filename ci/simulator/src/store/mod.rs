@@ -137,7 +137,7 @@ fn draw_fault(sender: Machine, request: Request, key: &str) -> Option<Fault> {
     })
 }
 
-/// Checks that a master changes objects only while it holds the leader's lease.
+/// Checks that a master sends PUT, DELETE and copy requests only while it holds the Raft leader's lease.
 fn check_lease(sender: Machine, request: Request, key: &str) {
     if let (Machine::Master(host), Request::Put | Request::PutMarker | Request::Delete | Request::Copy) =
         (sender, request)

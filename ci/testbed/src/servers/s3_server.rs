@@ -20,7 +20,7 @@ pub struct S3Server {
     pub(super) site: Site,
 }
 
-/// The program, folder, ports and keys of a server that has not started yet.
+/// The installed program, temporary folder, ports and access keys of a test server. They are prepared before it starts.
 #[derive(Debug)]
 pub(super) struct Site {
     system: &'static str,

@@ -1,4 +1,4 @@
-//! S3Proxy over a folder.
+//! Runs S3Proxy for tests, as an S3 server that is backed by a local folder.
 
 use std::{fs, io, process::Command};
 
@@ -36,7 +36,7 @@ impl S3Server {
             .arg(site.installed.folder.join("jars/*"))
             .args(["org.gaul.s3proxy.Main", "--properties"])
             .arg(properties)
-            // Java encodes the names of files as the locale says.
+            // Java encodes file names according to the locale, so non-ASCII keys need a UTF-8 locale.
             .env("LC_ALL", "C.UTF-8");
         site.launch(&command)?.with_bucket().await
     }

@@ -1,4 +1,4 @@
-//! Checks a store whose keys are not valid paths.
+//! Checks that an object store's objects are usable even if their keys are not valid paths, such as `d//x`.
 
 use citius_understore::{Condition, Depth, Entry, Error, StorePath, UnderStore};
 use futures::TryStreamExt;
@@ -66,7 +66,8 @@ async fn walk(store: &dyn UnderStore, reader: &dyn UnderStore) -> (Vec<(StorePat
     (files, dirs)
 }
 
-/// Reads, renames and deletes the objects of [`odd_keys`], through two mounts of them.
+/// Lists, reads and renames the objects of [`odd_keys`], and deletes their emptied directories. `store` and `reader`
+/// are two mounts of the same bucket.
 pub(crate) async fn check_odd_keys(store: &dyn UnderStore, reader: &dyn UnderStore) {
     let path = |text: &str| StorePath::parse(text).unwrap();
     let contents = |files: &[(StorePath, String)]| {

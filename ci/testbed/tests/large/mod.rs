@@ -199,7 +199,8 @@ async fn check_published_file_is_never_swept(other: &OtherClient<'_>, store: &Ar
     let token = staged.publish(&Condition::MustNotExist).await.unwrap();
     staged.abandon().await.unwrap();
     assert_eq!(store.settle(&record).await.unwrap(), Settled::Published(token));
-    // The second round replaces the object's metadata, which removes the header with the file id.
+    // In the second round, another client first replaces the object's metadata. That removes the header with the file
+    // id, by which Citius recognizes its own writes.
     for headers in [None, Some([("x-object-meta-colour", "blue")])] {
         if let Some(headers) = headers {
             other.request("POST", "/p/kept", &headers, "").await;
@@ -211,8 +212,8 @@ async fn check_published_file_is_never_swept(other: &OtherClient<'_>, store: &Ar
     store.delete_file(&path("kept")).await.unwrap();
 }
 
-/// A dynamic large object whose segments lie beside it, as Hadoop's Swift driver writes them. It moves with its
-/// directory.
+/// Checks that a Swift dynamic large object survives a rename of its directory, which also contains its segments.
+/// Hadoop's Swift driver writes such objects.
 async fn check_foreign_dynamic_large_object(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     for (name, content) in [("x/1", "one "), ("x/2", "two ")] {
         other.request("PUT", &format!("/p/d/{name}"), &[], content).await;
@@ -249,7 +250,8 @@ async fn check_foreign_copy_keeps_shared_segments(other: &OtherClient<'_>, store
     }
 }
 
-/// Regression: deleting a large object that consists of normal files deleted these files.
+/// Regression: deleting a large object also deleted its segments, even if another program had used ordinary files as
+/// those segments.
 async fn check_foreign_manifest_of_named_files(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     other.request("PUT", "/p/day1", &[], "one ").await;
     other.request("PUT", "/p/day2", &[], "two ").await;
@@ -265,7 +267,8 @@ async fn check_foreign_manifest_of_named_files(other: &OtherClient<'_>, store: &
     assert!(other.segments().await.is_empty(), "segments of the copy remain");
 }
 
-/// A manifest that refers to a manifest. Its copy has another etag.
+/// Checks renaming and deleting a large object whose manifest refers to another manifest. The copy that the rename
+/// makes has a different ETag than its source.
 async fn check_nested_manifest(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     other.request("PUT", "_segments/y", &[], "one ").await;
     let manifest = |segment: &str| format!(r#"[{{"path":"/{}{segment}"}}]"#, other.container);
@@ -276,7 +279,7 @@ async fn check_nested_manifest(other: &OtherClient<'_>, store: &Arc<dyn UnderSto
     store.rename(&path("nested"), &path("target"), &Condition::Any).await.unwrap();
     assert_eq!(get(store, "target").await, b"one ");
     store.delete_file(&path("target")).await.unwrap();
-    // These segments are not named after the file and may belong to somebody else.
+    // The delete must keep these segments: they are not named after the file, so they may belong to another object.
     assert_eq!(other.segments().await, ["inner", "y"]);
     other.request("DELETE", "_segments/inner", &[], "").await;
     other.request("DELETE", "_segments/y", &[], "").await;

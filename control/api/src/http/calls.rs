@@ -10,12 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
-/// The most concurrent calls per user role, counted separately for ordinary and slow calls. Further calls are queued.
+/// The most ordinary calls that run at once in one `Calls` pool. Further calls are queued. A call that becomes slow
+/// counts against `SLOW_MAX` instead.
 const RUNNING_MAX: usize = 64;
 pub(super) const SLOW_MAX: usize = 128;
 /// A call that has run for this long is slow.
 const SLOW_MIN: Duration = Duration::from_millis(250);
-/// The most calls that can be active at once. Each may need a connection of its own.
+/// The most calls, ordinary and slow, that can run at once in one pool. Each may need a connection of its own.
 pub(super) const CALLS_MAX: usize = RUNNING_MAX + SLOW_MAX;
 
 thread_local! {
@@ -23,7 +24,8 @@ thread_local! {
     static MUST_END: RefCell<Arc<AtomicBool>> = RefCell::default();
 }
 
-/// The concurrency slots for the calls of one user role.
+/// A pool of concurrency slots for blocking calls. The API has two: one for requests with the cluster's own token, and
+/// one for all other callers.
 pub(super) struct Calls {
     running: Arc<Semaphore>,
     slow: Arc<Semaphore>,

@@ -98,7 +98,7 @@ impl From<citius_client::TokenInfo> for TokenInfo {
 /// A new token.
 #[derive(Serialize, ToSchema)]
 pub struct IssuedToken {
-    /// The id by which it is listed and revoked.
+    /// The id by which the token is listed and revoked.
     pub id: String,
     /// The token's secret. It is returned only once.
     pub token: String,
@@ -115,13 +115,13 @@ impl From<Token> for IssuedToken {
 pub struct Permissions {
     /// The file or directory.
     pub path: String,
-    /// Its owner, if it has one.
+    /// The path's owner, if it has one.
     pub owner: Option<String>,
-    /// Its group, if it has one.
+    /// The path's group, if it has one.
     pub group: Option<String>,
     /// The twelve mode bits, as a number. If the ACL has a mask, the group bits show that mask.
     pub mode: u32,
-    /// The entries of its ACL, such as `user::rwx` and `group:ml:r-x`.
+    /// The entries of the path's access ACL, such as `user::rwx` and `group:ml:r-x`.
     pub access: Vec<String>,
     /// The entries of the default ACL of a directory.
     pub default: Vec<String>,

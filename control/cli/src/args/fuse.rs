@@ -58,7 +58,8 @@ pub(crate) struct FuseServerArgs {
     pub(crate) hold_back_temporary: bool,
     #[command(flatten)]
     pub(crate) spool: SpoolFlags,
-    /// How long attributes are cached, so that stat may miss a change by another host. An open always sees the change.
+    /// How long file attributes are cached. For that long, stat may miss a change by another host. An open always sees
+    /// the change.
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     pub(crate) attribute_timeout: Duration,
     /// Let programs read large cached files straight from the memory of the worker. This needs root and Linux 6.9.

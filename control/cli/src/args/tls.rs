@@ -1,4 +1,4 @@
-//! Arguments of TLS.
+//! The TLS flags of servers, and the arguments of `citius tls`.
 
 use clap::{Args, Subcommand};
 use std::path::PathBuf;

@@ -11,7 +11,7 @@ pub(super) fn parse_bench_size(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Parses a duration: 500ms, 30s, 5m, 1h.
+/// Parses a duration such as 500ms, 30s, 5m or 1h, and refuses zero.
 pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
         Duration::ZERO => Err("nothing can be done in no time".to_owned()),
@@ -38,7 +38,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "must not be longer than a year".to_owned())
 }
 
-/// Parses a number of lines. `+N` means "from line N" in other programs, and is refused instead of being taken for N.
+/// Parses a number of lines. `+N` is refused rather than read as N, because in tail(1) it means "from line N on".
 pub(super) fn parse_count(text: &str) -> Result<u64, String> {
     match text.strip_prefix('+') {
         Some(_) => Err("printing from a line on is not supported; give the number of lines to print".to_owned()),

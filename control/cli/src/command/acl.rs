@@ -54,7 +54,8 @@ pub(crate) fn setfacl(client: &Client, global: &GlobalArgs, args: &SetfaclArgs) 
     })
 }
 
-/// Builds the ACL change from the arguments. Each `X` in the permissions is replaced by `search`.
+/// Builds the ACL change from the arguments. Each `X` in the permissions is replaced by the value of `search`: `x` for
+/// directories, and `-` for files.
 fn change_of(args: &SetfaclArgs, search: &str) -> Result<AclChange, Failure> {
     let mut edits =
         [args.remove_all, args.remove_all || args.remove_default].map(|strip| AclEdit { strip, ..AclEdit::default() });

@@ -10,7 +10,7 @@ use citius_client::{AclTag, Attributes, Client, CreateOptions, FileInfo, Operati
 /// The most changes that are sent in one batch. The master commits a batch as one Raft log entry.
 const BATCH_CHANGES_MAX: usize = 256;
 
-/// Changes modes.
+/// Runs `citius chmod`.
 pub(crate) fn chmod(client: &Client, global: &GlobalArgs, args: &ChmodArgs) -> Result<(), CliError> {
     change_all(client, global, &args.targets, &[], |path, info| {
         let has_own = info.attributes.as_ref().is_some_and(|attributes| attributes.mode.is_some());
@@ -20,7 +20,7 @@ pub(crate) fn chmod(client: &Client, global: &GlobalArgs, args: &ChmodArgs) -> R
     })
 }
 
-/// Changes owners and groups.
+/// Runs `citius chown`.
 pub(crate) fn chown(client: &Client, global: &GlobalArgs, args: &ChownArgs) -> Result<(), CliError> {
     let names = if args.force { Vec::new() } else { args.owner.names() };
     change_all(client, global, &args.targets, &names, |path, _| Ok(setting(path, args.owner.clone())))

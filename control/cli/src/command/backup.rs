@@ -92,7 +92,7 @@ pub(super) fn restore(global: &GlobalArgs, location: &BackupLocation, is_dry_run
 /// Recovers from the loss of the other masters, by making the master of this state directory the cluster's only one.
 pub(super) fn recover(global: &GlobalArgs, is_dry_run: bool) -> Result<(), CliError> {
     let dir = home_dir(global)?;
-    // A missing home is not locked, because locking would create it.
+    // The state directory is locked only if it exists, because locking would create it.
     let home = dir.exists().then(|| Home::lock(&dir, false)).transpose()?;
     let state = RecoveredState::from_home(&dir).map_err(to_error)?;
     match home.filter(|_| !is_dry_run) {
@@ -201,7 +201,7 @@ pub(super) fn rescue(global: &GlobalArgs, journals: &[PathBuf], to: &Path) -> Re
     Ok(())
 }
 
-/// The path of an absolute URI that names a local file.
+/// Returns the local path that an absolute URI names, or `None` if the URI is that of a remote object.
 fn local_path(uri: &str) -> Option<&str> {
     Some(without_file_scheme(uri)).filter(|path| path.starts_with('/'))
 }

@@ -53,7 +53,7 @@ fn update(client: &Client, global: &GlobalArgs, mounts: &[MountInfo], path: &str
     })?)
 }
 
-/// Adds advice to the error for a missing path in a mount of the Hub.
+/// Adds advice to a not-found error if its path is in a mount of the Hugging Face Hub.
 pub(super) fn explain_missing(client: &Client, error: CliError) -> CliError {
     let mounts = if error.is_not_found() { client.mounts().unwrap_or_default() } else { Vec::new() };
     let mut of_hub =

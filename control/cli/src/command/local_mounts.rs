@@ -9,7 +9,8 @@ use std::net::{ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-/// How many entries of a mount are compared with a local folder, to find out whether both are the same.
+/// How many entries of an under-store's listing are compared with a local folder, to find out whether the under-store
+/// is that folder.
 const COMPARED_ENTRIES_MAX: u64 = 16;
 
 /// The location on disk of a Citius path that lies in a local-folder under-store.

@@ -49,10 +49,10 @@ impl Matches<'_> {
     }
 }
 
-/// Replaces each pattern by its matches, in order. Other paths stay, and need not exist.
+/// Replaces each wildcard pattern by its sorted matches. Other paths are passed through, and need not exist.
 ///
 /// # Errors
-/// `NotFound` if a pattern matches nothing, so that the command does nothing.
+/// `NotFound` if a pattern matches nothing. The command then fails before it acts on any path.
 pub(super) fn expand<'a>(
     client: &Client,
     global: &GlobalArgs,
@@ -132,7 +132,8 @@ impl Part {
 }
 
 impl Search<'_> {
-    /// Collects the matches of `parts` below a path that exists. The path of the root is empty.
+    /// Collects the paths below the existing `path` that match `parts`, the remaining components of the pattern. For
+    /// the root directory, `path` is empty.
     fn visit(&mut self, path: &str, kind: EntryKind, parts: &[Part]) -> Result<(), CliError> {
         let Some((part, rest)) = parts.split_first() else { return self.add(path, kind) };
         match part {

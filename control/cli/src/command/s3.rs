@@ -55,8 +55,8 @@ fn named_key(client: &Client, name: &str) -> Result<AccessKey, CliError> {
     key.ok_or_else(|| CliError::not_found(format!("no key is named {name:?}: make it with `citius s3 key add`")))
 }
 
-/// Returns the URL of the nearest S3 endpoint, and the named access key. Without a name, it returns the caller's own
-/// key or the default key.
+/// Returns the URL of an S3 endpoint, preferably on this host, and the named access key. Without a name, it returns the
+/// caller's own key or else the default key.
 pub(super) fn endpoint_and_key(client: &Client, name: Option<&str>) -> Result<(String, AccessKey), CliError> {
     let served = client.cluster()?.interfaces.into_iter().filter(|traffic| traffic.interface == Interface::S3);
     let own = format!("//{}:", crate::serve::host_name());

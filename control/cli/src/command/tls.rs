@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use citius_client::Config;
 use std::io::{self, Write};
 
-/// The bytes of one line of PEM (RFC 7468).
+/// How many bytes are encoded in one line of PEM, which has 64 Base64 characters (RFC 7468).
 const LINE_BYTES: usize = 48;
 
 pub(crate) fn run(global: &GlobalArgs, TlsCommand::Ca: &TlsCommand) -> Result<(), CliError> {

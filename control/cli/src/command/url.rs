@@ -36,7 +36,8 @@ pub(super) fn take_addresses(command: &mut Command, global: &mut GlobalArgs) -> 
     Ok(addresses)
 }
 
-/// Refuses an address that is not known to be in the cluster of the client.
+/// Fails if one of the addresses from a command's URLs is not a known master of the cluster that `client` is connected
+/// to.
 pub(super) fn check_addresses(client: &Client, global: &GlobalArgs, addresses: &[String]) -> Result<(), CliError> {
     let learnt = client.endpoint().master;
     let masters: Vec<&str> = global.master.iter().chain([&learnt]).flat_map(|list| list.split(',')).collect();
@@ -55,7 +56,8 @@ pub(super) fn check_addresses(client: &Client, global: &GlobalArgs, addresses: &
     }
 }
 
-/// The address of a URL, which may be empty, and its path without the first slash. `None` if the text is no such URL.
+/// Splits a `citius://` URL into its address, which may be empty, and its path without the first slash. Returns `None`
+/// if the text does not have that scheme.
 fn split(text: &str) -> Result<Option<(&str, &str)>, CliError> {
     let Some((_, rest)) = text.split_once(':').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("citius")) else {
         return Ok(None);

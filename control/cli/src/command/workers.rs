@@ -42,7 +42,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &WorkersCommand
     Ok(())
 }
 
-/// The one worker with this id, address or host.
+/// Finds the worker whose id, address or host is `name`. Fails unless exactly one matches.
 fn find(mut workers: Vec<WorkerStatus>, name: &str) -> Result<WorkerStatus, CliError> {
     workers.retain(|WorkerStatus { member, .. }| {
         member.data_address == name || member.host == name || member.worker.to_string() == name

@@ -23,8 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Limit for the threads with which a mount's server copies data.
 const THREADS_MAX: usize = 8;
-/// The polling interval while a server waits for a master, and while the command waits for its background mount to
-/// appear.
+/// How often `citius fuse --background` checks whether its mount has appeared.
 const START_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new mount waits for the local worker to prepare its cached files for FUSE passthrough. After that, the
 /// worker finishes in the background.
@@ -144,7 +143,8 @@ async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliEr
     Ok(supervisor)
 }
 
-/// Checks all that can be checked before the mount, and returns its directory.
+/// Validates the arguments and prepares the mount point: removes a dead mount from it, or creates it if it is missing.
+/// Returns its canonical path.
 async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliError> {
     let client = connect(global, Config::without_leases()).await?;
     let dir = resolve(&args.dir)?;

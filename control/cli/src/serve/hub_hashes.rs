@@ -74,7 +74,8 @@ fn check_due_files(
     files.into_iter().map(|(version, mount, path)| (version, advance(version, mount, &path))).collect()
 }
 
-/// Returns whether a file is completely cached and matches its hash.
+/// Returns whether a file is completely cached and matches its hash. On a mismatch, it logs an error and drops the file
+/// from the cache, unless the file is pinned.
 fn check(client: &Client, mounts: &[MountInfo], mount: MountId, store_path: &str) -> Result<bool, Error> {
     let Some(mount) = mounts.iter().find(|info| info.mount == mount) else { return Ok(false) };
     let path = format!("{}/{store_path}", mount.path);

@@ -94,8 +94,8 @@ impl Rounds {
         result.and(self.load(&client, view, files))
     }
 
-    /// Lists the files under a pinned path, and reports them to the cache. Adds a file to `files` if this worker owns
-    /// one of its blocks.
+    /// Lists the persisted files under a pinned path, and reports them to the cache. Adds a file to `files` if this
+    /// worker owns one of its blocks.
     fn list(
         &self,
         client: &Client,

@@ -13,9 +13,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
-/// Limit for concurrent sign-ins. Each takes one of the master's slots for handshakes.
+/// The most sign-ins that are handled at once. Each counts against the master's limit of concurrent handshakes.
 const SIGN_INS_MAX: usize = 4;
-/// The pause after an error that only time resolves, such as too many open files.
+/// The pause after a failed `accept`, such as when the process has too many open files.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The listening socket for sign-ins. Dropping this value removes the socket file.

@@ -7,7 +7,8 @@ use citius_tls::{Acceptor, CertificateFiles};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The flags of TLS, with their files read.
+/// A server's sources of TLS certificates: the files that its flags name, if any, and the token from which the
+/// cluster's own authority is derived.
 pub(super) struct Tls {
     files: Option<Arc<CertificateFiles>>,
     token: Token,

@@ -13,7 +13,8 @@ use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, Change, Mount, State};
 
-/// Limits for the users and the tokens in one reply. A page fits into a frame even with the longest names.
+/// The most users, and the most tokens, in one page of a listing. A page fits into one RPC frame even with the longest
+/// names.
 const PAGE_USERS_MAX: usize = 64;
 const PAGE_TOKENS_MAX: usize = 512;
 
@@ -103,8 +104,8 @@ impl Access {
         Ok(TokenInfo { id, user, note, expires_ms })
     }
 
-    /// Adds a user or replaces the user's groups, if the identity provider is configured to do so. Returns the user if
-    /// anything has changed.
+    /// Applies an identity provider's claims at sign-in: adds the user or replaces the user's groups, if that is
+    /// enabled for this provider. Returns the user if anything has changed.
     pub(crate) async fn follow_provider(&self, subject: &Subject) -> Result<Option<User>, Failure> {
         let known = self.leader.state(|state| state.user(&subject.user).cloned());
         let mut user = match (&known, subject.role_if_new) {
@@ -126,8 +127,8 @@ impl Access {
     }
 
     /// Returns a token for a user whose identity is already verified. `note` describes the credential that was
-    /// presented. A token for the same credential is reused while half of `lifetime_ms` is left, so most sign-ins need
-    /// no Raft write.
+    /// presented. A token for the same credential is reused while more than half of `lifetime_ms` is left, so most
+    /// sign-ins need no Raft write.
     pub(crate) async fn sign_in(&self, user: &str, note: &str, lifetime_ms: u64) -> Result<SignedIn, Failure> {
         self.leader.check_read_lease()?;
         let Some(known) = self.leader.state(|state| state.user(user).cloned()).filter(|_| !is_built_in(user)) else {
@@ -181,7 +182,8 @@ impl Access {
         Outcome::Access(Box::new(AccessOutcome::Issued(Secret::from(self.leader.config.token.for_user(id).to_hex()))))
     }
 
-    /// Records in the Raft log which user is setting a TTL. On expiry, the path is deleted with that user's rights.
+    /// Records in the Raft log which user is setting a TTL that deletes its path. On expiry, the delete runs with that
+    /// user's rights. Does nothing for other TTLs.
     pub(crate) async fn log_ttl_owner(
         &self,
         principal: &Principal,

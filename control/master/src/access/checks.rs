@@ -64,7 +64,8 @@ impl Access {
             return Ok(());
         }
         let rule = operation.rule();
-        // Reload the paths' owners and modes. Those stored in a bucket are only cached, and may have been evicted.
+        // Reload the paths' owners and modes. If a bucket stores them, the master has only a cached copy, which may
+        // have been evicted.
         self.resolver.stored.load(&Vec::from_iter(rule.paths.into_iter().flatten()), Use::Name).await?;
         self.check_rule(&principal.user, &rule)
     }
@@ -176,8 +177,8 @@ impl Access {
                 self.check_rename(user, &one, &other).await?;
                 self.check_rename(user, &other, &one).await
             }
-            // Only the owner may link a file, because the link's owner could change the file through it. Other users
-            // get `Unsupported`, so that they copy instead.
+            // Only the owner may hard-link a file, because the new link's owner could change the file through it. Other
+            // users get `Unsupported`, so that they copy instead.
             Operation::Link(from, to) => self.leader.rights(|rights| {
                 rights.check_rights(user, &parse(to)?.parent().unwrap_or_else(NamespacePath::root), WRITE | SEARCH)?;
                 rights
@@ -197,7 +198,8 @@ impl Access {
             Operation::Access(access) if let AccessOperation::ChangeAcl(path, _) = &**access => {
                 self.leader.rights(|rights| rights.check_owner(user, &parse(path)?))
             }
-            // As on Linux, only a user who could open a file can keep others from locking it.
+            // As on Linux, a user may lock a file only if they could open it: they must own it, or be allowed to read
+            // or write it.
             Operation::SetLocks(request) if !request.is_held && !request.locks.is_empty() => {
                 self.leader.rights(|rights| {
                     let path = parse(&request.file.path)?;
@@ -307,8 +309,9 @@ impl Access {
         }
     }
 
-    /// Refuses a user's move of a symbolic link to another directory. A relative link would then point at other files,
-    /// which the store would open without checking the user's rights.
+    /// Keeps users other than superusers from moving a symbolic link of a local-folder under-store to another
+    /// directory. A relative link would then point at other files, which the store would open without checking the
+    /// user's rights. Mounts with `permissions=folder` are exempt, because they follow no links.
     pub(crate) fn check_move_of_link(&self, user: &User, rename: &Change) -> Result<(), Failure> {
         if let Change::IntentBegin { mount, action: Action::Rename { from, to, .. }, versions } = rename
             && versions.source.as_ref().is_some_and(Vec::is_empty)
@@ -422,8 +425,8 @@ fn check_manages(principal: &Principal, owner: Option<&str>, work: &str) -> Resu
     }
 }
 
-/// Checks that the caller began the upload or is a superuser. This is the only protection of its parts, which have no
-/// permissions.
+/// Checks that the caller began this S3 multipart upload or is a superuser. Nothing else protects the upload's parts,
+/// which have no permissions.
 fn check_upload(state: &State, principal: &Principal, name: &UploadName) -> Result<(), Failure> {
     state.upload(name).map_or(Ok(()), |_| check_manages(principal, state.upload_owner(name), "the upload"))
 }

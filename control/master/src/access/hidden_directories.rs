@@ -73,8 +73,9 @@ impl Access {
         Ok(())
     }
 
-    /// If `directory` is the escaped name of a directory that has the same name as an object in its bucket, returns the
-    /// path of that object. Otherwise returns `None`.
+    /// If `directory` is an escaped name (it ends with a tab), returns the path without the tab: the path of the object
+    /// that would hide the directory. Returns `None` for other names, and in stores whose names may really contain
+    /// tabs.
     fn hiding_object(&self, directory: &NamespacePath) -> Result<Option<NamespacePath>, Failure> {
         if directory.name().and_then(hiding_name).is_none() {
             return Ok(None);

@@ -34,7 +34,7 @@ pub(crate) struct NewName<'a> {
     pub(crate) attributes: Option<&'a Attributes>,
 }
 
-/// The facts known about the directories above a new name.
+/// Whether the parent directories of a new path are known to exist, are required to exist, or are created.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parents {
     Exist,
@@ -50,7 +50,8 @@ impl Parents {
 }
 
 impl Access {
-    /// Checks that a user may create a name, and logs its permissions and those of its missing parents.
+    /// Checks that a user may create a path, and writes the permissions of the path and of its missing parents to the
+    /// Raft log. A superuser usually needs no log entry.
     pub(crate) async fn claim_name(
         &self,
         user: &User,
@@ -132,7 +133,8 @@ impl Access {
             && (!user.is_superuser() || !above.default.0.is_empty())
         {
             above = above.of_new_entry(user, kind == EntryKind::Directory || !names.is_empty());
-            // The files of superusers have the owner of their mount, with or without an ACL.
+            // No owner is recorded for a superuser's files, so they show the owner of their mount, even if they inherit
+            // an ACL.
             let group = above.group.clone().filter(|group| !user.is_superuser() || group != user.primary_group());
             let own =
                 Permissions { owner: above.owner.clone().filter(|_| !user.is_superuser()), group, ..above.clone() };
@@ -174,7 +176,8 @@ impl Access {
         self.leader.rights(|rights| rights.check_rights(user, &existing, wanted))
     }
 
-    /// Checks that a user may delete a path. Unlike `rm -r` on Linux, a refusal leaves the whole tree in place.
+    /// Checks that a user may delete a path. For a recursive delete the whole tree is checked in advance, so a refusal
+    /// deletes nothing, unlike `rm -r` on Linux.
     pub(super) async fn check_removal(
         &self,
         user: &User,

@@ -62,8 +62,8 @@ impl Files {
         written
     }
 
-    /// Rotates the shared audit file if it is full. Also resets the per-user byte budgets when their interval has
-    /// ended.
+    /// Rotates the shared audit file if it is full. The bytes that each user may add to that file are reset at each
+    /// rotation, or after `BUDGET_INTERVAL` without one.
     pub(super) fn tend(&mut self) -> io::Result<()> {
         let is_full = self.shared.metadata()?.len() >= FILE_BYTES_MAX;
         if is_full || self.budgets_since.elapsed() >= BUDGET_INTERVAL {

@@ -63,9 +63,9 @@ enum Source {
 pub(crate) struct AuditDraft<'a> {
     log: &'a AuditLog,
     source: Source,
-    /// The beginning of each line.
+    /// The JSON fields that all lines of the request begin with: the time and the caller.
     head: Vec<u8>,
-    /// The rest of each line without its result, one after the other.
+    /// The JSON fields of each operation, except its result, concatenated. `entries` has the boundaries.
     text: Vec<u8>,
     /// For each operation: its index in the request, the offset at which it ends in `text`, and whether it is logged
     /// only if refused.
@@ -172,7 +172,8 @@ impl AuditDraft<'_> {
             if is_refusal || !needs_refusal && !matches!(status, Some(Status::Busy | Status::NotLeader)) {
                 lines.extend_from_slice(&self.head);
                 lines.extend_from_slice(text);
-                // The reason is logged because a worker's request to publish a file names neither the user nor the
+                // If a superuser is refused an operation that is not normally audited, log the error message too. A
+                // worker's request to publish a user's file is such a case, and only the message names the user and the
                 // path.
                 field(
                     &mut lines,

@@ -5,8 +5,8 @@ use citius_wire::{Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status};
 
 use super::Principal;
 
-/// How a caller sees symbolic links. A caller that sees links as links also gets the other [`FileInfo::own`]
-/// attributes.
+/// Whether a caller sees symbolic links themselves or their targets. A caller that sees the links also gets the other
+/// attributes of the under-store's file ([`FileInfo::own`]).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Links {
     Seen,
@@ -50,7 +50,7 @@ impl Links {
     }
 }
 
-/// Refuses a link that Citius does not follow.
+/// Fails if the entry is a symbolic link that dangles or leads out of its mount.
 pub(crate) fn check_followed(FileInfo { path, own, .. }: &FileInfo) -> Result<(), Failure> {
     match own.link.as_ref().map(|link| link.end) {
         None | Some(LinkEnd::Inside | LinkEnd::Above) => Ok(()),

@@ -26,7 +26,8 @@ impl Parts {
         if principal.is_s3_endpoint() && principal.user.is_superuser() { Self::Shown } else { Self::Hidden }
     }
 
-    /// Whether a listing leaves out this entry.
+    /// Whether a listing leaves out this entry, because it is a multipart upload part or a client's recent temporary
+    /// file.
     pub(crate) fn hides(self, entry: &FileInfo, wall_clock_ms: u64) -> bool {
         let is_recent = wall_clock_ms.abs_diff(entry.modified_ms) < TEMPORARY_FILE_AGE_MS_MAX;
         self == Self::Hidden && entry.path.starts_with(UPLOAD_FILE_PREFIX) && (is_recent || is_part_name(&entry.path))

@@ -23,7 +23,7 @@ pub(crate) struct Peer {
 #[derive(Clone)]
 pub(crate) struct Principal {
     pub(crate) peer: Arc<Peer>,
-    /// The user whose rights count.
+    /// The effective user, whose permissions are checked.
     pub(crate) user: Arc<User>,
     /// The owner of the token, if the owner is impersonating `user`.
     pub(crate) actor: Option<Arc<User>>,
@@ -80,8 +80,8 @@ fn impersonate(state: &State, actor: &User, name: &str) -> Result<Arc<User>, Fai
 }
 
 impl Principal {
-    /// Checks that the token is still valid, and that the user has the same role and groups. Otherwise the client must
-    /// send its request again.
+    /// Checks that the caller's token is still valid and its user is unchanged. If the user has changed (its role or
+    /// groups, for example), fails with `Busy`, so that the client sends the request again.
     pub(crate) fn check_current(&self, state: &State, now_ms: u64) -> Result<(), Failure> {
         if self.peer.users(state, now_ms)?.0 == self.user {
             return Ok(());

@@ -6,7 +6,7 @@ use citius_wire::{Failure, NamespacePath, User};
 
 use crate::state::{Rights, State};
 
-/// The reader of a report.
+/// The user to whom a status report is shown. `None` stands for a superuser, who may see everything.
 #[derive(Clone, Copy)]
 pub(crate) struct Viewer<'a>(Option<&'a User>);
 

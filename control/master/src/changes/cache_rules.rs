@@ -1,4 +1,4 @@
-//! Pins and quotas: setting them, and listing them with their use.
+//! Pins and quotas: setting them, and listing them with the cache space that their paths use.
 //!
 //! Removing a pin or a quota does not ask the under-store: another program may have deleted the path, or the store may
 //! be down.

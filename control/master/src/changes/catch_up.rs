@@ -39,7 +39,8 @@ const CONCURRENT_MAX: usize = 32;
 /// A failed change is retried after a quarter of its age, but after this long at the latest.
 const PAUSE_MS_MAX: u64 = 10_000;
 
-/// The last failures of deferred changes, each with the time of its next attempt. A new leader tries all at once.
+/// For each deferred change (acknowledged, but not yet applied to the bucket) that has failed: its last error and the
+/// time of its next attempt. This is not replicated, so a new leader retries immediately.
 #[derive(Default)]
 pub(crate) struct CatchUpFailures(Mutex<HashMap<NamespacePath, (Failure, u64)>>);
 
@@ -76,7 +77,8 @@ impl Intents {
         }
     }
 
-    /// Applies the due changes of one mount. Returns whether any of them was completed.
+    /// Applies up to `ROUND_CHANGES_MAX` deferred changes that are due to the bucket of one mount. Returns whether any
+    /// of them was completed.
     async fn catch_up_round(self: &Arc<Self>, mount: MountId) -> bool {
         let due = self.due_changes(mount);
         let results = join_bounded(due.len(), CONCURRENT_MAX, |i| self.catch_up(&due[i].0, &due[i].1)).await;

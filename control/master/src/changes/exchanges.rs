@@ -19,7 +19,8 @@ use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Caller, Change, Exchange, ExchangeChange, IntentId, Reply, State};
 use crate::stored_attributes::Use;
 
-/// How often a waiting exchange is checked. Its pending rename is retried with a separate backoff.
+/// How often an interrupted exchange of two paths tries to continue. A rename that it has already logged is retried
+/// separately, with its own backoff.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Intents {
@@ -86,7 +87,8 @@ impl Intents {
     ) -> Result<(), Failure> {
         while let Some(exchange) = self.leader.state(|state| state.exchange(id).cloned()) {
             let is_pending = |state: &State| state.intents().any(|intent| exchange.is_next(&intent.action));
-            // Both conditions are read under one lock, because the end of a rename also advances the step.
+            // The next rename may start if it is not logged yet and the exchange is still at the same step. Both facts
+            // are read under one lock, because a rename that finishes changes both.
             let is_due = || self.leader.state(|state| !is_pending(state) && state.exchange(id) == Some(&exchange));
             if !is_due() {
                 return Err(interrupted());
@@ -134,7 +136,7 @@ impl Intents {
     }
 }
 
-/// Whether to run or to abandon an exchange that has changed nothing yet.
+/// Whether to run or to abandon an exchange of two paths if none of its renames has happened yet.
 #[derive(Clone, Copy)]
 enum Start {
     Begin,

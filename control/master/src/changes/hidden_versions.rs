@@ -61,7 +61,8 @@ impl Intents {
         self.leader.propose(None, Change::Condition(Box::new(change))).await.map(drop)
     }
 
-    /// Refuses to rename a directory if its unpersisted files could not be persisted under their new paths.
+    /// Refuses to rename a directory if the new path of an unpersisted file below it would be too long for the
+    /// under-store or the namespace.
     pub(super) fn check_room_below(
         &self,
         mounted: &Mounted,

@@ -19,16 +19,17 @@ use crate::state::{Change, Command};
 use crate::stores::table::Mounted;
 
 impl Intents {
-    /// Records the directories that a request has created. For a request from an S3 endpoint, all except buckets are
-    /// marked as implied, which means that they vanish with their last object.
+    /// Records whether newly created directories are *implied*, which means that they vanish with their last object.
+    /// Those that an S3 endpoint creates are, except for buckets and the targets of a recent mkdir. Marking them is
+    /// best effort.
     pub(crate) async fn note_new_directories(
         &self,
         principal: &Principal,
         mut directories: Vec<NamespacePath>,
     ) -> Result<(), Failure> {
         if !principal.is_s3_endpoint() {
-            // Clear the implied flag. It may be left over from an earlier directory of the same name that another
-            // program has deleted.
+            // Other callers' directories must stay when empty, so clear the `implied` flag. It may be left over from an
+            // earlier directory of the same name that another program has deleted.
             return self.set_implied(&directories, false).await;
         }
         let now_ms = self.leader.now_ms();

@@ -68,13 +68,15 @@ enum Attempt {
     Finished(Result<(), Failure>),
     /// A rename has succeeded by copying these files.
     Copied(MountId, Vec<CopiedFile>),
-    /// The store is unavailable, and the result unknown: it must be asked again.
+    /// The result is not known yet, usually because the under-store is unavailable. The store must be asked again
+    /// later.
     Retry(Failure),
 }
 
 impl Intents {
-    /// Carries out intents that were just logged, each [for its user](act_for), and logs their results. The locks are
-    /// held until all intents have ended; if a store does not answer, the background task that waits for it keeps them.
+    /// Carries out intents (logged mkdirs, links, deletes and renames) in their under-stores, each [as its
+    /// user](act_for), and logs the results. The path locks in `guard` are held until all have ended. If a store does
+    /// not answer, its intent returns an error, and a background task keeps the locks until the outcome is known.
     pub(crate) async fn execute_intents(
         self: &Arc<Self>,
         with_users: Vec<(IntentId, Option<&str>)>,
@@ -126,7 +128,8 @@ impl Intents {
         results
     }
 
-    /// Finds out what became of an intent that was pending when the previous master stopped.
+    /// Finds out whether an under-store change (intent) that the previous leader left unfinished took effect, and logs
+    /// the result.
     pub(crate) async fn conclude(self: &Arc<Self>, id: IntentId) {
         let Some(intent) = self.leader.state(|state| state.intent(id).cloned()) else { return };
         let scope = match intent.action {
@@ -278,7 +281,8 @@ impl Intents {
         let cause = || self.resolver.pending_intents.cause(id).unwrap_or_else(|| interrupted_failure(&intent));
         match outcome {
             Ok(ChangedScope::Nothing) => Attempt::Finished(Err(cause())),
-            // Not a retryable status: a retry would only report that the source is missing.
+            // It cannot be determined whether the rename happened. The client gets a status that it does not retry,
+            // because a retry would only report that the source is missing.
             Ok(ChangedScope::Unknown) => {
                 Attempt::Finished(Err(Failure::new(Status::UnderStore, unknown_result(&cause()).message)))
             }
@@ -295,7 +299,7 @@ impl Intents {
                 if !is_final || !matches!(fence.run(fence.wait_until_quiet(&*store)).await, Some(Ok(()))) {
                     return self.retry_later(&intent, &failure, failures);
                 }
-                // Not a retryable status: waiting clients must get the error, not repeat the operation.
+                // The change is abandoned, so even a transient error gets a status that clients do not retry.
                 let status = if error.is_transient() { Status::UnderStore } else { failure.status };
                 Attempt::Finished(Err(Failure { status, ..failure }))
             }
@@ -311,8 +315,8 @@ impl Intents {
             .then(|| self.resolver.cache.begin_new_directory(mounted.id, store_path, mounted.interval))?
     }
 
-    /// Whether the first path of an intent is known not to exist once the intent succeeds. A delete does not guarantee
-    /// this, because removing an object can uncover a directory of the same name.
+    /// Whether the deleted path, or the source of a rename, can be cached as missing once the intent succeeds. This is
+    /// not a given, because removing an object can uncover a directory of the same name.
     fn leaves_nothing(&self, mounted: &Mounted, intent: &Intent) -> bool {
         let hidden = format!("{}{ESCAPE}", intent.store_path);
         let is_fresh = |at_ms| mounted.interval.is_fresh(at_ms, self.leader.now_ms());
@@ -322,7 +326,7 @@ impl Intents {
             && self.resolver.cache.missing_since(mounted.id, &hidden).is_some_and(is_fresh)
     }
 
-    /// Whether the state has any entry inside this directory.
+    /// Whether the replicated state has any entry inside this directory, such as an unpersisted file.
     fn has_children(&self, path: &str) -> bool {
         NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|state| has_entries(state, &path)))
     }

@@ -3,7 +3,7 @@
 //! - `prepare` validates a mkdir, link, delete or rename, `intents` logs it ahead of execution, and `store_change`
 //!   carries it out in the under-store.
 //! - `catch_up` applies already acknowledged changes to buckets in the background.
-//! - `exchanges` swaps two paths by three renames.
+//! - `exchanges` swaps two paths by three renames, and `moves` defers the copying for renames in buckets.
 //! - `hidden_versions` tracks the stored versions that unpersisted files will overwrite.
 //! - `objects` handles S3-style operations, such as conditional deletes, tags and multipart uploads.
 //! - `implied` marks the directories that S3 puts create implicitly.

@@ -21,8 +21,8 @@ use crate::state::{Action, Change, DeferredChange, Move, MovedObject, Overlay, S
 use crate::stored_attributes::SeenFile;
 use crate::stores::table::Mounted;
 
-/// Limit for the paths of a deferred rename. A larger tree is renamed in the bucket at once, which takes far fewer
-/// requests.
+/// Limit for the number of paths in a deferred rename, which is acknowledged first and applied to the bucket later. A
+/// larger tree is renamed while the client waits, which takes far fewer requests.
 const PATHS_MAX: usize = 2048;
 /// Limit for the total length of the paths of a deferred rename, which must fit into one command.
 const PATH_BYTES_MAX: usize = 512 << 10;
@@ -77,7 +77,8 @@ impl Intents {
         }
         change.directories = tree.directories.into_iter().map(NamespacePath::into_string).collect();
         for (path, file) in tree.files {
-            // The file's attributes are loaded because another cluster may have just created it as a private file.
+            // Load the attributes that the bucket stores for this file, so that they move with it. Another cluster may
+            // have just created the file with restrictive permissions.
             let FoundFile { version, length, modified_ms, .. } = file;
             Box::pin(self.resolver.stored.load_file(SeenFile {
                 mount,

@@ -40,8 +40,8 @@ impl Intents {
             });
         }
         let path = NamespacePath::parse(operation.changed_path().expect("it is a delete"))?;
-        // The writer is looked up before the version, because an unpersisted file is closed without a lock. If there is
-        // no writer now, the version cannot change.
+        // Check for an open write before reading the file's version. Closing a write can replace the version without
+        // taking the path lock, so the version is stable only if no write was open beforehand.
         let has_writer = self.leader.state(|state| state.resolve(&path).map(|found| found.writer.is_some()))?;
         let resolved = self.resolver.resolve_uncached(&path).await?;
         match (operation, version_of(&resolved.entry, &path)?) {
@@ -71,8 +71,8 @@ impl Intents {
         Ok(delete)
     }
 
-    /// Validates a delete that a write-back client had queued, and that arrives after the client's write lease has
-    /// ended. The delete is refused unless the path still has the file version or directory given in `seen`.
+    /// Validates a delete that a client had queued under its write lease. If the client no longer holds the lease, the
+    /// delete is refused unless the path has no writer and still has the file version `seen` (`None` for a directory).
     pub(crate) async fn check_queued_delete(
         &self,
         principal: &Principal,
@@ -153,7 +153,8 @@ impl Intents {
                 self.resolver.stat_uncached(&resolved.mounted, path).await?;
                 return Err(changed());
             }
-            // A reader can do without the metadata, so it gets a status that clients do not retry.
+            // The request is part of a read that can do without the object's metadata, so fail with a status that
+            // clients do not retry.
             Err(error) if tags == TagLookup::IfCounted => {
                 return Err(Failure { status: Status::UnderStore, ..failed(error) });
             }

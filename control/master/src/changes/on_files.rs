@@ -76,7 +76,8 @@ impl Settings {
             Ok(()) => Ok(()),
             // The file is not persisted yet, and gets its attributes when it is.
             Err(StoreError::NotFound { .. }) => return Ok(()),
-            // The mkdir still succeeds, because the new directory already belongs to its user.
+            // The mkdir succeeds although the attributes could not be set, because the new directory already belongs to
+            // its user.
             Err(_) if is_required && matches!(operation, Operation::Mkdir { .. }) => Ok(()),
             Err(error) if is_required => Err(failure::of_store("changing", &error, path)),
             Err(error) => {
@@ -92,8 +93,8 @@ impl Settings {
         result
     }
 
-    /// Returns the attributes to set on the stored file now. A file that is being replaced gets most attributes with
-    /// its next content instead.
+    /// Returns the attributes to set on the under-store's file now. If the path has newer content that is not persisted
+    /// yet, most attributes are left out, and are set when that content is persisted.
     fn change_of_file(&self, mounted: &Mounted, path: &NamespacePath, operation: &Operation) -> AttributeChange {
         let kept = mounted.kept_attributes();
         let mut change = self

@@ -1,4 +1,5 @@
-//! Checks a mkdir, delete or rename, and records the versions that it may change, before its intent is logged.
+//! Validates a mkdir, link, delete or rename before it is logged as an intent (a write-ahead record), and determines
+//! which stored file versions it may replace or remove.
 
 use std::sync::Arc;
 
@@ -22,8 +23,9 @@ use crate::state::{ATTRIBUTES_FORMAT, Action, Change, DeferredChange, Overlay, P
 use crate::stored_attributes::{SeenFile, Use};
 
 impl Intents {
-    /// Prepares a mkdir. `None` if there is nothing to do: the directory exists in a read-only mount, and `parents` is
-    /// set.
+    /// Validates a mkdir and returns the change to log. Returns `None` if `parents` is set, the directory exists, and
+    /// the under-store must be left alone: the path is a mount point, the mount is read-only, or the user is not a
+    /// superuser.
     pub(crate) async fn prepare_mkdir(
         &self,
         principal: &Principal,
@@ -315,8 +317,8 @@ impl Intents {
             other => return other.map(|()| Vec::new()),
         };
         let Some(parent) = missing else { return Ok(Vec::new()) };
-        // A directory at the path of an unpersisted file would keep it from being persisted. The lock keeps new files
-        // from appearing above the path.
+        // Refuse if an ancestor of the path is an unpersisted file, which could never be persisted once a directory
+        // took its place. The caller's path lock keeps such a file from appearing after this check.
         self.leader.state(|state| state.check_ancestors(path))?;
         let store_path = parse_store_path(&resolved.mounted, &parent)?;
         let _recalled = Box::pin(self.leader.recall_for_path(&parent)).await;
@@ -343,7 +345,7 @@ impl Intents {
     }
 }
 
-/// Whether the state has any file or subdirectory inside `directory`.
+/// Whether the replicated state has any file or subdirectory inside `directory`. The under-store is not consulted.
 pub(super) fn has_entries(state: &State, directory: &NamespacePath) -> bool {
     state.children(directory, "").any(|(_, overlay)| overlay != Overlay::Hidden)
 }

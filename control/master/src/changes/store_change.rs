@@ -30,7 +30,8 @@ pub(super) struct StoreChange<'a> {
     pub(super) at: &'a StorePath,
     /// The target of a rename or a link.
     pub(super) to: &'a StorePath,
-    /// Whether the source of a rename is a directory that may exist only in the state.
+    /// Whether the source of a rename is a directory that the under-store may lack, because it has entries in the
+    /// replicated state, such as unpersisted files.
     pub(super) may_be_missing: bool,
     /// Whether the intent applies a deferred change. A deferred mkdir succeeds even if another program has created the
     /// directory.
@@ -43,7 +44,9 @@ impl StoreChange<'_> {
         let Self { store, intent, at, to, may_be_missing, is_catch_up } = self;
         let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
-        // The whole subtree counts as changed for a link, because paths below a link to a directory may be cached.
+        // Work out how much cached metadata the change invalidates: one name for a regular file or an empty directory
+        // in a bucket, and otherwise the whole subtree. A symbolic link counts as a subtree, because it may point to a
+        // directory.
         let is_empty_prefix =
             matches!(intent.action, Action::Delete { recursive: false, .. }) && !store.capabilities().real_directories;
         let is_one_name = seen.source.is_some() && !has_link(intent) || is_empty_prefix;
@@ -63,8 +66,8 @@ impl StoreChange<'_> {
             }
             Action::Delete { recursive, .. } => {
                 match store.delete_seen(at, &seen, if *recursive { Depth::Recursive } else { Depth::Empty }).await {
-                    // The path existed only in the state, or another program deleted it first. Nothing is left below it
-                    // either.
+                    // The path existed only in the replicated state, or another program deleted it first. Nothing is
+                    // left below it either.
                     Err(error) if is_missing(&error) => Ok(ChangedScope::Name),
                     deleted => deleted.map(|()| scope),
                 }
@@ -150,7 +153,8 @@ impl StoreChange<'_> {
                 match store.finish_rename(at, to, began_ms).await {
                     // The target is not a copy of the source, so both stay.
                     Err(StoreError::AlreadyExists { .. }) => Ok(ChangedScope::Nothing),
-                    // The store may have executed the delete of the first attempt only now.
+                    // The source has just vanished. The store may have executed a delayed delete request of the
+                    // interrupted rename.
                     Err(error) if is_missing(&error) => Ok(ChangedScope::Unknown),
                     finished => finished.map(|_| ChangedScope::Tree),
                 }

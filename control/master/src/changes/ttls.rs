@@ -40,7 +40,8 @@ impl Settings {
         if !is_missing().await? {
             return Ok(());
         }
-        // With the lock, nobody sets a new TTL meanwhile.
+        // Check again under the path lock, which keeps clients from setting a new TTL between the check and the
+        // removal.
         let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
         let _guard = self.resolver.wait_for_locks(path, self.resolver.locks.lock(&request)).await?;
         if !self.leader.state(|state| state.has_settled_ttl(path)) || !is_missing().await? {
@@ -67,7 +68,7 @@ impl Settings {
                     PathEntry::Missing => self.end_ttl_if_missing(path).await,
                     _ => Ok(()),
                 });
-            // After a failure, the path is looked at again in its next turn.
+            // Errors and timeouts are ignored, because each path is checked again in the next cycle.
             drop(tokio::time::timeout(WATCH_TIMEOUT, futures::future::join_all(looks)).await);
             after = paths.get(WATCHED_TOGETHER_MAX - 1).cloned();
         }

@@ -64,7 +64,8 @@ impl Masters {
         self.adjust_time_of_day().await;
     }
 
-    /// Logs the median of the masters' wall clocks as the time of day, if that has changed.
+    /// Sets the cluster's time of day to the median of the masters' wall clocks, if the two differ by more than
+    /// `TIME_OF_DAY_ERROR_MS_MAX`. While a reachable master's clock is unknown, the time only moves forward.
     pub(crate) async fn adjust_time_of_day(&self) {
         let Some(clock) = self.median_clock() else { return };
         let time_of_day_ms = wall_ms().saturating_add_signed(clock.ahead_ms);

@@ -9,7 +9,8 @@ use lru::LruCache;
 
 use crate::callers::Principal;
 
-/// A URL that has not been reported for this long is no longer served.
+/// How long the report of an S3 endpoint or a POSIX mount stays valid. After that, its URLs and its disk usage are no
+/// longer shown.
 const URL_TIMEOUT_MS: u64 = 5000;
 const SPOOL_HOLDERS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
 
@@ -42,7 +43,8 @@ impl Interfaces {
         total.reread_bytes = total.reread_bytes.saturating_add(growth.reread_bytes);
         self.urls.extend(growth.urls.iter().map(|url| (url.clone(), (growth.clone(), now_ms))));
         for reported in &growth.spool {
-            // Any user can send a report, so the row includes the sender's name and address.
+            // Any user can send a report and name anybody in it, so the label also shows the sender's authenticated
+            // name and address.
             let holder: String = reported.user.chars().filter(|char| !char.is_control()).take(NAME_BYTES_MAX).collect();
             let user = format!("{holder} at {}@{}", sender.user.name, sender.peer.address);
             self.spools.put(user.clone(), (LimitUse { user, limit: LimitUse::SPOOL.to_owned(), ..*reported }, now_ms));

@@ -87,7 +87,7 @@ pub(crate) fn health(raft: &Raft<StateMachine>) -> Vec<MasterHealth> {
     masters.collect()
 }
 
-/// Whether a master helps to commit entries.
+/// Whether a master helps to commit Raft entries: it is a voter, answers, does not lag, and has a working log.
 pub(crate) fn is_in_quorum(master: &MasterHealth) -> bool {
     master.info.is_voter && problem_of(master).is_none()
 }

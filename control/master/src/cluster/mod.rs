@@ -37,7 +37,7 @@ use recovery::Recovering;
 pub(crate) struct Masters {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,
-    /// Whether a recovery was unfinished when the term began.
+    /// Whether a disaster recovery was unfinished when this master became the leader.
     began_recovering: bool,
     recovering: Recovering,
     backups: Arc<Backups>,

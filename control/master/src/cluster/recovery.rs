@@ -44,8 +44,9 @@ impl Masters {
         Err(Failure::new(Status::Unavailable, message))
     }
 
-    /// Refuses a namespace change while requests from the masters before a disaster recovery may still reach the
-    /// under-store. The recovered state has no record of those requests, so they may affect any path of the mount.
+    /// After a disaster recovery, refuses namespace changes for as long as requests that the former masters sent may
+    /// still reach the under-store. The recovered state has no record of those requests, so they may affect any path of
+    /// the mount.
     pub(crate) fn check_no_former_requests(&self, change: &Change) -> Result<(), Failure> {
         let mount = match change {
             Change::Create(create) if self.began_recovering => create.mount,
@@ -71,8 +72,8 @@ impl Masters {
         Err(Failure::new(Status::Busy, message))
     }
 
-    /// While a disaster recovery is unfinished, keeps a worker from deleting older files that the recovered metadata
-    /// does not know, by removing those tasks from `work`.
+    /// During a disaster recovery, removes from `work` the `Drop` tasks for files written before the recovery. The
+    /// worker thus keeps files that the restored metadata lacks.
     pub(super) fn spare_unknown_files(&self, worker: WorkerId, work: &mut Vec<Work>) {
         if self.leader.state(|state| state.is_recovering()) {
             let prefix = self.leader.key_prefix();
@@ -92,9 +93,9 @@ impl Masters {
         })
     }
 
-    /// Cleans up the unpersisted files that a disaster recovery has left outdated. If the under-store has a file at the
-    /// same path, the outdated one is removed so that the stored one shows; otherwise it stays, marked as lost.
-    /// `checked` holds the files that were already looked up in this term.
+    /// Cleans up *outdated* files: those that restored metadata lists as unpersisted, but that no worker has any more.
+    /// If the under-store has a file at the same path, the outdated one is removed so that the stored one shows;
+    /// otherwise it stays, marked as lost. `checked` holds the files that were already looked up in this term.
     pub(crate) async fn forget_outdated_files(&self, checked: &mut hashbrown::HashSet<FileKey>) {
         let outdated: Vec<_> = self.leader.state(|state| {
             let files = state.is_recovering().then(|| state.backlog().iter()).into_iter().flatten();

@@ -17,9 +17,9 @@ use crate::stores::table::Mounted;
 use crate::writes::backlog::BacklogScope;
 
 /// Limit for the files that a status request checks for data loss, because the state is locked during the check. A
-/// sample is enough: any large set of files has blocks on every worker.
+/// sample is enough, because a large set of files very likely has blocks on every worker.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
-/// Limit for the mounts or keys that one warning names.
+/// Limit for the mounts or S3 access keys that one warning names.
 const NAMED_MAX: usize = 8;
 
 /// The URI of a mount without its secrets.
@@ -65,7 +65,7 @@ impl Cluster {
                 let last_seen = self.leader.registry.last_seen(id, incarnation, now);
                 let LastSeen { ago, mut counters, devices, view_version } =
                     last_seen.unwrap_or_else(|| LastSeen { ago: now - self.leader.started, ..LastSeen::default() });
-                // Until the first heartbeat, only the registration tells the memory of the worker.
+                // Until the worker's first heartbeat, use the memory size from its registration.
                 if counters.memory_capacity_bytes == 0 {
                     counters.memory_capacity_bytes = worker.memory_bytes;
                 }

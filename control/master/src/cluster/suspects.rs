@@ -1,4 +1,5 @@
-//! The under-stores and workers that a leader probes to find out whether it is cut off (member/handover.rs).
+//! Selects the under-stores and workers that the leader probes for reachability. If the leader cannot reach them but
+//! another master can, member/handover.rs hands the leadership over.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;

@@ -79,7 +79,8 @@ pub(crate) enum Scope {
     Scratch,
 }
 
-/// The log and the tables that all parts of the service share. Each term has its own instance.
+/// This master's access to the Raft log as the leader, and the in-memory tables that all parts of the metadata service
+/// share. It is created anew for each Raft term.
 pub(crate) struct Leader {
     pub(crate) raft: Raft<StateMachine>,
     pub(crate) config: ServiceConfig,
@@ -189,8 +190,8 @@ impl Leader {
         Err(Failure::new(Status::Unavailable, "not all masters are known to run this release: upgrade or start them"))
     }
 
-    /// Logs changes in order, in as few entries as their size allows, and applies their effects. If the log fails, all
-    /// changes without a reply fail with the same error.
+    /// Appends commands to the Raft log in order, in as few entries as their size allows, and applies their effects.
+    /// Returns one result per command. If an entry cannot be logged, all commands in that entry get the error.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Failure>> {
         if self.scope == Scope::Scratch {
             return commands.iter().map(|command| self.apply_effects(self.apply_unlogged(command))).collect();
@@ -305,7 +306,8 @@ impl Leader {
         self.state(|state| state.time_of_day_ms(self.now_ms()))
     }
 
-    /// Signs a capability with the newest key.
+    /// Signs a capability (a token with which a client proves its access rights to workers) with the cluster's newest
+    /// key.
     pub(crate) fn sign(&self, claims: &Claims) -> Result<Vec<u8>, Failure> {
         Ok(claims.sign(&self.signing_key()?))
     }

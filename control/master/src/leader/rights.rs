@@ -78,7 +78,7 @@ impl Leader {
         self.state(|state| peer.principal(state, now_ms))
     }
 
-    /// See [`Principal::check_current`].
+    /// Checks that the caller's token is still valid and its user is unchanged; see [`Principal::check_current`].
     pub(crate) fn check_current(&self, principal: &Principal) -> Result<(), Failure> {
         if principal.peer.is_admin() {
             return Ok(());

@@ -22,7 +22,7 @@ pub(crate) struct Scratch {
     /// Lock order: this is locked after the logged state and before `directories`.
     pub(crate) files: RwLock<ScratchState>,
     directories: Mutex<BTreeMap<MountId, Arc<Directories>>>,
-    /// A random number, which tells this term from all others.
+    /// A random number that distinguishes this leader's scratch state from that of every other Raft term.
     pub(crate) seed: u64,
 }
 
@@ -67,8 +67,8 @@ impl Leader {
         })
     }
 
-    /// Evicts empty directories if there are too many. Returns the changes that save the top levels of directories in
-    /// the log.
+    /// Evicts empty scratch directories if there are too many. Returns the changes that save each scratch mount's top
+    /// directory levels in the Raft log, so that they survive a change of leader.
     pub(crate) fn tend_directories(&self) -> Vec<CatalogChange> {
         let all = self.scratch.directories.lock().clone();
         let tend = |(mount, directories): (MountId, Arc<Directories>)| {

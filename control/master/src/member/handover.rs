@@ -19,7 +19,8 @@ use crate::cluster::masters;
 use crate::cluster::suspects::Targets;
 use crate::service::Service;
 
-/// The pause between two rounds of reachability probes. A mount that was not used since the last round is not probed.
+/// The pause between two rounds in which the leader probes whether it can reach under-stores and workers.
+/// `Cluster::suspects` selects the targets of a round.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a follower waits for a probed under-store or worker to answer.
 pub(crate) const FOLLOWER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,7 +30,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 const HANDOVER_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 impl Member {
-    /// Watches, in every term, whether another master would be a better leader.
+    /// The background task that hands the leadership over when this master cannot reach an under-store or worker that
+    /// another master can.
     pub(crate) async fn hand_over_when_cut_off(&self) {
         let mut failing = Targets::new();
         let mut last_handover = None;

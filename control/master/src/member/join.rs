@@ -26,7 +26,7 @@ const I_AM_NEW: [u8; 16] = *b"citius: am new.\n";
 const QUESTIONS_MAX: usize = 64;
 
 /// Asks a cluster for the URI of its root mount. Returns `None` unless the root is a folder in the first master's home
-/// directory.
+/// (state) directory.
 pub(crate) async fn home_root_of(masters: &str, token: &Token) -> Result<Option<String>, Failure> {
     Ok(list(&mut KnownMasters::new(masters), token).await?.1)
 }
@@ -89,7 +89,8 @@ async fn list(known: &mut KnownMasters, token: &Token) -> Result<(Vec<MasterInfo
 }
 
 impl Member {
-    /// Makes sure that this master is a voter at `address`. Without `seeds`, only a member's address is corrected.
+    /// Makes sure that this master is a voter at `address`. `seeds` are the masters named by `--join`. Without them, a
+    /// master that is not a member fails instead of joining.
     ///
     /// Only the leader knows for sure whether this master was removed, but the election of a leader may need this
     /// master's vote. So if no leader answers, this relies on the local log and returns false. The caller must then run

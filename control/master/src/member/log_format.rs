@@ -1,5 +1,5 @@
-//! Raises the format of the log once all masters know the new one. A master stops at a command that it does not know,
-//! so a leader must not use new ones during an upgrade.
+//! Raises the Raft log's format version once all masters support the new one. A master stops when it meets a command
+//! that it cannot decode, so the leader must not log new kinds of commands during a rolling upgrade.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{Member, transport};
 use crate::leader::Leader;
 use crate::state::{Change, LOG_FORMAT, State};
 
-/// How often the other masters are asked, and how long each may take to answer.
+/// How often the other masters are asked which log format they support, and how long each may take to answer.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Member {
@@ -25,7 +25,7 @@ impl Member {
         }
     }
 
-    /// Logs the newest format if all other masters say that they know it.
+    /// Switches the Raft log to the newest format version if all other masters report that they support it.
     pub(super) async fn raise_log_format(&self, leader: &Leader) {
         if leader.state(State::log_format) >= LOG_FORMAT {
             return;

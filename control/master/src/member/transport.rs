@@ -24,7 +24,8 @@ use tokio::time::timeout;
 use crate::raft::{CallProgress, MESSAGE_BYTES_MAX, Raft, Transport};
 use crate::state_machine::StateMachine;
 
-/// Idle connections to one master: enough for entries, heartbeats, votes and a snapshot.
+/// Limit for the idle connections kept to one master. It allows concurrent Raft calls for entries, heartbeats, votes
+/// and a snapshot.
 const IDLE_MAX: usize = 8;
 /// A connection on which nothing arrives for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);

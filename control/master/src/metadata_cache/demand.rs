@@ -11,9 +11,9 @@ use std::ops::Range;
 
 use lru::LruCache;
 
-/// How many different files of a directory must be read to justify listing one more page.
+/// A directory's listing is prefetched at a rate of one page for this many different files read in it.
 const FILES_PER_PAGE: usize = 16;
-/// Limit for the pages that are listed in one directory. That many fill half of the default cache.
+/// Limit for the listing pages that are prefetched for one directory. That many fill half of the default cache.
 const PAGES_MAX: usize = 128;
 /// Limit for the directories whose use is tracked.
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).expect("it is not 0");
@@ -42,7 +42,7 @@ const FIRST_NAME: &str = "!";
 /// Limit for the walks that are tracked.
 const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
 
-/// Identifies the task that revalidates a directory.
+/// Identifies a background task that keeps listing a busy directory to refresh its cached metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RevalidationId(u64);
 
@@ -127,7 +127,7 @@ struct Walk<T> {
     is_shuffled: bool,
 }
 
-/// The tree listing whose next pages may contain a requested directory.
+/// Tells the caller which recursive listing to continue, because its next pages may contain the requested directory.
 pub(crate) struct WalkStep<'a, T> {
     pub(crate) top: &'a str,
     /// The directory at which the listing starts.
@@ -138,8 +138,8 @@ pub(crate) struct WalkStep<'a, T> {
 }
 
 impl<T: Clone + Default> Walk<T> {
-    /// Starts listing the whole tree below `top` if that is likely to take at most `pages_max` pages. Returns whether
-    /// it started.
+    /// Switches to prefetching the whole tree below `top`, for a walk that visits directories in no particular order.
+    /// Returns false if that has already begun, or if the tree's estimated size is unknown or above `pages_max` pages.
     fn begin_shuffled(
         &mut self,
         top: &str,
@@ -223,7 +223,8 @@ impl<T: Clone + Default> Walks<T> {
         })
     }
 
-    /// Counts a listing that the cache has answered.
+    /// Records that a directory listing was served from the cache. This earns prefetch credit for the tree walks above
+    /// that directory.
     pub(crate) fn on_hit(&mut self, directory: &str) {
         for top in ancestors(directory) {
             if let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.directories == WALK_DIRECTORIES) {

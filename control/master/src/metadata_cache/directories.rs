@@ -74,9 +74,10 @@ pub(super) struct Directory {
     begun_ms: Option<u64>,
     /// Whether the last stat in this directory has found a directory or nothing.
     pub(super) has_missed_file: bool,
-    /// When the directory was last listed for readers.
+    /// When the directory was last listed to serve reads, rather than only to validate a change.
     pub(super) read_ms: Option<u64>,
-    /// Until this time, namespace changes do not trigger another listing of this directory.
+    /// Until this time, no further listing of this directory is started just to validate creates, renames and deletes
+    /// in it.
     pub(super) claimed_until_ms: u64,
 }
 
@@ -279,7 +280,7 @@ impl Directory {
         }
     }
 
-    /// Adds a name unless it is there.
+    /// Adds a name unless it is already known, and returns its entry.
     fn add(&mut self, name: &str, new: Name) -> &mut Name {
         self.names.entry(name.into()).or_insert_with(|| {
             self.bytes += NAME_BYTES + name.len();

@@ -164,8 +164,8 @@ impl MetadataCache {
         dropped
     }
 
-    /// Returns the cached page that follows the name `after`, if no part of it is older than
-    /// [`MetadataCache::listing_age_ms`] reports.
+    /// Serves the listing page that follows the name `after` from the cache. Returns `None` if the cached listing has
+    /// expired, or if any part of the page is unknown or older than the listing's start.
     pub(crate) fn page(
         &self,
         (mount, path): (MountId, &str),
@@ -238,7 +238,8 @@ impl MetadataCache {
         read_ms.is_some_and(|read_ms| interval.is_fresh(read_ms, now_ms))
     }
 
-    /// Claims the right to list the parent of `path` for `period_ms`. Returns false if another caller has claimed it.
+    /// Reserves the listing of the parent of `path` for `period_ms`, so that only one caller lists it in that period.
+    /// Returns false if an earlier reservation is still running.
     pub(crate) fn claim_listing(&self, mount: MountId, path: &str, period_ms: Range<u64>) -> bool {
         let mut directories = self.directories.lock();
         let directory = directories.follow(&(mount, split(path).0.to_owned()));
@@ -254,8 +255,8 @@ impl MetadataCache {
         self.directories.lock().follow(&(mount, split(path).0.to_owned())).forget_gaps();
     }
 
-    /// Call this before making a directory, and pass the result to [`MetadataCache::keep_new_directory`]. `None` unless
-    /// a stat or a listing has found nothing there, and nothing below it has changed since.
+    /// Call this before making a directory, and pass the result to [`MetadataCache::keep_new_directory`]. Returns
+    /// `None` unless the cache knows the path to be missing, because only then is the new directory sure to be empty.
     pub(crate) fn begin_new_directory(
         &self,
         mount: MountId,

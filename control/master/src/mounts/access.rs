@@ -27,7 +27,8 @@ use crate::stores::table::{HOME_ROOT, Mounted};
 /// local-folder under-stores as it does.
 const FIRST_COMPARISONS_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_COMPARISONS_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How many placements are tried for a new file, per worker of the ring.
+/// Limits the search for a hash ring position that puts a new file on a worker that can use its under-store: this many
+/// positions are tried per worker in the ring.
 const PLACES_PER_WORKER_MAX: u64 = 32;
 /// Limit for the workers that one warning names.
 const NAMED_MAX: usize = 5;
@@ -44,7 +45,8 @@ enum Verdict {
 /// The workers that must not persist files, by mount.
 pub(crate) type Excluded = HashMap<MountId, Vec<WorkerId>>;
 
-/// The state of one worker for one mount.
+/// Whether one worker can use one mount's under-store: its last error, and how its local folder compares with the
+/// master's.
 struct Entry {
     incarnation: Incarnation,
     fault: Option<String>,
@@ -96,7 +98,7 @@ impl StoreAccess {
         Self { table: Mutex::default(), has_remote_workers: ring.members.iter().any(is_remote) }
     }
 
-    /// The workers that cannot use a mount, in order.
+    /// Returns the workers that cannot use a mount's under-store, sorted by id.
     pub(crate) fn faulty_workers(&self, mount: MountId) -> Vec<WorkerId> {
         self.table.lock().of(mount).filter(|(_, entry)| entry.fault.is_some()).map(|(worker, _)| worker).collect()
     }
@@ -191,7 +193,8 @@ impl Mounts {
     }
 
     /// Returns, for each mount, the workers that must not persist its files because they cannot use its under-store. If
-    /// no worker can, none is excluded, so that the failed attempts show the reason in the backlog.
+    /// no worker can, none is excluded, so that the failed attempts show the reason in the backlog. All are excluded
+    /// while the master and the workers disagree about which local folder the mount shows.
     pub(crate) fn excluded_from_persisting(&self) -> Excluded {
         let ring = self.leader.state(|state| state.persisting_ring());
         let excluded = self.leader.stores.all().into_iter().filter_map(|mounted| {

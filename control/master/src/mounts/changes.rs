@@ -18,7 +18,8 @@ use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, s
 
 /// How long an unmount waits for the mount's file attributes to be written to its bucket.
 const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default mode of a mount that uses personal credentials.
+/// The default permission mode of a mount whose credentials belong to one person. It keeps other users from reading
+/// with those credentials.
 const CLOSED_MODE: u32 = 0o700;
 
 impl Mounts {
@@ -97,13 +98,15 @@ impl Mounts {
         }
     }
 
-    /// Answers [`Operation::UpdateRevisions`].
+    /// In a mount of versioned repositories, moves the branches around `path` to their newest commits, and invalidates
+    /// the mount's cached metadata. See [`Operation::UpdateRevisions`].
     pub(crate) async fn update_revisions(&self, path: &str) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let mounted =
             self.leader.stores.find(self.leader.state(|state| state.resolve(&path).map(|found| found.mount.id))?)?;
         let updated = mounted.store()?.update_revisions(&parse_store_path(&mounted, &path)?).await;
-        // Caches are cleared even after a failure, because some revisions may have been updated before it.
+        // Clear the mount's cached metadata even if the update failed, because some repositories may already show their
+        // new revisions.
         self.resolver.cache.changed_under(mounted.id, "");
         drop(self.leader.recall_for_path(&mounted.path).await);
         let updated = updated.map_err(|error| failure::of_store("updating", &error, &path))?;
@@ -123,8 +126,8 @@ impl Mounts {
         Err(Failure::new(Status::InvalidArgument, message))
     }
 
-    /// Stores all attributes of a mount that is about to be removed. Its bucket may be gone for good, so a failure does
-    /// not prevent the unmount.
+    /// Writes the unsaved file attributes (such as owners and modes) of a mount to its bucket before an unmount. The
+    /// bucket may be gone for good, so a failure does not prevent the unmount.
     async fn store_attributes(&self, mount: &NamespacePath) {
         let stored = timeout(STORE_ATTRIBUTES_TIMEOUT, self.resolver.stored.store_all(mount, |_| true)).await;
         if !matches!(stored, Ok(Ok(()))) {
@@ -162,7 +165,8 @@ impl Mounts {
         Ok(())
     }
 
-    /// Refuses to mount the master's home or a folder in it, because they hold keys and logs.
+    /// Refuses to mount the master's home (state) directory or a folder in it, because that would expose its secret
+    /// keys and its Raft log.
     async fn check_outside_home(&self, uri: &str) -> Result<(), Failure> {
         let Some(home) = Path::new(folder_of(&self.leader.config.home_root)).parent() else { return Ok(()) };
         let resolved = (tokio::fs::canonicalize(home).await, tokio::fs::canonicalize(folder_of(uri)).await);
@@ -211,7 +215,8 @@ impl Mounts {
         Ok((store_spec(&uri, &merged, mount.read_only), MountOptions(merged)))
     }
 
-    /// Refuses to mount over a mount, before the under-store is contacted. The state checks this again.
+    /// Refuses to mount at an existing mount point, before the under-store is contacted. The replicated state machine
+    /// checks this again.
     fn check_unmounted(&self, path: &NamespacePath) -> Result<(), Failure> {
         match self.mount_at(path) {
             None => Ok(()),

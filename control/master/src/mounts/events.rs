@@ -19,13 +19,15 @@ use crate::stores::table::Mounted;
 
 /// The number of concurrent long polls on each queue. Each poll returns at most ten messages.
 const RECEIVERS: usize = 4;
-/// How often the mounts are searched for new queues, and at most how often an empty queue is asked.
+/// The interval at which the mounts are checked for newly configured event queues. It is also the minimum time between
+/// two polls of an empty queue by one receiver.
 const QUEUE_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure of a queue.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Mounts {
-    /// Answers [`citius_wire::Operation::ReportEvents`].
+    /// Applies an object store's change notification, received by webhook, to the mount at `path`. See
+    /// [`citius_wire::Operation::ReportEvents`].
     pub(crate) async fn receive_events(&self, path: &str, message: &str) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let mounted = self.leader.stores.all().into_iter().find(|mounted| mounted.path == path);
@@ -69,7 +71,8 @@ impl Mounts {
         }
     }
 
-    /// The background task that reads the queues of all mounts.
+    /// The background task that starts receivers for each mount that has a message queue with its bucket's change
+    /// notifications.
     pub(crate) async fn read_event_queues(self: Arc<Self>) {
         let mut receivers = JoinSet::new();
         loop {

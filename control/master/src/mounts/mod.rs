@@ -27,7 +27,8 @@ pub(crate) struct Mounts {
     resolver: Arc<Resolver>,
     settings: Arc<Settings>,
     pub(crate) store_access: StoreAccess,
-    /// Write-locked while a mount is added or removed, and read-locked while a job is logged.
+    /// Keeps jobs from being submitted while a mount is added or removed. A mount change takes the write lock, and a
+    /// job submission the read lock.
     pub(crate) changing: RwLock<()>,
 }
 

@@ -21,10 +21,11 @@ use crate::metadata_cache::{Found, SyncInterval, Trust};
 use crate::state::{Overlay, split};
 use crate::stores::table::Mounted;
 
-/// How old cached metadata may be for a change whose caller waits for the store anyway.
+/// The maximum age of cached metadata that validates a namespace change, if the caller waits for the under-store
+/// anyway.
 const RECENT_MS: u64 = 4_000;
-/// The minimum time between two listings of a directory on behalf of changes. In a large directory, the page that one
-/// change lists may not help the next.
+/// The minimum time between two listings of one directory that are made to validate namespace changes. Without it, each
+/// change in a large directory might list another page.
 const LISTING_INTERVAL_MS: u64 = 1_000;
 /// A CLI command that has sent this many requests is taken to be a bulk operation, which may rely on the cache.
 const COMMAND_REQUESTS_MAX: Serial = Serial(32);
@@ -41,8 +42,9 @@ pub(crate) enum Reliance {
 }
 
 impl Reliance {
-    /// Chooses how far a request relies on the cache. Interactive requests never do, because people often name a path
-    /// that another program has just made, and would not notice a saved request.
+    /// Chooses how old the cached metadata that validates a request may be. HTTP requests and the first requests of a
+    /// CLI command use none, because people often name a path that another program has just made, and would not notice
+    /// the time saved.
     pub(crate) fn of(principal: &Principal, serial: Serial, waits_for_store: bool) -> Self {
         match principal.peer.login.interface.as_str() {
             "http" => Self::Never,
@@ -187,14 +189,16 @@ impl Resolver {
         self.leader.state(|state| names.all(|name| state.deferred_at(&format!("{directory}/{name}")).is_some()))
     }
 
-    /// Whether the state has nothing at a path, and no change of it is under way.
+    /// Whether the under-store alone determines what is at `path`: the replicated state has no entry there, and no
+    /// change of the path is in progress.
     pub(super) fn is_only_in_store(&self, path: &NamespacePath) -> bool {
         self.leader
             .state(|state| state.resolve(path).is_ok_and(|found| found.overlay == Overlay::None && !found.is_changing))
     }
 
-    /// Invalidates the cache for a file that the store has refused, so that the next attempt asks the store. Another
-    /// program may be writing to the same directory.
+    /// Invalidates the cached metadata of a file whose write the under-store has refused, so that the next attempt asks
+    /// the store. Also forgets which other names in its directory are missing, because another program may be writing
+    /// there.
     pub(crate) fn note_refused_file(&self, mounted: &Mounted, path: &NamespacePath) {
         let store_path = relative_to_mount(mounted, path);
         self.cache.changed(mounted.id, store_path, None, self.leader.now_ms());

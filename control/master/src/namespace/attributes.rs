@@ -47,7 +47,8 @@ impl Reader {
         let in_folders = entries.iter().filter(|info| info.is_mount || mounted.folder_permissions.is_some());
         let in_folders: Vec<_> = in_folders.map(|info| format!("{directory}/{}", info.path)).collect();
         let walks = self.leader.read_folders(&in_folders).await;
-        // The attributes are loaded again, because they may have been evicted during a long listing.
+        // Load the file attributes that the bucket stores for this directory. This is repeated for each page, because
+        // they may have been evicted during a long listing.
         self.resolver.stored.load_directory(directory).await?;
         let directory = relative_to_mount(mounted, directory);
         // An error from reading permissions counts only for this mount's own local folder. A nested mount whose folder
@@ -55,8 +56,8 @@ impl Reader {
         if mounted.folder_permissions.is_some()
             && let Some(walk) = walks?.get(&mounted.id)
         {
-            // Only names that really are in the folder are kept. The listing may have come from the cache, or through a
-            // link that has replaced the directory.
+            // Keep only the names that exist in the local folder or lead to a nested mount. The listing may have come
+            // from the cache, or through a symbolic link that has replaced the directory.
             let is_there = |name: &str| {
                 walk.get(format!("{directory}/{name}").trim_start_matches('/')).is_some_and(|step| step.inode.is_some())
             };

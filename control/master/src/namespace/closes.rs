@@ -27,7 +27,8 @@ impl ClosingFiles {
         announcements.filter(|(_, until_ms)| now_ms < **until_ms).map(|(client, _)| *client).collect()
     }
 
-    /// The size and the usage of [`SharedLimit::Closes`].
+    /// Returns the limit for files that POSIX mounts have announced as closed but still uploading
+    /// ([`SharedLimit::Closes`]), and how many each user has.
     pub(crate) fn usage(&self, now_ms: u64) -> (u64, Usage) {
         let files = self.0.read();
         let held = files.values().flatten().filter(|(_, until_ms)| now_ms < **until_ms);
@@ -53,14 +54,16 @@ impl ClosingFiles {
 }
 
 impl Reader {
-    /// Answers [`citius_wire::Operation::AnnounceClose`].
+    /// Records or withdraws a POSIX mount's announcement that a file is closed but still uploading, which delays other
+    /// clients' opens. See [`citius_wire::Operation::AnnounceClose`].
     pub(crate) async fn announce_close(
         &self,
         client: ClientId,
         path: &NamespacePath,
         is_closing: bool,
     ) -> Result<Outcome, Failure> {
-        // No lease is granted while the guard lives, so no client can cache an open that precedes the announcement.
+        // Recall the metadata leases on the path, and grant none until the announcement is recorded. Otherwise a client
+        // could keep opening the file from its own cache.
         let _recalled = if is_closing { Some(self.leader.recall_for_path(path).await) } else { None };
         let now_ms = self.leader.now_ms();
         if is_closing

@@ -1,5 +1,5 @@
-//! Times for the directories that have none: prefixes of a bucket that Citius has not changed, mount points, and
-//! directories that only unpersisted files imply.
+//! Supplies modification times for the directories that have none: prefixes of a bucket that Citius has not changed,
+//! mount points, and directories that only unpersisted files imply.
 //!
 //! Such a directory has the time at which this leader first saw it, or last saw it change. That is never older than its
 //! entries, which is the safe choice because clean-up jobs delete old directories.

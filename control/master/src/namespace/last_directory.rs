@@ -8,7 +8,8 @@ use citius_wire::{MountId, NamespacePath, StatAttributes, User};
 use crate::leader::Leader;
 use crate::state::State;
 
-/// The cached checks of one user. It must not be used in mounts with `permissions=folder`.
+/// One user's cached permission checks for the directory that it used last. This must not be used in mounts with
+/// `permissions=folder`, whose permissions change without a log entry.
 #[derive(Default)]
 pub(crate) struct LastDirectory(Option<Directory>);
 
@@ -17,13 +18,13 @@ pub(super) struct Directory {
     /// The directory's normalized path, with a trailing slash.
     prefix: String,
     applied_commands: u64,
-    /// The directory's mount, and the offset at which the mount-relative part of a path begins. `None` if the log has
-    /// no entries below the directory.
+    /// The directory's mount, and the offset at which the mount-relative part of a path begins. `None` if no path below
+    /// the directory has attributes of its own in the replicated state.
     entries: Option<(MountId, usize)>,
     /// The rights that the user was found to have on a file that inherits all its permissions.
     rights: u8,
-    /// A mode in the under-store, and the attributes that are shown for a file which has that mode and no entry in the
-    /// log.
+    /// The attributes last shown for a file that inherits all its permissions, with that file's mode in the
+    /// under-store. They are reused for further such files with the same mode.
     pub(super) attributes: Option<(Option<u16>, StatAttributes)>,
 }
 

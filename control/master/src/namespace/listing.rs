@@ -34,7 +34,7 @@ pub(crate) trait PageSink: Send {
     fn page(&mut self, page: ListPage) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
-/// A name in a directory, as the state knows it.
+/// A directory entry from the replicated state, rather than from the under-store.
 struct StateEntry {
     name: String,
     entry: PathEntry,

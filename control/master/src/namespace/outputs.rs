@@ -20,11 +20,12 @@ pub(crate) struct OutputReaders {
 }
 
 impl Reader {
-    /// Notes that an unpersisted file is being opened.
+    /// Records an open of an unpersisted file that can be recomputed from its lineage, and requests the recomputation
+    /// if the file is lost.
     ///
     /// # Errors
-    /// If the file is a lost output, this returns `Busy` while it is recomputed, which clients of all releases retry,
-    /// or `DataLost` if it cannot be recomputed.
+    /// For such a lost file: `Busy`, which clients of all releases retry, while it is being recomputed, or `DataLost`
+    /// if that is impossible. Also `Busy` if a lost file has just been replaced.
     pub(super) fn open_output(&self, file: &MemoryFile, path: &NamespacePath) -> Result<(), Failure> {
         let readers = &self.output_readers;
         let is_lost = file.presence == Presence::Lost;

@@ -21,7 +21,8 @@ use crate::folders::{LINK_SEARCH_TIMEOUT, folder_of_store, is_copy_into_source};
 use crate::state::{Change, PriorVersions};
 use crate::stores::table::{CHECK_TIMEOUT, Mounted};
 
-/// Limit for the directories that are listed in the search for a file to compare.
+/// Limit for the directories that are listed to find a sample file, which is used to test whether two mounts show the
+/// same store.
 const LISTINGS_MAX: usize = 16;
 /// Bounds the threads that compare folders, whose file system may stop answering.
 static FOLDER_THREADS: Semaphore = Semaphore::const_new(8);
@@ -123,7 +124,8 @@ impl Resolver {
         Ok(())
     }
 
-    /// Answers [`citius_wire::Operation::LinkTarget`].
+    /// Returns the target of the symbolic link at `path`, as the under-store reports it. See
+    /// [`citius_wire::Operation::LinkTarget`].
     pub(crate) async fn link_target(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
         let mounted =
             self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
@@ -221,7 +223,7 @@ impl Side<'_> {
         StorePath::parse(path.strip_prefix(self.root()).ok()?.to_str()?).ok()
     }
 
-    /// Some file below a directory of the bucket or server.
+    /// Finds any file below `top`, a path within the whole bucket or server. Gives up after `LISTINGS_MAX` listings.
     async fn find_file(&self, top: &Path) -> Option<PathBuf> {
         let mut pending = vec![top.to_owned()];
         for _ in 0..LISTINGS_MAX {

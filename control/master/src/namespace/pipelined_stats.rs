@@ -20,7 +20,8 @@ use crate::state::{Overlay, Resolution};
 /// being applied.
 const STATS_PER_LOCK_MAX: u64 = 512;
 
-/// A directory of which the state knows nothing, so only the under-store decides what is below it.
+/// A directory with no entries in the replicated state, so that paths below it can be looked up directly in the
+/// under-store's cached metadata.
 struct StoreDirectory {
     /// The directory's path, with a trailing slash.
     prefix: String,
@@ -31,7 +32,7 @@ struct StoreDirectory {
 }
 
 impl StoreDirectory {
-    /// Finds the topmost directory above `path` of which the state knows nothing.
+    /// Finds the topmost directory above `path` that has no entries in the replicated state.
     fn above(path: &str, resolution: &Resolution<'_>) -> Option<Self> {
         let Resolution { mount, store_path, overlay: Overlay::None, is_changing: false, known_bytes, .. } = *resolution
         else {

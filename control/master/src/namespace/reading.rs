@@ -1,5 +1,5 @@
-//! `stat`, `open` and `ring`. They are answered without waiting if the state, the metadata cache or a local file system
-//! has the answer.
+//! Answers `stat`, `open` and requests for the workers' hash ring. They need no waiting if the replicated state, the
+//! metadata cache or a local file system has the answer.
 //!
 //! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the
 //! reply.
@@ -32,7 +32,7 @@ pub(crate) const INLINE_OPERATIONS_MAX: usize = 64;
 type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
 type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 
-/// The answer for a path that needs no request to its under-store.
+/// The result of looking a path up in the replicated state and the metadata cache, without asking the under-store.
 pub(super) enum Cached {
     /// The path's metadata, with the `path` field left empty.
     Info(FileInfo),
@@ -40,7 +40,8 @@ pub(super) enum Cached {
 }
 
 impl Reader {
-    /// Answers a batch into `results` if no operation has to wait, and none is refused. Returns whether it did.
+    /// The fast path for a batch of reads: answers it into `results` if no operation has to wait or fails its
+    /// permission check. Otherwise returns false, and the caller must ignore `results` and take the general path.
     pub(crate) fn try_answer(
         &self,
         principal: &Principal,
@@ -126,7 +127,8 @@ impl Reader {
         Ok(Outcome::Info(self.resolved_info(&resolved, &path)?))
     }
 
-    /// Answers an `open`. `stale` is a version that the client has found to be gone.
+    /// Answers an `open`. `stale` is a file version that the client has found to be gone. If the cache still has that
+    /// version, the under-store is asked again.
     pub(crate) async fn open(
         &self,
         principal: &Principal,
@@ -246,7 +248,8 @@ impl Reader {
         self.leader.state(|state| stored_source(state, file.key))
     }
 
-    /// Issues a capability to read a resolved file.
+    /// Builds the reply to an `open`, including the capability: a signed token that lets the client read the file from
+    /// workers.
     pub(super) fn grant_read(
         &self,
         resolved: &ResolvedPath,
@@ -340,7 +343,8 @@ pub(crate) fn list_entry(mount: MountId, path: String, entry: &PathEntry) -> Opt
     entry_info(mount, entry).map(|info| FileInfo { path, ..info })
 }
 
-// The functions below leave path and attributes empty, so they do not allocate.
+// Converts an entry to a `FileInfo`, or to `None` if it is missing. Like the functions below, it leaves `path` and
+// `attributes` empty to avoid allocations.
 
 fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
     match *entry {

@@ -7,12 +7,12 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
-/// How long after its start a mkdir is assumed to be racing with puts into the same directory.
+/// How long after its start the creation of a directory is assumed to be still in progress.
 const MKDIR_RACE_MS_MAX: u64 = 60_000;
 
-/// The time of the last mkdir request for each directory, used to detect races with S3 puts. A put does not lock the
-/// parents that it creates, and writing a directory marker twice succeeds, so both may believe that they created the
-/// directory.
+/// The time at which the creation of each directory last began, used to detect races with it. For example, an S3 put
+/// does not lock the parents that it creates, and writing a directory marker twice succeeds, so a put and a mkdir may
+/// both believe that they created a directory.
 pub(crate) struct RecentMkdirs(Mutex<LruCache<NamespacePath, u64>>);
 
 impl Default for RecentMkdirs {

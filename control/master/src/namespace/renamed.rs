@@ -58,7 +58,7 @@ pub(crate) struct RenameStart {
     pub(crate) events: u64,
 }
 
-/// Where workers cache a file.
+/// The cache key of a file's blocks, and the placement value that determines which workers hold them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Blocks {
     pub(super) key: FileKey,
@@ -161,8 +161,8 @@ impl Reader {
             renamed.blocks.write().demote(&old);
             renamed.blocks.write().put(new, blocks);
             renamed.add_successor(mounted, old, (new, &to));
-            // The copy is not cached if it is empty, since it may be a directory marker, or if a change event has
-            // arrived that may concern it.
+            // Cache the metadata of the copied object, unless it is empty (it may be a directory marker), or the bucket
+            // has sent a change notification since the rename began.
             let events = mounted.events.lock();
             if copy.len > 0 && events.count == began.events {
                 self.resolver.cache.changed(mount, &to, Some(Found::of_stat(mount, &to, copy, None)), began.at_ms);
@@ -225,7 +225,8 @@ impl Reader {
         }
     }
 
-    /// Answers [`citius_wire::Operation::OpenMoved`].
+    /// Reopens a file version that a client is reading, after the file was renamed or got a new version id with the
+    /// same content. See [`citius_wire::Operation::OpenMoved`].
     pub(crate) async fn open_moved(&self, open: &OpenVersion) -> Result<Opened, Failure> {
         let renamed = &self.renamed;
         let opened_at = NamespacePath::parse(&open.path)?;

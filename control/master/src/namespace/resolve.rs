@@ -36,13 +36,13 @@ pub(crate) enum PathEntry {
     Missing,
     /// A directory.
     Directory { modified_ms: u64, is_mount: bool, own: OwnAttributes },
-    /// A complete file that only workers have.
+    /// A completely written file that is not persisted, and so is served by workers rather than by the under-store.
     MemoryFile(MemoryFile),
     /// A file in the under-store.
     StoredFile(FoundFile),
 }
 
-/// A complete file that only workers have, as the state records it.
+/// The replicated state's metadata of a file that is completely written, but not persisted.
 #[derive(Clone, Copy)]
 pub(crate) struct MemoryFile {
     pub(crate) key: FileKey,
@@ -147,7 +147,7 @@ fn query_state(state: &State, path: &NamespacePath) -> Result<(MountId, StateAns
     Ok((resolution.mount.id, state_answer(state, &resolution)))
 }
 
-/// Looks up a resolved path in the state.
+/// Converts the replicated state's resolution of a path into an entry, or into `AskStore` if the state has none.
 #[inline]
 pub(crate) fn state_answer(state: &State, resolution: &Resolution<'_>) -> StateAnswer {
     match resolution.overlay {
@@ -256,7 +256,8 @@ fn convert_stat(
 }
 
 impl Resolver {
-    /// Resolves a path in the state without waiting; `None` while a rename holds the path, or it is changing.
+    /// Resolves a path in the replicated state without waiting. Returns `None` while a rename has locked the path, or
+    /// another change of it is in progress.
     pub(super) fn try_query_state(&self, path: &NamespacePath) -> Result<Option<(MountId, StateAnswer)>, Failure> {
         if !self.locks.is_readable(path.as_str()) {
             return Ok(None);
@@ -349,7 +350,8 @@ impl Resolver {
         Ok((mounted, answer))
     }
 
-    /// Resolves a path without the metadata cache. Changes need this; the caller holds the lock on the path.
+    /// Resolves a path by asking the under-store instead of the metadata cache, except for directories in the staging
+    /// area of a Hadoop or Spark job. This does not wait for path locks, so the caller may hold them.
     pub(crate) async fn resolve_uncached(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
         self.resolve_likely(path, Likely::File).await
     }
@@ -364,7 +366,8 @@ impl Resolver {
         Ok(ResolvedPath { mounted, entry })
     }
 
-    /// Like [`Self::resolve_uncached`], but a missing path is an error, unless a new file is being written there.
+    /// Resolves a path that must exist or have a new file being written to it; otherwise fails with `NotFound`. Cached
+    /// metadata is used as far as `reliance` allows.
     pub(crate) async fn resolve_existing_or_written(
         &self,
         path: &NamespacePath,

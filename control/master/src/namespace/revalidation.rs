@@ -22,15 +22,18 @@ const PAGES_IN_FLIGHT_MAX: usize = 8;
 /// The shortest sync interval for which directories are listed in the background. With a shorter one, a listing would
 /// expire before it has paid off.
 const SYNC_INTERVAL_MS_MIN: u64 = 1_000;
-/// How often a revalidation task checks whether enough files were read to justify another page.
+/// How often the background listing of a directory checks whether enough of its files were read to justify fetching
+/// another page.
 const EARNING_INTERVAL_MS: u64 = 100;
-/// How often a revalidation task checks whether it is still needed.
+/// How often the task that refreshes a directory's cached metadata checks, between listings, whether the directory is
+/// still being read.
 const IDLE_INTERVAL_MS: u64 = 10_000;
 
 pub(super) struct Revalidations {
     readers: Mutex<Readers>,
     pub(super) pages: Semaphore,
-    /// Limits the entries that are revalidated repeatedly. More would only push each other out of the cache.
+    /// Limits the total number of directory entries that background listings keep fresh. More would only push each
+    /// other out of the cache.
     entries: Arc<Semaphore>,
 }
 
@@ -44,7 +47,7 @@ impl Revalidations {
     }
 }
 
-/// One pass through a directory.
+/// The progress of one background listing of a directory. The listing is repeated every `period_ms`.
 struct Round {
     /// The running listing, or `None` after its last page.
     listing: Option<StoreListing>,

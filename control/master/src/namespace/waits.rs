@@ -20,7 +20,8 @@ const LONG_WAIT_MIN: Duration = Duration::from_millis(500);
 /// a second.
 const PROGRESS_AGE_MAX: Duration = Duration::from_secs(3);
 
-/// The intents that are being carried out, with their callers and fences.
+/// The under-store changes (intents) that are being carried out. Each has its caller, and the fence that tracks its
+/// requests and its progress.
 #[derive(Default)]
 pub(crate) struct RunningIntents(Mutex<BTreeMap<IntentId, (Option<Caller>, Fence)>>);
 
@@ -83,7 +84,8 @@ impl Resolver {
         })
     }
 
-    /// Answers [`citius_wire::Operation::WaitReason`].
+    /// Tells a client why its operation on `path` is slow: `Progressing` if the under-store is working on it, a `Busy`
+    /// error with the reason if it waits for a lock, and otherwise `Done`. See [`citius_wire::Operation::WaitReason`].
     pub(crate) fn wait_reason(&self, caller: Caller, path: &NamespacePath) -> Result<Outcome, Failure> {
         if self.running_intents.is_progressing(caller) {
             return Ok(Outcome::Progressing);

@@ -86,7 +86,7 @@ impl<'a> Item<'a> {
 
 type Outcomes = Vec<Result<Outcome, Failure>>;
 
-/// An operation after its checks.
+/// The result of validating an operation: a change to append to the Raft log, or an immediate answer.
 enum Prepared {
     Change(Change),
     /// There is nothing to log, and this is its result.
@@ -98,8 +98,8 @@ impl Service {
     /// directories).
     pub(super) async fn execute_batch(&self, principal: &Principal, batch: Batch) -> Result<BatchReply, Failure> {
         let client = principal.client;
-        // A `Cluster` status request is answered from the last known state even without the leader's read lease,
-        // because its warnings explain what is wrong.
+        // Requests for the cluster's status or about its masters skip the check of the leader's read lease. They must
+        // work when the quorum is lost, because their answers explain what is wrong.
         if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
             self.leader.check_read_lease()?;
         }
@@ -243,7 +243,8 @@ impl Service {
             (None, _) => return self.execute_halves(group).await,
         };
         let guard = Arc::new(guard);
-        // The locks are held, so an earlier attempt at the same operation has ended by now.
+        // Validate the operations, or replay the recorded replies of retried ones. The path locks are held, so an
+        // earlier attempt at the same operation has ended by now.
         let batch_cache = BatchCache::new(group.len(), self.leader.key_prefix());
         let users: Vec<_> =
             group.iter().map(|item| self.access.user_to_act_for(item.principal, &item.operation)).collect();
@@ -277,8 +278,8 @@ impl Service {
                         intents.push((i, id));
                         Ok(Outcome::Done)
                     }
-                    // A retried create gets the recorded reply of its first attempt. That reply has a different file
-                    // key than this command, so it does not match this arm.
+                    // This arm handles a create that this very command has carried out. A retried create gets the
+                    // recorded reply of its first attempt, which has a different file id, and so falls through.
                     (Ok(Reply::Created { file, epoch }), Command { change, .. })
                         if let Some(create) = change.as_create().filter(|create| create.file == file) =>
                     {
@@ -368,7 +369,8 @@ impl Service {
                 Ok(None) => Ok(Outcome::Done),
                 Err(failure) => Err(failure),
             },
-            // The intent is still pending: resumed after a restart, or waiting for its under-store.
+            // This is a retry, and the under-store change that the first attempt logged is unfinished: it is being
+            // resumed after a restart, or waits for the store.
             Some(Ok(Reply::Intent(_))) => {
                 Err(Failure::new(Status::Unavailable, "the operation is still in progress: try again"))
             }

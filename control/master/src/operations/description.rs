@@ -57,7 +57,8 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// Describes an operation. `is_attempt` tells whether a key identifies an attempt to persist a file of the backlog.
+    /// Describes an operation. `is_attempt` tells whether a file id belongs to a background attempt to persist a file,
+    /// rather than to a client's write.
     pub(super) fn of(operation: &Operation, is_attempt: impl FnOnce(FileKey) -> bool) -> Self {
         let unlocked = |class| Self { class, locks: Ok(Vec::new()), purpose: Purpose::Update };
         let named = |purpose, locks| Self { class: Class::Name, locks, purpose };

@@ -15,7 +15,8 @@ impl Service {
         }
     }
 
-    /// Converts a reply of the state, new or recorded, to the outcome for the client.
+    /// Converts a reply of the replicated state machine to the result for the client. For a retried request, `reply` is
+    /// the recorded reply of the first attempt.
     pub(super) fn outcome(&self, principal: &Principal, reply: Reply) -> Result<Outcome, Failure> {
         match reply {
             Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),

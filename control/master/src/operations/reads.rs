@@ -65,7 +65,8 @@ impl Service {
         let viewer = Viewer::of(&principal.user);
         match operation {
             Operation::Stat { path } => self.reader.stat(principal, path, now_ms).await,
-            // Granting a lease never waits, so it takes effect before the later reads of its group.
+            // Granting a metadata lease never waits, so the lease is in place before the reads that follow it in the
+            // batch, although they run concurrently.
             Operation::Lease { path, is_listing } => {
                 self.leader.grant_lease(&self.resolver.cache, caller.client, path, *is_listing)
             }

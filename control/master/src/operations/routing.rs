@@ -57,7 +57,8 @@ impl Service {
         self.enter(scratch, principal, &mount).await.map(|()| scratch)
     }
 
-    /// Whether a batch is short and its last operation is in a scratch directory, so that it is unlikely to wait.
+    /// Whether a batch is unlikely to wait, because it is short and ends with an operation in a scratch directory (an
+    /// in-memory mount without an under-store). A recursive delete does not qualify.
     pub(crate) fn is_for_scratch(&self, principal: &Principal, batch: &Batch) -> bool {
         let caller = Caller { client: principal.client, serial: batch.first };
         let last = batch.operations.last().filter(|_| batch.operations.len() <= INLINE_OPERATIONS_MAX);
@@ -176,7 +177,8 @@ impl Service {
         }
     }
 
-    /// Whether this service has the write, id, lock or upload that an operation is about, or has answered it before.
+    /// Whether this service knows the open write, file id, lock or upload that an operation refers to, or has answered
+    /// the operation before. It is called on the scratch service, to route operations that have no path.
     fn has_subject_of(&self, caller: Caller, operation: &Operation) -> bool {
         let now_ms = self.leader.now_ms();
         self.leader.state(|state| {
@@ -201,8 +203,8 @@ impl Service {
         })
     }
 
-    /// Returns an error for operations that scratch directories do not support: settings that would have to be
-    /// replicated, and moves, which must leave a durable copy.
+    /// Returns an error for operations that scratch directories (mounts without an under-store) do not support: pins,
+    /// quotas, TTLs, lineage, persisting, and jobs that move or free files.
     fn refusal_of(&self, operation: &Operation) -> Option<Failure> {
         let (paths, reason): (Vec<&String>, _) = match operation {
             Operation::SetPinned { path, is_pinned: true } => (vec![path], "has no pins: keep the file open instead"),

@@ -13,7 +13,8 @@ use crate::writes::backlog::BACKLOG_FILES_MAX;
 const REPORTED_USERS_MAX: usize = 20;
 
 impl Service {
-    /// Answers [`citius_wire::AccessOperation::Usage`].
+    /// Reports how much of each shared resource limit the user `name` consumes, or lists the largest consumers if no
+    /// name is given. See [`citius_wire::AccessOperation::Usage`].
     pub(super) fn answer_usage(&self, principal: &Principal, name: Option<&str>) -> Result<Outcome, Failure> {
         if principal.user.role != UserRole::Administrator && name != Some(&principal.user.name) {
             return Err(denied("only administrators see what other users use".to_owned()));

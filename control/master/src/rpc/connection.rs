@@ -43,7 +43,8 @@ const BUFFER_BYTES_MAX: usize = 4 * READ_BYTES;
 /// The first size of a receive buffer. Most of a cluster's connections are idle, or send one short request at a time.
 const BUFFER_BYTES_MIN: usize = 2 << 10;
 
-/// Serves a connection until it ends. Closes it early if a newer connection takes its slot during the handshake.
+/// Serves a connection until it ends, or until this master gains or loses the leadership. Unfinished handshakes are
+/// limited in number, so a newer connection may also evict this one before it has authenticated.
 pub(crate) async fn serve(
     mut stream: impl Stream,
     shared: &Arc<Shared>,
@@ -165,7 +166,7 @@ async fn handshake(
         .await
         .unwrap_or_else(|_| {
             let message = format!("received no hello and proof of the token within {} s", HELLO_TIMEOUT.as_secs());
-            // The status is retryable, because either side may only have been paused.
+            // A handshake timeout gets a retryable status, because the client or this master may only have been paused.
             Ok(Err(Failure::new(Status::Unavailable, message)))
         })?;
     let mut out = Vec::new();
@@ -486,8 +487,9 @@ impl<'a> Dispatcher<'a> {
             return Ok(());
         }
         self.results.clear();
-        // A request with protocol extension fields (`Flags::ADDED`) skips the fast path, whose zero-copy view of the
-        // batch does not include those fields.
+        // Try the fast path for reads first. It writes no audit lines, so it must not answer opens if those are
+        // audited. It is skipped for a request with protocol extension fields (`Flags::ADDED`), which its zero-copy
+        // view of the batch lacks.
         let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
         if head.prelude.flags.has(Flags::ADDED)
             || !self.principal.as_ref().is_ok_and(|principal| {

@@ -133,8 +133,8 @@ impl DeferredRequest {
     }
 }
 
-/// Prepares the audit lines for the operations of a batch that are audited or may be refused. Returns `None` if there
-/// are none.
+/// Prepares audit log lines for the operations of a batch that are audited, that may be refused, or that begin a file's
+/// publication in its under-store. Returns `None` if there are none.
 fn draft_of<'a>(log: &'a AuditLog, principal: &Principal, batch: &Batch) -> Option<crate::audit::AuditDraft<'a>> {
     let mut draft = None;
     for (number, operation) in batch.operations.iter().enumerate() {

@@ -8,14 +8,14 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How many invalid tokens from one IP address are refused at once. Each further refusal is delayed by [`DELAY`], until
-/// the address has sent no invalid token for [`QUIET_INTERVAL`].
+/// How many invalid tokens from one IP address are refused without delay. Each further refusal is delayed by [`DELAY`],
+/// until the address has sent no invalid token for [`QUIET_INTERVAL`].
 const PROMPT_REFUSALS_MAX: u32 = 16;
 const DELAY: Duration = Duration::from_secs(1);
 const QUIET_INTERVAL: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
 
-/// The number of refusals of each address, and the time of its last.
+/// For each IP address, how many invalid tokens it has presented, and when it presented the last.
 pub(crate) struct Refusals(Mutex<LruCache<IpAddr, (u32, Instant)>>);
 
 impl Default for Refusals {

@@ -1,5 +1,5 @@
 //! Serves sign-in connections, on which a client proves its identity to get a token. Anybody can open such a
-//! connection, so it counts as unauthenticated until it closes.
+//! connection, so it counts as an unauthenticated connection until it closes.
 
 use std::io;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 struct Details {
     subject: Option<String>,
     reason: Option<&'static str>,
-    /// The user, if the sign-in has added or changed it.
+    /// The user's record, if this sign-in has created or updated it with data from the identity provider.
     changed: Option<User>,
 }
 

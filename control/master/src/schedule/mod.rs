@@ -184,7 +184,7 @@ async fn reopen_mounts(service: Arc<Service>) {
     loop {
         tokio::time::sleep(REOPEN_INTERVAL).await;
         let degraded = service.leader.stores.all().into_iter().filter(|mounted| mounted.open().is_none());
-        // Concurrently, so that an unreachable store does not delay the others.
+        // The mounts are reopened concurrently, so that an unreachable store does not delay the others.
         let attempts = degraded.map(async |mounted| {
             if mounted.try_open().await {
                 tracing::info!(mount = %mounted.path, "a degraded mount is open again");

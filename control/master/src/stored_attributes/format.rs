@@ -12,7 +12,8 @@ use crate::state::{Stamp, Stamped, StoredEntry};
 
 const FORMAT: u32 = 1;
 
-/// The entries of a directory, by name. The root of a mount has its own attributes under the empty name.
+/// The stored attributes of a directory's children, by name. If the directory is the root of a mount, its own
+/// attributes are under the empty name.
 pub(super) type Entries = BTreeMap<String, StoredEntry>;
 
 #[derive(Serialize, Deserialize)]
@@ -72,8 +73,10 @@ pub(super) fn encode(entries: &Entries) -> Vec<u8> {
     serde_json::to_vec(&Document { format: FORMAT, entries }).expect("all keys are text")
 }
 
+/// Parses an attribute object.
+///
 /// # Errors
-/// Returns a description of the problem if the content is anything that [`encode`] would not have written.
+/// Returns a description of the problem if the JSON is malformed, has another format version, or has an invalid entry.
 pub(super) fn decode(content: &[u8]) -> Result<Entries, String> {
     let Document { format, entries } = serde_json::from_slice(content).map_err(|error| {
         // Only the position is reported, because the parser's message may quote the document, which not every user may

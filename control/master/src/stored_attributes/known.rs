@@ -42,12 +42,12 @@ struct Directory {
     used_ms: u64,
     /// When this leader last wrote, or tried to write, the directory's attribute object.
     written_ms: u64,
-    /// The sequence number of the last change that this leader has written to the attribute object. The log may record
-    /// that later.
+    /// The sequence number of the last change that this leader has written to the attribute object. The Raft log may
+    /// not have recorded that write yet.
     stored_change: u64,
 }
 
-/// Describes the attribute object that was loaded into the log.
+/// Describes a directory's attribute object as this leader last read or wrote it.
 #[derive(Clone, Default)]
 pub(super) struct Loaded {
     /// The object's version, or `None` if the directory has no attribute object.
@@ -55,7 +55,8 @@ pub(super) struct Loaded {
     /// The directory's own attributes, which the object stores under the empty name. They are written by any mount that
     /// has this directory as its root, which need not be this mount.
     pub(super) root: Option<StoredEntry>,
-    /// For the root of this mount, the value that [`Known::private_above`] had when the object was read.
+    /// For the root of this mount, the permissions of the nearest access-restricted directory above the mounted prefix,
+    /// as known when the object was read.
     pub(super) private_above: Option<StoredEntry>,
     pub(super) at_ms: u64,
 }
@@ -132,8 +133,8 @@ impl Known {
         Some(listing.objects.keys().filter(|directory| is_at_or_below(directory, top)).cloned().collect())
     }
 
-    /// Returns the lock for reading or writing a directory's attribute object. A directory that has no such object yet
-    /// stays marked as loaded, so that requests need not wait while the object is first written.
+    /// Returns the lock for reading or writing a directory's attribute object. A directory below the root that has no
+    /// such object yet stays marked as loaded, so that requests need not wait while the object is first written.
     pub(super) fn turn(&mut self, directory: &str) -> Arc<tokio::sync::Mutex<()>> {
         let loaded = self.base_of_write(directory);
         let new = || Directory { loaded, ..Directory::default() };
@@ -190,8 +191,8 @@ impl Known {
         idle.map(|directory| directory.loaded = None).is_some()
     }
 
-    /// Forgets the directories that have been idle since before both `since_ms` and the last listing. That listing
-    /// already reflects all writes of their attribute objects.
+    /// Forgets the directories that have been idle since before both `since_ms` and the last listing, except for the
+    /// root and locked ones. That listing already reflects this leader's writes of their attribute objects.
     pub(super) fn forget_idle(&mut self, since_ms: u64) {
         let since_ms = since_ms.min(self.listed_ms().unwrap_or(0));
         self.directories.retain(|name, directory| {

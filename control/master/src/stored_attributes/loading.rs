@@ -1,4 +1,5 @@
-//! Lists the attribute objects of a bucket, and reads them into the log.
+//! Lists a bucket's attribute objects (hidden per-directory metadata objects), and loads them into the replicated
+//! state.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -38,7 +39,7 @@ impl MountedBucket {
         Ok(())
     }
 
-    /// Waits for a listing that begins after this call.
+    /// Lists the bucket's attribute objects anew. A concurrent listing is reused only if it began after this call.
     pub(super) async fn list_afresh(&self) -> Result<(), Failure> {
         let begun = self.state.listings_begun.load(Relaxed);
         self.list_unless(|_| self.state.last_listing.load(Relaxed) > begun).await

@@ -39,13 +39,13 @@ use known::Known;
 
 /// How long a request waits for attributes that it can do without.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How far the clock of a store may be behind.
+/// How far an under-store's clock is assumed to lag behind the cluster's at most.
 const CLOCK_SKEW_MS_MAX: u64 = 2000;
 /// S3 dates a multipart object by the start of its upload. Only objects of at least `MULTIPART_BYTES_MIN` are affected,
 /// and an upload is assumed to last at most `UPLOAD_MS_MAX`.
 const MULTIPART_BYTES_MIN: u64 = 5 << 20;
 const UPLOAD_MS_MAX: u64 = 24 * 3_600_000;
-/// Limit for the versions in `StoredAttributes::checked`.
+/// Limit for the file versions that are remembered as needing no new listing of the attribute objects.
 const CHECKED_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
 /// Limit for the attribute objects that are read or written at the same time.
 const CONCURRENT_MAX: usize = 32;
@@ -59,7 +59,7 @@ pub(crate) struct StoredAttributes {
     checked: Mutex<LruCache<FileKey, ()>>,
 }
 
-/// A version of a file.
+/// A file version that a lookup has found, and whose permissions may still have to be loaded from its bucket.
 #[derive(Clone, Copy)]
 pub(crate) struct SeenFile<'a> {
     pub(crate) mount: MountId,
@@ -82,7 +82,7 @@ struct BucketState {
     /// Held while the attribute objects are listed.
     listing: tokio::sync::Mutex<()>,
     listings_begun: AtomicU64,
-    /// The number of the last listing that has succeeded.
+    /// The sequence number of the last successful listing, as counted by `listings_begun`.
     last_listing: AtomicU64,
 }
 
@@ -94,7 +94,7 @@ struct MountedBucket {
     state: Arc<BucketState>,
 }
 
-/// The purpose for which a request names its paths.
+/// How a request uses its paths. This decides whether it can go on if a mount point's attributes cannot be loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Use {
     /// The request shows only metadata. A mount point is shown even while its bucket is unreachable.
@@ -151,7 +151,8 @@ impl StoredAttributes {
     ///
     /// # Errors
     /// Fails if attributes cannot be read. The request must then fail too, because without its permissions a private
-    /// file would be readable by everybody.
+    /// file would be readable by everybody. Failures are ignored for an unpersisted file, and for a mount point with
+    /// `Use::Name`.
     pub(crate) async fn load(&self, paths: &[impl AsRef<str> + Sync], purpose: Use) -> Result<(), Failure> {
         for path in paths.iter().map(AsRef::as_ref) {
             if path.contains(ESCAPE) {

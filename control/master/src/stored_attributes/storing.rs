@@ -1,4 +1,4 @@
-//! Writes the changes of directories to their attribute objects.
+//! Writes changed file attributes back to a bucket, as one hidden attribute object per directory.
 //!
 //! Each write is conditional on the version that it replaces, so a delayed request cannot overwrite newer data. If
 //! another cluster has written meanwhile, its entries are merged into the replicated state and the write is retried.
@@ -16,7 +16,7 @@ use crate::state::{Action, BucketChange, Intent, State, StoredEntry, Unstored, s
 /// How often the write of an attribute object is attempted while other clusters keep changing it.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A write of an attribute object that the log does not know of yet.
+/// A completed write of an attribute object that is not yet recorded in the Raft log. It keeps the directory locked.
 struct Written {
     /// The sequence number of the last change that the written object includes.
     last_change: Option<u64>,

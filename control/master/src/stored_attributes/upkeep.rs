@@ -1,5 +1,5 @@
-//! Stores the attributes of directories once they stop changing, and evicts idle directories when the log has too many
-//! entries.
+//! Writes changed attributes back to their buckets in the background, and evicts the attributes of idle directories
+//! when the replicated state caches too many.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::path_locks::{LockRequest, LockScope, PathLocks};
 use crate::state::{BucketChange, State, Unstored, split};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// A directory's attributes are written to the bucket after `REST_MS` without a change, or at the latest `DELAY_MS_MAX`
-/// after the first change.
+/// A directory's attributes are due to be written to the bucket after `REST_MS` without a change, or `DELAY_MS_MAX`
+/// after the first change, whichever comes first.
 const REST_MS: u64 = 1000;
 const DELAY_MS_MAX: u64 = 5000;
 /// The write-back delay for a directory in which only automatically recorded modification times (stamps) have changed.
@@ -69,7 +69,7 @@ struct Upkeep {
     waiting: BTreeMap<String, Waiting>,
     /// The path after which the search for idle directories goes on.
     eviction_cursor: String,
-    /// The last failure that was logged.
+    /// The message of the last logged write failure, kept so that the same warning is not repeated.
     failure: Option<String>,
 }
 

@@ -17,17 +17,17 @@ use parking_lot::Mutex;
 
 use crate::state::{join, split};
 
-/// The backend `scratch:`.
+/// The under-store backend for the URI `scratch:`, which mounts a cache-only directory.
 pub const SCRATCH: &[Backend] = &[Backend::new(&["scratch"], open)];
 
 /// Limit for the directories of one mount. Above half of this number, empty ones are evicted.
 const SCRATCH_DIRECTORIES_MAX: usize = if cfg!(test) { 16 } else { 1 << 22 };
-/// How many directories one round of eviction examines.
+/// How many leaf directories one round of eviction tries to remove at most.
 const EVICTION_ROUND: usize = 20_000;
 /// How many directories of one mount are saved in the log at most.
 const SAVED_DIRECTORIES_MAX: usize = 1024;
-/// If a directory has more subdirectories than this, they are not saved in the Raft log. They are probably named by
-/// hashes, and programs recreate such directories on demand.
+/// If a directory other than the root has more subdirectories than this, they are not saved in the Raft log. They are
+/// probably named by hashes, and programs recreate such directories on demand.
 const SAVED_SIBLINGS_MAX: usize = if cfg!(test) { 2 } else { 200 };
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Directories {
 
 #[derive(Debug)]
 struct Tree {
-    /// The names in each directory, by its path. The path of the root is empty.
+    /// The names of each directory's subdirectories, keyed by its path. The path of the root is empty.
     children: BTreeMap<String, BTreeSet<String>>,
     /// The path at which the last round of eviction has ended.
     cursor: String,

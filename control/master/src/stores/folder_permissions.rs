@@ -53,7 +53,7 @@ pub(crate) struct Step {
     pub(crate) permissions: Arc<Permissions>,
 }
 
-/// The names of uids and gids, each looked up once for a request. An id without a name is written as its number.
+/// Caches the user and group names of uids and gids during one request. An id without a name is shown as its number.
 #[derive(Default)]
 struct Names {
     users: HashMap<u32, String>,
@@ -129,8 +129,8 @@ impl Names {
     fn permissions_of(&mut self, file: &File, metadata: &Metadata) -> io::Result<Permissions> {
         let owner = Some(user_name(&mut self.users, metadata.uid()));
         let group = Some(group_name(&mut self.groups, metadata.gid()));
-        // Access to a link is denied, because a read-only store would follow it with the worker's rights and bypass the
-        // directories above its target.
+        // Access to a symbolic link is denied, because a read-only store would follow it with the worker's rights and
+        // bypass the directories above its target.
         if metadata.is_symlink() {
             return Ok(Permissions { owner, group, ..Permissions::closed() });
         }

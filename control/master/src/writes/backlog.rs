@@ -58,7 +58,8 @@ impl BacklogScope {
 #[derive(Default)]
 pub(crate) struct Persisting {
     pub(crate) plan: Mutex<PersistPlan>,
-    /// The path locks of the persist attempts that have logged their intent to publish, by attempt id.
+    /// The path locks of the background uploads that are about to make their file visible in the under-store, by
+    /// attempt id.
     locks: Mutex<HashMap<FileKey, LockGuard>>,
     /// A signal for each worker, which is notified when a program waits for a file that the worker should persist.
     urgencies: Mutex<HashMap<WorkerId, Arc<Notify>>>,
@@ -129,7 +130,8 @@ impl Writes {
         }
     }
 
-    /// Answers [`citius_wire::Operation::AwaitBacklog`].
+    /// Answers a worker's long poll. Returns when a client waits for a file that this worker should persist, or after
+    /// `AWAIT_TIMEOUT`.
     pub(crate) async fn await_urgent_files(&self, worker: WorkerId) -> Outcome {
         drop(tokio::time::timeout(AWAIT_TIMEOUT, self.persisting.urgency_of(worker).notified()).await);
         Outcome::Done
@@ -140,7 +142,8 @@ impl Writes {
         self.persisting.plan.lock().failures.remove(&file);
     }
 
-    /// Locks the path of a file that is being published, for the next step of the publication.
+    /// Locks a file's path for the next step of publishing it to its under-store, or takes over the lock that the
+    /// previous step has kept. Returns `None` if the file is gone or was just renamed.
     pub(crate) async fn lock_publication(&self, id: FileKey, step: &Change) -> Result<Option<LockGuard>, Failure> {
         if let Some(guard) = self.persisting.locks.lock().remove(&id) {
             return Ok(Some(guard));
@@ -287,7 +290,7 @@ impl Writes {
         Ok(self.leader.state(|state| ids.iter().filter_map(|id| job(state, *id, now_ms)).collect()))
     }
 
-    /// Refuses a new `async-through` file while the backlog of its mount is full. Its writer tries again.
+    /// Refuses a new `async-through` file while too much data of its mount waits to be persisted. The client retries.
     pub(crate) fn check_backlog_room(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some(full) = self.leader.state(|state| self.full_backlog(state, state.mount_of(path)?)) else {
             return Ok(());
@@ -340,8 +343,8 @@ impl Writes {
         ]
     }
 
-    /// Notes a new `async-through` writer of a path, and returns whether it should wait until the pending version is
-    /// uploaded.
+    /// Notes a new `async-through` writer of a path, and returns whether it should wait until the previous version is
+    /// uploaded. Without such waits, a constantly overwritten file would never reach the under-store.
     pub(super) fn is_upload_overdue(&self, path: &NamespacePath) -> bool {
         let pending = self.leader.state(|state| match state.resolve(path).ok()?.overlay {
             Overlay::File(file) => state.backlog().get(file.key).map(|_| file.key),
@@ -370,7 +373,8 @@ impl Writes {
         })
     }
 
-    /// Answers a client that waits for uploads.
+    /// Tells a waiting client how many files at and below `path` are still to be persisted. If none are left, fails if
+    /// one was renamed because another program had written its path.
     pub(crate) fn awaited_backlog(
         &self,
         path: &str,
@@ -437,7 +441,7 @@ impl Writes {
     }
 
     /// Adds to `info` the namespace changes above, at and below `top` that have not reached the bucket yet, counting
-    /// each as an empty file. If `top` is a `_SUCCESS` file, the changes in its whole directory count.
+    /// each as an empty file. If `top` is an unpersisted `_SUCCESS` file, the changes in its whole directory count.
     fn add_deferred(&self, info: &mut BacklogInfo, top: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
         let of_marker = top.parent().filter(|_| info.files > 0 && top.name() == Some(SUCCESS_MARKER));
         let awaited: Vec<_> = self.leader.state(|state| {

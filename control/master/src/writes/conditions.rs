@@ -79,7 +79,8 @@ impl Writes {
         })
     }
 
-    /// Fails if a file at or below a path could not be persisted under its name.
+    /// Fails if a file at or below `path` was renamed because another program had written its path, and no user has
+    /// resolved that conflict yet.
     pub(super) fn check_no_conflict(&self, path: &NamespacePath, viewer: Viewer<'_>) -> Result<(), Failure> {
         self.first_conflict(path)
             .map_or(Ok(()), |conflict| Err(Failure::new(Status::Conflict, self.describe_conflict(&conflict, viewer))))

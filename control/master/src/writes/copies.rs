@@ -129,13 +129,14 @@ impl Writes {
         workers.into_iter().map(status).collect()
     }
 
-    /// Updates the plan for re-replicating unpersisted files, and the related warnings. The scan is skipped while no
-    /// worker is missing.
+    /// Updates the plan for re-replicating unpersisted files, and the related warnings. The scan is skipped unless some
+    /// files may have fewer copies than the current workers could give them.
     pub(crate) async fn tend_copies(&self) {
         if self.leader.state(|state| state.backlog().files() > 0 && state.has_degraded_ring()) {
             self.survey().await;
         } else {
-            // The start time is cleared, so that no request mistakes this empty result for a real survey.
+            // The start time is cleared, so that no request mistakes this empty result for a real scan for missing
+            // replicas.
             let mut began = self.copying.survey_began.lock().await;
             *began = None;
             self.install_survey(Survey::default());

@@ -16,14 +16,14 @@ use crate::state::{CopyTarget, State, WorkerIncarnation, WrittenFile};
 #[derive(Default)]
 pub(crate) struct Survey {
     pub(crate) holdings: HashMap<WorkerId, Holdings>,
-    /// The number of unpersisted files with a block on only one running worker, in a cluster that has or had more
-    /// workers.
+    /// The number of files in the persist backlog whose least replicated block is on exactly one running worker. It
+    /// stays 0 if the cluster knows only one worker.
     pub(crate) one_copy_files: u64,
-    /// The number of unpersisted files with a block that no running worker has.
+    /// The number of files in the persist backlog that are not lost, but have a block that no running worker has.
     pub(crate) unavailable_files: u64,
     /// The files that need new replicas, each with the workers that should copy it.
     pub(crate) targets: BTreeMap<FileKey, CopyTarget>,
-    /// Caches [`State::is_ring_degraded`].
+    /// Caches, for each version of the worker ring, whether the files placed by it may lack copies.
     is_degraded: HashMap<Epoch, bool>,
 }
 
@@ -58,7 +58,7 @@ impl Survey {
     }
 }
 
-/// The copies in progress.
+/// Tracks which workers still have to make new replicas of which unpersisted files.
 #[derive(Default)]
 pub(crate) struct CopyPlan {
     /// For each file, the workers that have not yet confirmed that they have copied their blocks.
@@ -80,7 +80,8 @@ impl CopyPlan {
         }
         self.failures.retain(|file, _| targets.contains_key(file));
         self.cursors.retain(|_, _| !targets.is_empty());
-        // A file is dropped from the plan if its unconfirmed workers have all left. The next survey starts it again.
+        // A file is dropped from the plan if no worker is left to confirm a copy. The next scan for missing replicas
+        // adds it again if needed.
         targets.retain(|_, target| !target.workers.is_empty());
         self.waiting = targets;
     }
@@ -96,7 +97,8 @@ impl CopyPlan {
         files
     }
 
-    /// Records the result of a worker. Returns whether that completes the copies of the file.
+    /// Records whether a worker has succeeded in copying its blocks of a file. Returns true if this was the last
+    /// confirmation that the file needed.
     pub(crate) fn record(
         &mut self,
         worker: WorkerIncarnation,

@@ -14,8 +14,8 @@ use crate::state::{Action, Caller, Change, Presence};
 /// also waits for files that were closed after it started.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
 
-/// The time of the first attempt of each waiting operation, so that its retries do not wait for files that were closed
-/// later.
+/// When each operation that waits to write a `_SUCCESS` file was first tried. Its retries then do not wait for files
+/// that were closed later.
 pub(crate) struct WaitingMarkers(Mutex<LruCache<Caller, u64>>);
 
 impl Default for WaitingMarkers {

@@ -27,7 +27,8 @@ impl Default for EndpointWrites {
 }
 
 impl Writes {
-    /// Answers [`citius_wire::ObjectOperation::MetadataOfWrite`].
+    /// Tells a worker which metadata to give the object that it writes to a bucket. `Outcome::Done` means that a copied
+    /// object keeps the metadata of its source.
     pub(crate) fn metadata_of_write(&self, id: FileKey, is_copy: bool) -> Result<Outcome, Failure> {
         let metadata = self.metadata(id, is_copy)?;
         Ok(metadata.map_or(Outcome::Done, |metadata| Outcome::Object(Box::new(ObjectOutcome::Properties(metadata)))))

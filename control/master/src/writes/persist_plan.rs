@@ -16,12 +16,13 @@ use crate::changes::catch_up::REST_MS;
 use crate::mounts::access::Excluded;
 use crate::state::{State, WrittenFile};
 
-/// The number of upload slots that each worker has for each mount.
+/// The number of upload slots that each worker has for each mount. It limits concurrent background uploads.
 const SLOTS: u64 = 16;
-/// A file takes one slot, and one more for each this many bytes: a large file is uploaded in parallel parts.
+/// An upload takes one slot, plus one per `SLOT_BYTES` of its length, up to `SLOTS_PER_FILE_MAX`. Large files take more
+/// because they are uploaded in parallel parts.
 const SLOT_BYTES: u64 = 4 << 20;
 const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
-/// Pause after the first failure of a file; each further one doubles it, up to [`BACKOFF_MS_MAX`].
+/// The pause after the first failed upload of a file. Each further failure doubles it, up to [`BACKOFF_MS_MAX`].
 const BACKOFF_MS_MIN: u64 = 250;
 const BACKOFF_MS_MAX: u64 = 30_000;
 /// Limits how often a changing file is uploaded. After an upload begins, a newer version of at least the same length
@@ -40,10 +41,10 @@ const PART_PAUSE_MS: u64 = 60_000;
 /// The delay before a job's uncommitted output is persisted. Most jobs rename it by then, which an object store would
 /// have to do by copying.
 const UNCOMMITTED_PAUSE_MS: u64 = 3_600_000;
-/// The delay before any other file with a temporary name is persisted, because it will probably be renamed.
+/// The delay before a file with a temporary name is uploaded to a bucket, because it will probably be renamed.
 const TEMPORARY_PAUSE_MS: u64 = 60_000;
 
-/// The failed attempts for one file.
+/// The failed attempts to persist one file.
 pub(crate) struct Failures {
     count: u32,
     pub(crate) last_ms: u64,
@@ -61,11 +62,11 @@ impl Failures {
 #[derive(Default)]
 pub(crate) struct PersistPlan {
     pub(crate) failures: HashMap<FileKey, Failures>,
-    /// The pauses after recent uploads of large files, by path.
+    /// For each path to which a large file was recently uploaded, how long newer versions must wait for their upload.
     pauses: HashMap<NamespacePath, Pause>,
     /// The paths whose pending versions have recently been replaced before they were persisted.
     streaks: HashMap<NamespacePath, Streak>,
-    /// The files that need not wait for their [`first_pause_ms`], because a user waits for them.
+    /// The files that skip the delay before their first upload, usually because a user waits for them.
     hastened: HashSet<FileKey>,
 }
 
@@ -98,7 +99,7 @@ impl PersistPlan {
         self.pauses.retain(|path, _| !path.is_under(top));
     }
 
-    /// Lets these files be persisted without their initial delay.
+    /// Lets these files, and any that must be persisted before them, skip the delay before their first upload.
     pub(crate) fn hasten_files(&mut self, state: &State, files: impl Iterator<Item = WrittenFile>) {
         let files = files.flat_map(|file| state.files_awaited_by(file).chain([file]));
         self.hastened.extend(files.filter(|file| first_pause_ms(state, *file) > 0).map(|file| file.key));
@@ -106,7 +107,7 @@ impl PersistPlan {
 
     /// Notes a new writer of a path, and returns whether it must wait for the upload of the `pending` version.
     pub(crate) fn must_hold_writer(&mut self, path: &NamespacePath, pending: Option<FileKey>, now_ms: u64) -> bool {
-        // Waiting does not help while the under-store fails.
+        // The writer need not wait if no earlier version is pending, or if that version's uploads are failing anyway.
         if pending.is_none_or(|file| self.failures.contains_key(&file)) {
             self.streaks.remove(path);
             return false;
@@ -186,7 +187,7 @@ impl PersistPlan {
             let mut retried = due.filter(is_ready);
             let new = backlog.of_mount(mount).filter(|key| !self.failures.contains_key(key));
             let new = new.filter_map(|key| state.file(key)).filter(is_ready);
-            // One retry goes first, so that a steady flow of new files cannot starve it.
+            // One previously failed file goes first, so that a steady flow of new files cannot starve the retries.
             let mut candidates = retried.next().into_iter().chain(new).chain(retried);
             let used = used.entry(mount).or_default();
             while *used < SLOTS

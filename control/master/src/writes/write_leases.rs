@@ -31,7 +31,8 @@ pub(crate) struct WriteLeases {
 #[derive(Clone, Copy)]
 struct Renewal {
     at: Instant,
-    /// The state of the lease. It becomes `Ended` before the end is logged.
+    /// Whether the lease is held, recalled or ended. On expiry it becomes `Ended` even before the Raft log records
+    /// that.
     standing: LeaseStanding,
 }
 
@@ -134,8 +135,8 @@ impl WriteLeases {
         if self.leader.leases.has_other_reader_below(lease.client, top) {
             return Err(Failure::new(Status::FileBusy, format!("another client reads below {top}")));
         }
-        // The log checks this again, but checking now avoids recalling the leases of readers for a request that will
-        // fail.
+        // Applying the Raft command repeats this check. Checking now avoids recalling other clients' metadata leases
+        // for a request that will fail.
         self.leader.state(|state| state.check_write_lease(lease, top))
     }
 
@@ -158,7 +159,8 @@ impl WriteLeases {
         });
     }
 
-    /// Recalls a lease and waits until it ends, even if the holder's next process inherits it.
+    /// Recalls a write lease and waits until it ends. If the POSIX mount that holds it restarts and keeps the lease,
+    /// the wait continues.
     async fn wait_for_end(&self, mut lease: WriteLease) -> Result<(), Failure> {
         loop {
             let changed = self.changed.notified();

@@ -1,4 +1,5 @@
-//! Reports the files that are being written and the machines of their writers, and aborts those of a dead client.
+//! Reports the files that are being written and the machines of their writers, and aborts the writes of dead clients
+//! and of revoked tokens.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -41,7 +42,7 @@ impl CompletedWrites {
     }
 }
 
-/// The addresses and tokens of the clients that have connected most recently. They are not logged.
+/// The IP addresses and token ids of the clients that have connected most recently. They are not replicated.
 pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, (IpAddr, Option<TokenId>)>>);
 
 impl Default for ClientAddresses {
@@ -112,7 +113,7 @@ impl Writes {
         failures.find(|failure| failure.status.is_retryable()).map_or(Ok(Outcome::Done), Err)
     }
 
-    /// The files that are being written at or below a path, by path.
+    /// Lists the files that are being written at or below `top`, sorted by path. Returns at most `WRITERS_LISTED_MAX`.
     pub(crate) fn writers(&self, top: &NamespacePath) -> Vec<WriterInfo> {
         let mut writers: Vec<_> = self.leader.state(|state| {
             let below = state

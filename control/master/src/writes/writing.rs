@@ -241,7 +241,8 @@ impl Writes {
         self.access.claim_name(user, new, batch_cache).await
     }
 
-    /// Prepares an operation on a file being written.
+    /// Converts an operation on a file that is being written, such as a lease renewal or a close, into the change to
+    /// propose to Raft.
     pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {
         if let Operation::PublishFailed { file } = operation
             && let Some((mount, path)) =
@@ -378,7 +379,7 @@ impl Writes {
     }
 }
 
-/// Issues the capabilities of writes that start at the same time.
+/// Signs write capabilities for one user's new files, reusing one signing key and expiry time.
 pub(crate) struct WriteGrantor<'a> {
     user: &'a User,
     leader: &'a Leader,

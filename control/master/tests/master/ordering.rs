@@ -165,7 +165,7 @@ fn an_exchange_gives_way_to_a_publication_at_its_second_path() {
     assert_eq!(["a", "b"].map(|name| fs::read_to_string(rig.root().join(name)).unwrap()), ["new", "a"]);
 }
 
-/// Unrelated calls share batches, so one of them must not hold up the rest.
+/// A client batches unrelated operations, so one that waits for a path lock must not hold up the rest.
 #[test]
 fn a_batch_that_waits_for_one_path_changes_the_others() {
     let (held, is_held) = mpsc::channel();

@@ -13,7 +13,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// Limit for paths with attributes. At the limit, the attributes take more than 1 GB.
 pub(crate) const ATTRIBUTED_PATHS_MAX: usize = if cfg!(test) { 8 } else { 1 << 22 };
-/// Limit for the extended attributes of all paths.
+/// Limit for the total size of the extended attributes and ACLs of all paths.
 pub(crate) const ALL_EXTENDED_BYTES_MAX: usize = if cfg!(test) { 2 * EXTENDED_BYTES_MAX } else { 256 << 20 };
 
 /// The attributes of one path.
@@ -34,7 +34,7 @@ pub(crate) struct AttributeEntry {
     pub(super) account: Account,
 }
 
-/// The parts that most entries lack.
+/// The rarely used parts of a path's attributes.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
     /// The extended attributes, sorted by name.
@@ -126,7 +126,8 @@ impl AttributeEntry {
         self.details.stored_ms = None;
     }
 
-    /// See [`StoredEntry::time_valid_until_ms`].
+    /// If a user has set a modification time, returns the latest under-store time of the content for which it still
+    /// applies. Content with a later time was written by another program.
     pub(super) fn time_valid_until_ms(&self) -> Option<u64> {
         self.attributes.modified.map(|_| self.content_modified_ms.max(self.details.stored_ms.unwrap_or(0)))
     }
@@ -207,7 +208,7 @@ impl State {
         self.entries.indexes().attributed_paths.get(&mount).copied().unwrap_or(0)
     }
 
-    /// Checks that the log has room for entries that are loaded from a bucket.
+    /// Checks that attributes loaded from a bucket fit within the limits of the replicated state.
     pub(super) fn check_room_for<'a>(&self, entries: impl Iterator<Item = &'a StoredEntry>) -> Result<(), Failure> {
         let (paths, bytes) = entries.fold((0, 0), |(paths, bytes), entry| (paths + 1, bytes + entry.extended_bytes()));
         if self.attributed_paths() + paths <= ATTRIBUTED_PATHS_MAX
@@ -385,8 +386,8 @@ pub(super) fn lacks_rights(mode: u32) -> bool {
     (mode >> 3) & mode & owners != owners
 }
 
-/// Whether two times are equal, allowing for truncation. Some object stores report milliseconds in listings, but whole
-/// seconds for a single object.
+/// Whether two times are equal, or one is the other truncated to whole seconds. Some object stores report milliseconds
+/// in listings, but whole seconds for a single object.
 fn is_same_time(one_ms: u64, other_ms: u64) -> bool {
     let earlier = one_ms.min(other_ms);
     let later = one_ms.max(other_ms);

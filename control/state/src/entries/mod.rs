@@ -5,7 +5,8 @@
 //! a TTL is stored as an extended attribute, but like the TTL it survives a rename onto the path.
 //!
 //! Other events affect the fields as follows:
-//! - The stable id, owner, mode, ACLs and extended attributes are dropped only when a rename replaces the path.
+//! - The stable id, owner, mode, ACLs and extended attributes survive writes. They are dropped when a rename replaces
+//!   the path.
 //! - A modification time that a user has set is dropped by such a rename, and by a write through Citius. It is ignored
 //!   once another program has changed the content.
 //! - The stamp (the true modification time in a bucket) and the properties (object metadata and tags) behave likewise,
@@ -54,7 +55,8 @@ use crate::command::{Action, Effect};
 use crate::intents::Intent;
 use citius_wire::{MountId, NamespacePath, StableId};
 
-/// How far the clock of an under-store may be ahead. Some round up to whole seconds.
+/// How far an under-store's clock is assumed to run ahead of the cluster's at most. This also covers stores that round
+/// times up to whole seconds.
 const CLOCK_SKEW_MS_MAX: u64 = 2000;
 
 /// The metadata that the replicated state keeps for one path. Most entries use only one field, so the fields are boxed
@@ -151,7 +153,8 @@ impl State {
         self.take_entries(mount, "", Extent::Tree, effects);
     }
 
-    /// Updates the entries at and below a path that a new mount hides.
+    /// Drops the pins, quotas, TTLs and conflict records at and below a path that a new mount hides. Other metadata
+    /// stays.
     pub(crate) fn hide_entries(&mut self, mount: MountId, top: &str, effects: &mut Vec<Effect>) {
         for (path, mut entry) in self.take_entries(mount, top, Extent::Tree, effects) {
             entry.drop_listed_fields();
@@ -218,12 +221,13 @@ impl State {
         }
     }
 
-    /// Whether a path in a bucket has its own mode or ACL that may deny some user read or search access.
+    /// Whether a path in a bucket has its own mode or ACL that may deny some user read or search access. Always false
+    /// for other under-stores.
     pub(crate) fn is_private(&self, mount: MountId, store_path: &str) -> bool {
         self.entries.stored_at(mount, store_path).is_some_and(|entry| entry.is_private())
     }
 
-    /// Whether any path at or below `top` has permissions that keep some user out.
+    /// Whether any path at or below `top` in a bucket has a mode or ACL that may deny some user read or search access.
     pub(crate) fn has_private_at_or_below(&self, top: &NamespacePath) -> bool {
         self.locate_in_mount(top)
             .is_ok_and(|(mount, top)| self.entries.tree(mount.id, top).any(|(path, _)| self.is_private(mount.id, path)))
@@ -234,19 +238,21 @@ impl State {
         self.entries.get(mount, store_path).is_some()
     }
 
-    /// Whether any path below a directory has an entry. `prefix` is the directory's path with a trailing slash.
+    /// Whether any path below a directory has metadata in the replicated state. `prefix` is the directory's path with a
+    /// trailing slash.
     pub fn has_entries_below(&self, mount: MountId, prefix: &str) -> bool {
         let next = self.entries.by_mount.get(&mount).and_then(|entries| entries.iter_after(prefix).next());
         next.is_some_and(|(path, _)| path.starts_with(prefix))
     }
 
-    /// The entry of a path, if it has one.
+    /// Returns the metadata that the replicated state keeps for a path, if any.
     pub(crate) fn entry_at(&self, path: &NamespacePath) -> Option<&Entry> {
         let (mount, store_path) = self.locate_in_mount(path).ok()?;
         self.entries.get(mount.id, store_path)
     }
 
-    /// The namespace path of an entry; `None` if it would be too long.
+    /// Converts a mount-relative path to a namespace path. Returns `None` if the mount is gone or the result is too
+    /// long.
     pub fn path_in(&self, mount: MountId, store_path: &str) -> Option<NamespacePath> {
         let top = self.mount(mount)?.path.as_str().trim_end_matches('/');
         NamespacePath::parse(&format!("{top}/{store_path}")).ok()

@@ -23,7 +23,7 @@ use citius_wire::{
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The modes that programs show for a file and a directory that have none.
+/// The default modes that are shown for a file and for a directory without a mode of its own.
 const USUAL_FILE_MODE: u32 = 0o644;
 const USUAL_DIRECTORY_MODE: u32 = 0o755;
 /// Beyond this many paths with attributes, the replicated state drops its copy of times and world-readable modes that
@@ -213,8 +213,8 @@ impl State {
         // the time.
         let shows_own_time = self.namespace.find(&path).is_none();
         let has_room = self.attributed_paths() <= REPEATED_PATHS_MAX;
-        // To save room, a public mode can be dropped. The file then has the permissions of its mount, like a file that
-        // another program wrote.
+        // To save memory in a cluster without added users, a world-readable mode need not be kept in the replicated
+        // state. The file then has the permissions of its mount, like a file that another program wrote.
         let needs_no_public_mode =
             !has_room && occasion == SetOccasion::Publication && !self.has_added_users() && self.has_public_root(mount);
         self.entries.change(mount, store_path, |entry| {

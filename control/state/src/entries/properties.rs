@@ -56,8 +56,8 @@ impl PropertyEntry {
 }
 
 impl State {
-    /// Returns the properties of a version of a file, or of a directory if `version` is `None`. `modified_ms` is the
-    /// modification time in the under-store, or 0.
+    /// Returns the object metadata and tags of a version of a file, or of a directory if `version` is `None`.
+    /// `modified_ms` is the modification time in the under-store, or 0.
     pub fn properties(&self, path: &NamespacePath, version: Option<FileKey>, modified_ms: u64) -> &[(String, String)] {
         let has_any = self.entries.indexes().property_bytes() > 0 || self.objects.has_terms();
         let Some(Ok(found)) = has_any.then(|| self.resolve(path)) else { return &[] };
@@ -74,7 +74,7 @@ impl State {
         entry.filter(applies).map_or(&[], |entry| &entry.properties)
     }
 
-    /// Returns the properties of a file that is still being written or is waiting to be persisted.
+    /// Returns the object metadata and tags of a file that is still being written or is waiting to be persisted.
     pub fn properties_of_write(&self, file: WrittenFile) -> &[(String, String)] {
         match self.objects.terms(file.key) {
             Some(terms) => &terms.properties,

@@ -138,7 +138,7 @@ impl Entries {
     }
 }
 
-/// Builds the table from a snapshot.
+/// Rebuilds the table of per-path metadata from a snapshot.
 #[derive(Default)]
 pub(crate) struct EntryLoader {
     entries: Entries,

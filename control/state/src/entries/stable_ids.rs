@@ -1,4 +1,4 @@
-//! The ids that follow files through renames.
+//! Stable ids: file ids that are assigned on request and survive renames.
 
 use crate::State;
 use crate::command::Reply;
@@ -8,7 +8,7 @@ use citius_wire::{Failure, NamespacePath, StableId};
 const IDS_MAX: usize = if cfg!(test) { 4 } else { StableId::COUNT_MAX };
 
 impl State {
-    /// The id of a path, if it has been given one.
+    /// Returns the rename-proof id of the file at `path`, if it has been given one.
     pub fn stable_id(&self, path: &NamespacePath) -> Option<StableId> {
         self.entry_at(path)?.id
     }
@@ -20,7 +20,7 @@ impl State {
         self.path_in(*mount, store_path).filter(|path| self.stable_id(path) == Some(id))
     }
 
-    /// Gives a path an id, unless it has one. If there are too many, the oldest id is dropped.
+    /// Gives a path an id that survives renames, unless it has one. At `IDS_MAX` ids, the oldest one is dropped.
     pub(crate) fn identify(&mut self, path: &str) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (&Mount { id: mount, .. }, store_path) = self.locate_in_mount(&path)?;

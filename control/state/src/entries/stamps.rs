@@ -30,7 +30,7 @@ pub struct Stamp {
     pub subject: Stamped,
 }
 
-/// The subject of a [`Stamp`].
+/// Identifies the directory or object version to which a recorded modification time applies.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum Stamped {
     /// A directory.
@@ -135,7 +135,7 @@ impl State {
     pub(super) fn stamp_directories(&mut self, intent: &Intent, now_ms: u64) {
         let Intent { mount, store_path, store_path_to, .. } = intent;
         match intent.action {
-            // The directory may have existed already, so no time is changed.
+            // With `parents`, the directory may have existed already, so no modification time is changed.
             Action::Mkdir { parents: true, .. } => return,
             Action::Mkdir { parents: false, .. } => self.stamp_directory(*mount, store_path, now_ms),
             Action::Rename { .. } => self.stamp_directory_of(*mount, store_path_to, now_ms),

@@ -41,16 +41,17 @@ pub enum BucketChange {
     /// Loads entries that were read from the bucket's attribute object, by path, and merges them with changes that are
     /// not written back yet.
     Load(Vec<(String, Option<StoredEntry>)>),
-    /// Marks the entry of a path to be stored again, because its attribute object has vanished.
+    /// Marks a path's attributes to be written to the bucket although no user has changed them, for example because the
+    /// object that stored them has vanished.
     Keep(String),
     /// Records that a directory's attribute changes up to this sequence number have been written to the bucket.
     Stored(String, u64),
     /// Drops a directory's tombstones for removed attributes, up to this sequence number. The bucket has no attribute
     /// object for the directory, so there is nothing to remove.
     ForgetRemovals(String, u64),
-    /// Drops the entries of a directory from the log, unless [`State::may_evict`] says no.
+    /// Evicts the cached attributes of a directory's children. Fails unless [`State::may_evict`] allows it.
     Evict(String),
-    /// Keeps the times of the files that a rename has copied.
+    /// Preserves the modification times of files that a bucket has renamed by copying them.
     Copied(Vec<CopiedFile>),
     /// Records that another program has replaced the object at this path.
     Replaced(String),
@@ -63,7 +64,7 @@ pub enum Changed {
     /// Only the automatically recorded modification time has changed. It is close to the object's own time, so writing
     /// it to the bucket can wait.
     Stamp,
-    /// Times that a user has set, extended attributes, or the version of a link.
+    /// A time that a user has set, an extended attribute, or the recorded version of a symbolic link has changed.
     Details,
     /// The owner, group, mode or ACLs have changed.
     Rights,
@@ -238,8 +239,8 @@ impl State {
         children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::of(entry)?))).collect()
     }
 
-    /// Like `stored_entries`, but adds the private entries that running renames are moving into the directory. They
-    /// replace entries of the same name that are not private.
+    /// Like `stored_entries`, but adds the private (access-restricted) entries that running renames are moving into the
+    /// directory. They replace entries of the same name that are not private.
     pub fn entries_to_store(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let mut entries = self.stored_entries(mount, directory);
         for intent in self.intents().filter(|intent| intent.mount == mount && !intent.store_path_to.is_empty()) {
@@ -263,7 +264,7 @@ impl State {
         entries
     }
 
-    /// Returns the directories into which a rename moves private entries.
+    /// Returns the directories into which a rename moves paths that some user may not read.
     pub fn directories_of_private_arrivals(&self, rename: &Intent) -> Vec<String> {
         let moved = self.entries.tree(rename.mount, &rename.store_path);
         let private = moved.filter(|(_, entry)| StoredEntry::of(entry).is_some_and(|entry| entry.is_private()));

@@ -119,7 +119,7 @@ impl Entries {
         &self.indexes
     }
 
-    /// Whether any path of a mount has an entry.
+    /// Whether this table has metadata for any path of a mount.
     pub(crate) fn has_mount(&self, mount: MountId) -> bool {
         self.by_mount.contains_key(&mount)
     }

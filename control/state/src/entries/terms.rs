@@ -38,7 +38,8 @@ impl State {
         files.filter(|file| self.is_tentative(*file)).map(|file| (file.key, self.path_of(file)))
     }
 
-    /// Compares the version at a path with the condition of a change.
+    /// Checks a request's precondition against the file version `found` at its path. The id of a recently persisted
+    /// file matches the version that it became.
     ///
     /// # Errors
     /// `NotFound` if the expected file is missing, or `VersionChanged` if it has another version.

@@ -18,9 +18,9 @@ use std::ops::Bound;
 
 /// Limit for paths with a TTL.
 pub const TTLS_MAX: usize = 1 << 16;
-/// The most paths in one job.
+/// Limit for the paths with an expired TTL that one job handles.
 const EXPIRED_TOGETHER_MAX: usize = 256;
-/// The pause before a delete that has failed is tried again.
+/// The pause before a failed delete of a path with an expired TTL is retried.
 const RETRY_PAUSE_MS: u64 = 600_000;
 /// The request timeout of an expiry job. It is long because one request deletes a whole directory.
 const REQUEST_TIMEOUT_MS: u64 = 600_000;
@@ -118,7 +118,8 @@ impl State {
         Ok(())
     }
 
-    /// Submits a job for each action that is due. TTLs that do not fit into a job stay due.
+    /// Submits jobs for the expired TTLs: one that frees cached data, and one that deletes paths. TTLs that do not fit
+    /// into these jobs wait for the next call.
     pub(crate) fn expire_ttls(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         for action in [TtlAction::Free, TtlAction::Delete] {
             let due = self.due_ttls(now_ms).filter(|(_, entry)| entry.action == action).take(EXPIRED_TOGETHER_MAX);

@@ -1,5 +1,5 @@
-//! Access keys. Checking a signature requires the secret itself, so the log stores the secrets, as it does the
-//! credentials of under-stores.
+//! The access keys of the S3 API. Checking a signature requires the secret itself, so the log stores the secrets, as it
+//! does the credentials of under-stores.
 
 use super::Objects;
 use crate::State;

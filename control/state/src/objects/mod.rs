@@ -54,10 +54,10 @@ pub(super) struct Charge {
     pub(super) is_open: bool,
 }
 
-/// An entry of a table, in a snapshot.
+/// One row of the S3 API's tables, as stored in a snapshot.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) enum ObjectRecord {
-    /// This record occurs only in snapshots of version 7.
+    /// The object metadata and tags of a path. This record occurs only in snapshots of version 7.
     Properties(String, PropertyEntry),
     Terms(String, WriteTerms),
     Upload(String, Upload),
@@ -65,7 +65,7 @@ pub(super) enum ObjectRecord {
     Key(AccessKey),
 }
 
-/// A map that counts its memory.
+/// A copy-on-write map that keeps an estimate of its memory use.
 #[derive(Clone)]
 struct Table<V> {
     entries: CowMap<V>,
@@ -184,7 +184,7 @@ impl State {
         self.objects.bytes() + self.entries.indexes().property_bytes()
     }
 
-    /// Checks that an entry with these properties may be added.
+    /// Checks that new object metadata and tags fit within the limits for one object, for the user and for the cluster.
     pub(super) fn check_room_for_properties(&self, properties: &Properties) -> Result<(), Failure> {
         if properties.bytes() > PROPERTY_BYTES_MAX {
             let text = format!(

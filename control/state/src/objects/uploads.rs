@@ -11,7 +11,7 @@ use citius_wire::{
 };
 use std::collections::BTreeMap;
 
-/// How long an upload is remembered after its end.
+/// How long a completed or aborted multipart upload is remembered, so that a client can retry its last request.
 const ENDED_MS_MAX: u64 = 15 * 60_000;
 const CHECKSUM_BYTES_MAX: usize = 64;
 /// Limits for the number and size of the records that an upload keeps of the files from which its parts were copied.
@@ -72,7 +72,7 @@ impl Objects {
 }
 
 impl State {
-    /// An upload that is open, or has ended lately.
+    /// Looks up a multipart upload that is open, or was recently completed or aborted.
     pub fn upload(&self, name: &UploadName) -> Option<&Upload> {
         self.objects.uploads.entries.get(&key_of(name))
     }
@@ -158,7 +158,7 @@ impl State {
         Ok(())
     }
 
-    /// Recomputes [`Objects::charges`], which a snapshot does not store.
+    /// Recomputes how much each multipart upload counts against its owner's limits, which a snapshot does not store.
     pub(crate) fn charges_of_uploads(&self) -> BTreeMap<[u8; 16], Charge> {
         self.objects.uploads.entries.iter().filter_map(|(_, upload)| self.charge_of(&upload.name)).collect()
     }

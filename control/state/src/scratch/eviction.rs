@@ -17,7 +17,8 @@ const TABLES: [SharedLimit; 3] = [SharedLimit::Attributes, SharedLimit::XattrByt
 const CROWDED_PERCENT: u64 = 40;
 
 impl ScratchState {
-    /// Evicts the least recently used files with blocks on a worker, until `bytes` bytes are freed there.
+    /// Evicts the least recently used files with blocks on a worker, until `bytes` bytes are freed there or only files
+    /// in use are left.
     pub fn evict_from(&mut self, worker: WorkerId, bytes: u64, now_ms: u64) -> Vec<Effect> {
         let bytes_there = |file: WrittenFile| {
             let ring = self.state.ring_at(file.epoch);
@@ -60,7 +61,8 @@ impl ScratchState {
         }))
     }
 
-    /// Chooses two files to evict for each new file while a table of the master is too full.
+    /// Chooses the two least recently used files for eviction if there are too many scratch files, or a metadata table
+    /// is too full. This runs at each close, so the number of files then shrinks.
     pub(super) fn victims_for_tables(&self, now_ms: u64) -> Vec<FileKey> {
         let mut tables = TABLES.into_iter().filter_map(|limit| self.state.usage(limit));
         let is_crowded = self.state.files.len() > SCRATCH_FILES_MAX
@@ -105,8 +107,8 @@ impl ScratchState {
     }
 }
 
-/// Narrows `ring` to the workers that have blocks of the file. Only these workers must be told when the file is
-/// removed.
+/// Narrows `ring` to the workers that have blocks of the file, so that only they are told of its removal. The whole
+/// ring is returned if the file has at least as many blocks as there are workers.
 pub(super) fn owners_of(file: WrittenFile, ring: Arc<Ring>) -> Arc<Ring> {
     if file.block_count(file.length).is_none_or(|blocks| blocks as usize >= ring.members.len()) {
         return ring;

@@ -14,8 +14,8 @@ use citius_wire::{Attributes, MountId, SCRATCH_URI};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 
-/// Limit for the files that one call of [`ScratchState::follow`] removes or examines, because the log is blocked during
-/// the call.
+/// Limit for the files that [`ScratchState::follow`] removes or examines in one step, because the Raft log cannot be
+/// applied during that call.
 const STEP_FILES: usize = if cfg!(test) { 2 } else { 10_000 };
 
 /// Tracks how far the scratch state has caught up with the replicated state.
@@ -66,8 +66,8 @@ impl ScratchState {
         self.followed.commands != Some(logged.applied_commands) || self.followed.search_from.is_some()
     }
 
-    /// Applies the changes of the logged state. The files of removed mounts and lost workers are evicted, which may
-    /// take several calls.
+    /// Copies changes of users, workers and mounts from the replicated state, `logged`. The files of removed mounts and
+    /// lost workers are evicted, which may take several calls.
     pub fn follow(&mut self, logged: &State, now_ms: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.state.applied_commands += 1;
@@ -135,7 +135,7 @@ impl ScratchState {
         self.settle(aborted)
     }
 
-    /// One step of the search for the files of lost workers.
+    /// Examines the next batch of scratch files, and evicts those that lost blocks when a worker died or restarted.
     fn evict_lost(&mut self) -> Vec<Effect> {
         let Some(start) = self.followed.search_from else { return Vec::new() };
         let mut files = self.recency.all_from(start);

@@ -28,7 +28,8 @@ use recency::Recency;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The lowest stable id of a scratch file. The logged state counts its ids from 1 and never gets this far.
+/// The start of the range from which scratch files get their rename-proof ids. The replicated state counts its ids from
+/// 1, so the two never collide.
 const FIRST_STABLE_ID: u64 = 1 << 62;
 
 /// The state of all scratch directories. Its methods return the effects that the leader must carry out.
@@ -42,7 +43,8 @@ pub struct ScratchState {
 }
 
 impl ScratchState {
-    /// An empty state. `seed` must be random, so that the ids of an earlier leader mean nothing here.
+    /// Creates an empty state. `seed` must be random, so that ids which clients got from an earlier leader do not match
+    /// new ones.
     pub fn new(seed: u64) -> Self {
         let mut state = State { is_logged: false, ..State::new() };
         state.entries.last_id = StableId(FIRST_STABLE_ID + seed % FIRST_STABLE_ID);

@@ -1,5 +1,5 @@
-//! Tests of reserved names. A name that was created with `O_EXCL` once became free for other hosts when a fault ended
-//! its write.
+//! Tests that a path created with `O_EXCL` stays reserved when a failure aborts its write. Other hosts could once take
+//! such a path.
 
 use super::*;
 

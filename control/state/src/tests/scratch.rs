@@ -29,8 +29,8 @@ impl Scratch {
         scratch
     }
 
-    /// Logs a change and lets the scratch state follow. Like the next methods, it returns the files whose blocks are
-    /// dropped.
+    /// Applies a change to the replicated state, and lets the scratch state catch up. Returns the numbers of the files
+    /// whose blocks workers must drop.
     fn log(&mut self, change: Change) -> Vec<u8> {
         self.log.done(change);
         let mut effects = Vec::new();

@@ -28,14 +28,15 @@ const SLEEPING: u8 = 2;
 thread_local! {
     /// The driver of the innermost `block_on` of this thread.
     static CURRENT: RefCell<Option<Arc<Driver>>> = const { RefCell::new(None) };
-    /// The driver of the previous `block_on`, kept so that its eventfd can be reused.
+    /// The event loop of this thread's previous `block_on`, kept so that its eventfd can be reused.
     static SPARE: Cell<Option<Arc<Driver>>> = const { Cell::new(None) };
 }
 
 /// A non-blocking socket that drivers can watch.
 pub(super) struct Source {
     pub(super) socket: OwnedFd,
-    /// Set by a driver when the socket becomes readable. While it is false, the `recv` call is skipped.
+    /// Set when `poll` reports the socket readable, or when a receive has filled its whole buffer. While it is false,
+    /// the `recv` call is skipped.
     pub(super) is_readable: AtomicBool,
 }
 
@@ -139,7 +140,7 @@ impl Driver {
             // The error can be ignored: if a signal interrupts the poll, the caller's loop polls again.
             let _ = poll(&mut polled, timeout.and_then(|time| Timespec::try_from(time).ok()).as_ref());
         }
-        // Unlike a store, a swap makes the work of all earlier wakers visible to this thread.
+        // Unlike a store, a swap also acquires: this thread then sees the writes of all threads that have woken it.
         self.signal.swap(WOKEN, Ordering::SeqCst);
         if let Some(eventfd) = eventfd.filter(|_| !polled[sources.len()].revents().is_empty()) {
             let _ = rustix::io::read(eventfd, &mut [0; 8]);
@@ -160,7 +161,8 @@ impl Driver {
         self.waits.lock().timers.first_entry().filter(|first| first.key().0 <= now).map(|first| first.remove())
     }
 
-    /// The eventfd of this process. `None` if there is no descriptor left for it.
+    /// Returns the eventfd that wakes this driver, and creates it on first use or after a fork. `None` if the process
+    /// is out of file descriptors.
     fn eventfd(&self) -> Option<Arc<OwnedFd>> {
         let mut known = self.eventfd.lock();
         let process = std::process::id();
@@ -190,11 +192,12 @@ impl Wake for Driver {
     }
 }
 
-/// A guard that makes a driver the current driver of its thread.
+/// A guard that installs a `Driver` (event loop) on this thread, so that futures polled here register their sockets and
+/// timers with it. Dropping the guard restores the previous driver.
 pub(super) struct Entered {
     driver: Arc<Driver>,
     outer: Option<Arc<Driver>>,
-    /// Whether the driver is only borrowed for one `block_on`.
+    /// Whether the driver serves only one `block_on` call, and is then put into `SPARE` for the next.
     is_spare: bool,
     busy_turns: u32,
 }

@@ -21,8 +21,8 @@ pub(super) struct IoThread {
     process: u32,
     pub(super) driver: Arc<Driver>,
     state: Mutex<State>,
-    /// The I/O thread of a forked child process. It is reached without locking, because the locks above may have been
-    /// held during the fork.
+    /// In a forked child process, the I/O thread that replaces this one. It is reached without locking, because another
+    /// thread may have held the locks in `driver` and `state` during the fork.
     of_child: OnceBox<IoThread>,
 }
 

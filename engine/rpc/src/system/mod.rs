@@ -114,7 +114,7 @@ fn run<T>(
     }
 }
 
-/// Runs work that blocks, or computes for long, on a thread of its own. The work goes on if this is cancelled.
+/// Runs blocking or CPU-heavy work on a new thread. The work goes on even if the returned future is dropped.
 ///
 /// # Errors
 /// If no thread can be started, or the work panics.

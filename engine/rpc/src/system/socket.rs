@@ -29,7 +29,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// The maximum number of received file descriptors that may wait for their reply frames. A peer that sends more
 /// violates the protocol.
 const DESCRIPTORS_MAX: usize = 64;
-/// File descriptors received by one system call.
+/// The maximum number of file descriptors that one `recvmsg` call is prepared to receive.
 const DESCRIPTORS_PER_CALL: usize = 4;
 /// Pause between attempts to connect to a Unix socket whose backlog is full. The kernel has no event that signals room
 /// in the backlog.
@@ -38,7 +38,7 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
 /// A socket, with the file descriptors received on it.
 pub(super) struct SystemSocket {
     source: Arc<Source>,
-    /// The drivers that have watched this socket.
+    /// The event loops that have polled this socket. It is removed from all of them when it is dropped.
     watchers: Vec<Weak<Driver>>,
     is_unix: bool,
     descriptors: VecDeque<OwnedFd>,

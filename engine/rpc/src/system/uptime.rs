@@ -1,4 +1,4 @@
-//! The clock that also runs while the machine is suspended.
+//! Reads `CLOCK_BOOTTIME`, a monotonic clock that keeps running while the machine is suspended.
 #![allow(unsafe_code)]
 
 use core::time::Duration;

@@ -10,8 +10,8 @@ use std::io::{self, IoSlice, Read as _, Write};
 
 /// Bytes that are encrypted for one system call: enough to outweigh its cost, few enough to stay in the CPU cache.
 const SEND_BYTES_MAX: usize = 256 << 10;
-/// The receive buffer starts small, because most connections of a master are idle, and grows whenever a receive fills
-/// it.
+/// The initial and the maximum size of the receive buffer. It starts small, because most connections of a master are
+/// idle, and grows whenever a receive fills it.
 const RECEIVE_BYTES: Range<usize> = (2 << 10)..(256 << 10);
 /// The label for exporting the channel binding, as defined in RFC 9266.
 const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
@@ -29,7 +29,7 @@ pub struct TlsSession {
 }
 
 impl TlsSession {
-    /// Takes over a connection of rustls.
+    /// Wraps a rustls client or server connection.
     pub fn new(tls: impl Into<rustls::Connection>) -> Box<Self> {
         let mut tls = tls.into();
         tls.set_buffer_limit(Some(SEND_BYTES_MAX));
@@ -39,7 +39,7 @@ impl TlsSession {
     /// The channel binding: a value that only the two ends of this session know.
     ///
     /// # Errors
-    /// During the handshake.
+    /// If the TLS handshake is not complete.
     pub fn binding(&self) -> io::Result<ChannelBinding> {
         self.tls.export_keying_material([0; 32], BINDING_LABEL, Some(&[])).map(ChannelBinding).map_err(io::Error::other)
     }
@@ -49,7 +49,7 @@ impl TlsSession {
         self.tls.peer_certificates()?.last().map(|certificate| &**certificate)
     }
 
-    /// Checks that one of `authorities`, which are certificates in PEM, has signed the server's certificate.
+    /// Checks that a Citius CA among `authorities`, which are certificates in PEM, has signed the server's certificate.
     pub(crate) fn check_peer(&self, authorities: &[u8]) -> Result<(), Failure> {
         super::verifier::check_chain(self.tls.peer_certificates().unwrap_or_default(), authorities).map_err(|error| {
             let advice = "check the address, and that CITIUS_CA_FILE has the output of `citius tls ca`";

@@ -38,8 +38,8 @@ impl<S: Socket> Stream<S> {
         };
         let tls = verifier::client().map_err(|error| failed(&error, ""))?;
         Self::with_handshake(socket, TlsSession::new(tls)).await.map_err(|fault| match &fault {
-            // Give this advice only if the server answered in plain text. A server that merely closed the connection
-            // may have died.
+            // Advise turning TLS off only if the server answered in plain text. A server that merely closed the
+            // connection may have died.
             Fault::Broken(error) if is_not_tls(error) => {
                 failed(error, "; a release without TLS needs CITIUS_TLS=off here")
             }

@@ -1,4 +1,5 @@
-//! The client's TLS configuration. The token handshake, not the certificate, authenticates the server.
+//! The client's TLS configuration. The TLS handshake accepts any certificate. The server is authenticated afterwards:
+//! by the token handshake, and by `check_chain` if the client has CA certificates.
 
 use core::net::Ipv4Addr;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

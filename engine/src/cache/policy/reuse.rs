@@ -19,15 +19,17 @@ use super::ghosts::Ghosts;
 use super::queue::Queue;
 use super::{Item, Policy, weight};
 
-/// The queue of blocks that were read once keeps at least `1 / ONCE_PARTS` of the tier.
+/// The share of the cached bytes for blocks that were read once. While they take more than `1 / ONCE_PARTS`, they are
+/// evicted before the blocks of the main queue.
 const ONCE_PARTS: u64 = 10;
-/// Blocks that return after an eviction keep `1 / RETURNED_PARTS` of the tier, so that their readers can finish them.
+/// Blocks that are fetched again after an eviction get `1 / RETURNED_PARTS` of the cached bytes, so that their readers
+/// can finish them.
 const RETURNED_PARTS: u64 = 50;
-/// The minimum length of the queue of returned blocks: enough for the block being read and its read-ahead. It is capped
-/// at a quarter of all blocks.
+/// While the queue of blocks that were fetched again after an eviction has at most this many, it may take a quarter of
+/// the cached bytes. That leaves room for the block being read and its read-ahead.
 const RETURNED_BLOCKS_MIN: usize = 6;
-/// Ghost entries remember evicted blocks of up to this many times the tier's size. The policy helps only data sets
-/// within that size.
+/// The policy keeps the read history (*ghosts*) of evicted blocks that add up to this many times the tier's size. It
+/// helps only data sets within that size.
 const GHOSTS_PER_TIER: u64 = 16;
 
 const ONCE: usize = 0;
@@ -41,7 +43,7 @@ pub(super) struct Reuse {
     queues: [Queue<Entry>; 3],
     bytes: [u64; 3],
     ghosts: Ghosts<Reads>,
-    /// The number of reads so far.
+    /// A logical clock: the number of reads so far.
     now: u64,
 }
 

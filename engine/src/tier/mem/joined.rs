@@ -31,11 +31,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::watch;
 
-/// The maximum number of threads that fill one memfd. The next constant is the number of pages for which another thread
-/// is started.
+/// The maximum number of threads that copy a block into a memfd. One thread is used for every `PAGES_PER_THREAD` pages.
 const THREADS_MAX: usize = 8;
 const PAGES_PER_THREAD: usize = 4;
-/// Attempts to seal a memfd. The kernel refuses a seal while it is using one of the pages itself.
+/// The maximum number of attempts to seal a memfd against writes. The kernel refuses while it is using one of the
+/// pages.
 const SEAL_ATTEMPTS_MAX: usize = 20;
 /// From `asm-generic/fcntl.h`; the crate libc lacks it.
 const F_SETSIG: i32 = 10;
@@ -43,8 +43,9 @@ const F_SETSIG: i32 = 10;
 /// One memfd that holds all blocks of a cached file. Once a `FilePart` exists, a `FilePart` must hold the last
 /// reference, or the pages are never returned to the cache.
 pub(crate) struct JoinedFile {
-    /// The worker's only open file description of the memfd, shared with the keeper process that preserves it across
-    /// restarts. The lock keeps a shard from reopening the memfd while another tests whether clients have it open.
+    /// The only open file description that the worker keeps of the sealed memfd. It is shared with the keeper process,
+    /// which preserves it across restarts. The lock keeps a shard from reopening the memfd while another tests whether
+    /// clients have it open.
     fd: Mutex<OwnedFd>,
     map: Mapping,
     length: usize,
@@ -61,7 +62,8 @@ pub(crate) enum JoinState {
     Filling,
     /// The file is complete, and may be given to clients.
     Sealed,
-    /// The file will stay incomplete. Only the worker reads its parts.
+    /// Filling the memfd was given up, so clients never get it. The worker still serves the blocks that were moved into
+    /// it.
     Abandoned,
 }
 
@@ -85,7 +87,7 @@ unsafe impl Send for JoinedFile {}
 unsafe impl Sync for JoinedFile {}
 
 impl JoinedFile {
-    /// Creates a file of `length` bytes without any pages.
+    /// Creates a memfd of `length` bytes with no pages allocated yet, and the `Filler` that writes its content.
     pub(crate) fn create(length: usize, backing: Backing) -> io::Result<(Self, Filler)> {
         let fd = Memfd::create(backing, "citius-file", length)?.duplicate()?;
         let memfd = Memfd::adopt(fd.try_clone()?, backing, length.next_multiple_of(PAGE_BYTES));
@@ -159,7 +161,7 @@ impl JoinedFile {
         reopened.map(Into::into).map_err(MemError::system("open /proc/self/fd"))
     }
 
-    /// Records that a part is being evicted. Returns true if it is the first such part of the file.
+    /// Records that one of the file's blocks is being evicted. Returns true for the first such block.
     pub(crate) fn begin_eviction(&self) -> bool {
         !self.is_leaving.swap(true, Ordering::Relaxed)
     }
@@ -169,7 +171,8 @@ impl JoinedFile {
         self.state() == JoinState::Sealed && is_open_elsewhere(&self.fd()).unwrap_or(false)
     }
 
-    /// Passes the memfd to the keeper, so that it survives a restart. Returns `None` unless the file is sealed.
+    /// Passes the memfd to the keeper process, which keeps it open across a worker restart. Returns `None` if the memfd
+    /// is not sealed, or its descriptor cannot be duplicated.
     pub(super) fn hold_in(&self, keeper: &Arc<Keeper>) -> Option<MemfdId> {
         if self.state() != JoinState::Sealed {
             return None;

@@ -52,7 +52,8 @@ impl AsUser {
     /// in errors.
     ///
     /// # Errors
-    /// `PermissionDenied` if the machine has no such user, or this process cannot take its ids.
+    /// `PermissionDenied` if `name` is neither a user of this machine nor a numeric id, or this process cannot take the
+    /// user's ids.
     pub(crate) fn begin(name: &str, path: &str) -> Result<Option<Self>> {
         let refuse = |reason: &str| Error::PermissionDenied {
             path: path.to_owned(),
@@ -62,7 +63,8 @@ impl AsUser {
         if uid == unistd::geteuid() {
             return Ok(None);
         }
-        // Require root, because only root drops its capabilities when it switches to another user's id.
+        // Require root. When a thread changes its file system uid, the kernel drops the capabilities that bypass
+        // permission checks only if the old uid was 0.
         if !unistd::geteuid().is_root() {
             return Err(refuse("a server does not run as root"));
         }
@@ -76,7 +78,7 @@ impl AsUser {
 
 impl Drop for AsUser {
     fn drop(&mut self) {
-        // Switching back can fail only if switching to the user has failed too.
+        // The result can be ignored: switching back can fail only if switching to the user has failed too.
         take_ids(unistd::geteuid(), unistd::getegid(), &self.own_groups);
     }
 }

@@ -5,9 +5,10 @@
 //!  PREFIX/d/file                                         a user's object
 //!  PREFIX/.citius-attributes/d/.citius-attributes.json   the attributes of the entries of d
 //! ```
-//! The tree is apart from the users' objects, because programs read every object in the directory of a table. No path
-//! leads into it. A mount without a tree of its own uses that of a prefix above it, so that a part of a bucket keeps
-//! its attributes when it is mounted by itself. The store does not look into the objects of the tree.
+//! The tree is kept apart from the users' objects, because query engines read every object in a table's directory.
+//! Clients cannot address it. A mount without a tree of its own uses the tree of a parent prefix, so that a part of a
+//! bucket keeps its attributes when it is mounted by itself. The under-store adapter treats the tree's objects as
+//! opaque bytes.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -72,13 +73,14 @@ pub trait Bucket: Send + Sync {
     /// `VersionChanged` if the object has another version.
     async fn metadata(&self, path: &StorePath, token: &VersionToken) -> Result<ObjectMetadata>;
 
-    /// The tags of an object as a query string; `None` if the store has no tags, or the credentials may not read them.
+    /// The tags of an object as a query string; `None` if the store does not support tags, or the credentials may not
+    /// read them.
     async fn tags(&self, path: &StorePath) -> Result<Option<String>>;
 
-    /// Replaces the tags of an object. Its version stays.
+    /// Replaces the tags of an object, without changing the object's version.
     ///
     /// # Errors
-    /// `NotSupported` if the store has no tags.
+    /// `NotSupported` if the store does not support tags.
     async fn set_tags(&self, path: &StorePath, tags: &str) -> Result<()>;
 
     /// Lists the directories at and below `top` whose entries have attributes stored in hidden objects. Makes at most

@@ -1,19 +1,21 @@
 //! Keeps user data from filling a disk completely. The last free space is reserved for a master's log and snapshots.
 //!
 //! Every file system has the reserve, because a worker cannot tell whether a master shares its disk: that master may
-//! run in another container. The writes in flight are counted, so that they cannot pass the check together.
+//! run in another container. This process's writes in flight are added up, so that concurrent writes cannot each count
+//! on the same free space.
 //!
-//! Budget: one `fstat` and one `fstatfs` for each claim. Neither reads a local disk.
+//! Budget: one `fstat` and one `fstatfs` for each reservation. Neither reads a local disk.
 
 use std::{collections::BTreeMap, io, os::fd::AsFd};
 
 use parking_lot::Mutex;
 
-/// The minimum disk space that is kept free for a master. Even with little metadata, its log grows to 48 MiB between
-/// two snapshots.
+/// The minimum disk space that is kept free for a master, unless that is more than half of the disk. Even with little
+/// metadata, a master's log grows to 48 MiB between two snapshots.
 const RESERVE_BYTES_MIN: u64 = 64 << 20;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
-/// The cap on reserved inodes. Empty files take no bytes, but could use up the inodes that the log needs.
+/// The maximum number of inodes that are kept free for a master's log. Empty files take no bytes, but could use them
+/// up.
 const RESERVE_INODES_MAX: u64 = 1024;
 
 /// The bytes that this process is writing, by device.
@@ -56,7 +58,8 @@ impl DiskClaim {
         Ok(claim)
     }
 
-    /// The free disk space that was left when this reservation was made, excluding the space kept for a master's log.
+    /// The free disk space at the time of this reservation, minus this process's reservations and the space kept for a
+    /// master's log. `u64::MAX` if the file system reports no size.
     pub fn spare_bytes(&self) -> u64 {
         self.spare_bytes
     }

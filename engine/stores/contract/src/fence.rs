@@ -5,9 +5,10 @@
 //!  requests are sent         │ the change is dropped: no retry, connections are reset, threads stop
 //!                            │◀── lifetime of a request ──▶│ quiet: the paths may be given to others
 //! ```
-//! A change runs in [`Fence::run`]. Its requests find the fence by themselves, through [`Traffic`](crate::Traffic) or
-//! the blocking calls of a folder, so no adapter passes it on. The owner of the paths calls [`Fence::wait_until_quiet`]
-//! before it looks at what an interrupted change has done, and releases the paths only after that.
+//! A change runs in [`Fence::run`], which stores the fence in a task-local variable. [`Traffic`](crate::Traffic) and
+//! the blocking calls of a local-folder under-store find it there, so no adapter has to pass it on. The owner of the
+//! paths calls [`Fence::wait_until_quiet`] before it looks at what an interrupted change has done, and releases the
+//! paths only after that.
 
 use std::{
     future::poll_fn,
@@ -51,7 +52,7 @@ pub struct Fence(Arc<Shared>);
 
 struct Shared {
     lease: Box<dyn Fn() -> Lease + Send + Sync>,
-    /// Blocking calls that have not returned.
+    /// The number of this change's calls on blocking threads that have not returned yet.
     calls: AtomicUsize,
     /// The time until which an unanswered request may still take effect; `None` if all were answered.
     unanswered_until: Mutex<Option<Instant>>,
@@ -98,8 +99,9 @@ impl Fence {
         *known = (*known).max(Some(until));
     }
 
-    /// Waits until no earlier request to `store` can take effect any more. Returns at once if all were answered, and
-    /// otherwise costs one [check](UnderStore::check).
+    /// Waits until no earlier request to `store` can take effect any more. First waits for calls on blocking threads to
+    /// return. If a request went unanswered, then [checks](UnderStore::check) that the store responds, and waits until
+    /// the request has expired.
     ///
     /// # Errors
     /// The transient error of that check: a store that does not answer may be stalled with requests in its queue.
@@ -118,7 +120,7 @@ impl Fence {
         Ok(())
     }
 
-    /// Whether the store has carried out a request of the change within the last `time`.
+    /// Whether the change has made progress, such as a completed request to the under-store, within the last `time`.
     pub fn has_progressed_within(&self, time: Duration) -> bool {
         self.0.progressed_at.lock().is_some_and(|at| at.elapsed() <= time)
     }
@@ -132,10 +134,10 @@ impl Fence {
     }
 }
 
-/// Reports progress to this task's fence, if it has one. Mutating requests do this automatically; call it for other
-/// long work, such as reading the pages of a listing.
+/// Records that the under-store change that this task runs, if any, is still making progress. Mutating requests do this
+/// automatically; call it for other long work, such as reading the pages of a listing.
 pub fn report_progress() {
-    // An error means that the task has no fence.
+    // An error only means that this task does not run inside `Fence::run`.
     let _ = CURRENT.try_with(Fence::record_progress);
 }
 

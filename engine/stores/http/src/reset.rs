@@ -1,4 +1,4 @@
-//! Makes connections end with a reset, so that a request that was given up is not delivered later.
+//! Makes HTTP connections close with a TCP reset, so that a request that was given up is not delivered later.
 //!
 //! By default the kernel goes on sending what a closed socket has queued, also after its process has died. With
 //! `SO_LINGER` set to zero it drops that data. reqwest has no such option and hides its sockets, so a new connection is

@@ -32,7 +32,7 @@ pub(crate) struct Api {
     pub(crate) has_token: bool,
 }
 
-/// The commit of a revision.
+/// The commit to which a revision, such as a branch or a tag, resolves.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Commit {
@@ -73,7 +73,7 @@ impl Api {
     /// `MissingBucket` if the Hub shows no such repository or revision.
     pub(crate) async fn commit_of(&self, repository: &Repository) -> Result<Commit> {
         let shown = repository.to_string();
-        // Without `expand` the answer lists all files.
+        // `expand` limits the response to these two fields. Without it, the Hub would also list all files.
         let call = format!("revision/{}?expand=sha&expand=lastModified", repository.revision);
         let commit: Commit = parse(&self.get(self.url_of(repository, &call), &shown, Operation::Stat).await?, &shown)?;
         if is_object_id(&commit.sha) { Ok(commit) } else { Err(Error::store(&shown, "the Hub names no commit")) }

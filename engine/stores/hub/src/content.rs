@@ -86,7 +86,8 @@ impl Content {
         Ok(())
     }
 
-    /// Returns the buffer that all reads of a small file share. It is kept until the reads add up to the file's length.
+    /// Returns the buffer that the reads of a small file share. It stays in an LRU cache until the requested bytes add
+    /// up to the file's length.
     fn keep(&self, file: &File<'_>, requested_bytes: u64) -> Arc<OnceCell<Bytes>> {
         let mut all = self.kept.lock();
         let mut kept = all.pop(&file.url).unwrap_or_default();

@@ -29,5 +29,5 @@ use citius_understore::Backend;
 
 pub use connect::{ENDPOINT_OPTION, TOKEN_OPTION};
 
-/// The backend of this crate.
+/// Registers the `hf://` URI scheme as a kind of under-store.
 pub const HUB_STORES: &[Backend] = &[Backend::new(&["hf"], connect::open)];

@@ -157,7 +157,7 @@ impl Revisions {
         found.ok_or_else(|| Error::NotFound { path: path.to_owned() })
     }
 
-    /// The entries of a directory that exists.
+    /// Lists a directory that is known to exist. On a cache miss, fetches the listing from the Hub and caches it.
     pub(crate) async fn entries(
         &self,
         repository: &Repository,

@@ -70,7 +70,7 @@ impl HttpService for Transport {
     }
 }
 
-/// Omits the fields, which are secrets.
+/// Omits the fields, because the token and the signed URLs are secrets.
 impl std::fmt::Debug for Transport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Transport")

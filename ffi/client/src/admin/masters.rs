@@ -31,8 +31,8 @@ impl AsyncClient {
     /// ends with a checksum. `id` is a random number.
     ///
     /// # Errors
-    /// `PermissionDenied` with a client token; `Aborted` if the leader changes meanwhile; any error that `write`
-    /// returns.
+    /// `PermissionDenied` without the cluster's token; `Aborted` if the leader changes meanwhile; any error that
+    /// `write` returns.
     pub async fn backup<E: From<Error>>(
         &self,
         id: u64,

@@ -50,7 +50,8 @@ impl TrafficMeter {
         self.0.lock().written_bytes += bytes as u64;
     }
 
-    /// Records, for the next report, how many of an endpoint's `size` request slots each user holds.
+    /// Records, for the next report, how many mutating requests each user is running at an S3 endpoint. `size` is the
+    /// endpoint's limit on such requests.
     pub fn note_turns(&self, size: u64, usage: &Usage) {
         self.0.lock().turns = Some((size, usage.users().collect()));
     }

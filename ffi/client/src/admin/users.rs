@@ -45,7 +45,7 @@ impl AsyncClient {
         self.operate_access(AccessOperation::AddUser(user)).await.map(drop)
     }
 
-    /// Replaces the role and the groups of a user. The change applies to all clients by the time this returns.
+    /// Replaces all settings of a user. The change applies to all clients by the time this returns.
     ///
     /// # Errors
     /// `NotFound`; `InvalidArgument` as [`User::check`], and for the user `admin`.
@@ -113,7 +113,7 @@ impl AsyncClient {
     /// Changes the ACLs of a path.
     ///
     /// # Errors
-    /// `NotFound`; `PermissionDenied` unless the caller owns it; as [`Permissions::change`].
+    /// `NotFound`; `PermissionDenied` unless the caller is its owner or a superuser; as [`Permissions::change`].
     pub async fn change_acl(&self, path: &str, change: AclChange) -> Result<(), Error> {
         self.operate_access(AccessOperation::ChangeAcl(parse_path(path)?.into_string(), change)).await.map(drop)
     }

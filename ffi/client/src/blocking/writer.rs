@@ -48,7 +48,7 @@ impl io::Write for Writer {
         Ok(bytes.len())
     }
 
-    /// Reports earlier failures, but guarantees nothing: only [`Writer::close`] does.
+    /// Reports an earlier write failure, but makes nothing durable or visible. Only [`Writer::close`] does that.
     fn flush(&mut self) -> io::Result<()> {
         Ok(self.0.check_failure()?)
     }

@@ -138,7 +138,8 @@ impl ClientInner {
         self.known_or_fetched(|| self.rings.newest().filter(|routes| routes.epoch() >= epoch), Epoch(0), deadline).await
     }
 
-    /// Returns the ring that `known` finds, or fetches it. Concurrent callers wait, so that only one asks the master.
+    /// Returns the cached hash ring that `known` finds, or fetches it from the master. To avoid duplicate requests, a
+    /// caller first waits a limited time for any fetch in progress.
     async fn known_or_fetched(
         &self,
         known: impl Fn() -> Option<Arc<Routes>>,
@@ -155,7 +156,7 @@ impl ClientInner {
         }
     }
 
-    /// Fetches a ring from the master. Epoch 0 stands for the newest.
+    /// Fetches version `epoch` of the workers' hash ring from the master, and caches it. Epoch 0 means the newest.
     pub(crate) async fn fetch_ring(&self, epoch: Epoch, deadline: Deadline) -> Result<Arc<Routes>, Error> {
         match self.execute(Operation::Ring { epoch }, deadline).await? {
             Outcome::Ring(ring) if epoch == Epoch(0) || ring.epoch == epoch => Ok(self.install_ring(*ring)),

@@ -99,7 +99,7 @@ pub(crate) enum Awaited<'a> {
 
 impl Awaited<'_> {
     /// Builds a batch of `WaitReason` queries, one per awaited operation and with that operation's serial number.
-    /// Returns `None` if the request names no path.
+    /// Returns `None` if the first operation names no path.
     fn questions(self) -> Option<Batch> {
         let question = |path: &str| Operation::WaitReason { path: path.to_owned() };
         match self {

@@ -57,7 +57,7 @@ impl Attempts {
         match status {
             Status::Aborted | Status::NotFound | Status::DataLost => Some(Setback::LostWriter),
             Status::UnderStore | Status::Unavailable => Some(Setback::Outage),
-            // A timeout counts as an outage only within the time limit. After that, the caller's own limit has expired.
+            // A timeout is retried as an outage only if the call as a whole has not yet exceeded its time limit.
             Status::TimedOut if now < self.time_limit => Some(Setback::Outage),
             _ => None,
         }

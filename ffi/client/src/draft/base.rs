@@ -15,8 +15,8 @@ const SERIES_PROPERTY: &str = "appended-to";
 /// A chain of versions, each made by appending to the one before.
 #[derive(Clone, Copy)]
 pub(super) struct Series {
-    /// The version id of the first version. It cannot identify the series, because an object store gives identical
-    /// content the same version id.
+    /// The version id of the chain's first version. It cannot identify the chain, because an object store may give
+    /// identical content the same version id.
     root: FileKey,
     /// The unique id of the series, computed by hashing the id of its first appending write.
     id: u64,
@@ -63,7 +63,8 @@ impl FileVersion {
         file.len() == self.length && file.has_content_of(self.key).await
     }
 
-    /// Whether this version's content is known to be a prefix of `file`'s content.
+    /// Whether `file` is known to have been made by appending to this version, so that it starts with the same bytes.
+    /// An empty version is the start of any file.
     pub async fn is_start_of(self, file: &AsyncFile) -> bool {
         let client = &file.0.client;
         match Series::of(file) {

@@ -89,7 +89,8 @@ impl Draft {
     }
 
     /// Sets the file's attributes, normally at once. Two kinds are deferred until the content is next published: the
-    /// attributes of a file that was never published, and an mtime that publishing would overwrite.
+    /// attributes of a file that was never published, and an mtime that publishing would overwrite. For a deleted file,
+    /// they are only kept locally.
     #[boxed]
     pub async fn set_attributes(&mut self, mut change: Attributes) -> Result<(), Error> {
         if self.file.version().is_none() || self.state.is_unlinked() {
@@ -108,8 +109,8 @@ impl Draft {
         self.rights = rights;
     }
 
-    /// Gives the master the attributes of a new file before its publication. Returns false if the master does not know
-    /// the file.
+    /// Sends the ownership and mode of a new file to the master before its content is published. Returns false if the
+    /// master does not know the file, because it is neither published nor being written.
     pub async fn announce_attributes(&self) -> Result<bool, Error> {
         if self.file.version().is_some() || !self.holds_path() {
             return Ok(self.file.version().is_some());

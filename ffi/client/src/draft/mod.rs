@@ -58,7 +58,7 @@ use citius_wire::{ClientId, Properties};
 use spool::{Need, Spool};
 use state::{Phase, Progress, Refusal, Resize, Route, State, Step};
 
-/// Bytes that are copied at once.
+/// The buffer size for copying a draft's content piece by piece.
 const CHUNK_BYTES: u64 = 4 << 20;
 /// The longest file whose upload is delayed because it has a temporary name. Longer files are uploaded as they are
 /// written.
@@ -85,7 +85,7 @@ enum Owner {
 
 /// An open file with changes that only its owner sees, until [`Draft::publish`]. Dropping it discards them.
 ///
-/// If a change fails or is cancelled, all later calls fail too.
+/// If a change fails or is cancelled, later reads, changes and publishes fail too, until `revert` is called.
 pub struct Draft {
     state: State,
     file: TrackedFile,
@@ -280,12 +280,12 @@ impl Draft {
         self.state.begin(step).map_err(|error| error.with_path(&self.file.path))
     }
 
-    /// Records the result of a call. An error fails the draft permanently.
+    /// Records the result of a call. An error marks the draft as failed, so that its changes are never published.
     fn end(&mut self, result: Result<(), Error>) -> Result<(), Error> {
         result.map(|()| self.state.finish()).map_err(|error| self.fail(error))
     }
 
-    /// Drops all changes, and continues with `base` as the base version.
+    /// Drops all local changes, and makes `base` the published version to which further changes apply.
     fn reset(&mut self, base: Option<Base>) {
         self.state.reset(base.as_ref().map(|base| base.version.length));
         self.file.base = base;

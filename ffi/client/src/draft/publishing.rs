@@ -1,6 +1,6 @@
 //! Publishes a draft (an open file's local changes) as a new version of the file. A writer gets exclusive write access
-//! to the path, sends the bytes in order and commits them. If it fails, a new writer starts again from the spool, the
-//! local copy of the changes.
+//! to the path, sends the bytes in order and commits them. After a retryable failure, a new writer starts again from
+//! the spool, the local copy of the changes.
 
 use super::attempts::Attempts;
 use super::base::{Base, FileVersion, Series, lasting_metadata};
@@ -33,7 +33,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Creates a file that an open has just found missing. Another client may be creating the same file concurrently.
+    /// Starts creating a file that an open has just found missing. It is not an error if another client is creating the
+    /// file too. If that client has already finished, the draft starts from its version.
     ///
     /// # Errors
     /// As [`Draft::open`].
@@ -128,9 +129,8 @@ impl Draft {
     /// application has not asked for a sync and should not be delayed, so this call tries once and does not wait for
     /// the under-store (`async-through`). If the draft's own write type is more durable, the draft stays dirty.
     ///
-    /// # Errors
-    /// As [`Draft::publish`]. The draft keeps its changes, unless the spool lacks some, or the masters are away and
-    /// cannot tell whether they were published.
+    /// # Errors As [`Draft::publish`]. The draft keeps its changes, unless some have no local copy, or no master can be
+    /// reached to tell whether they were published.
     pub async fn publish_interim(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin(Step::PublishingInterim)?;
         let is_weaker = self.write_type() != self.options.write_type;
@@ -162,7 +162,8 @@ impl Draft {
         self.publish_interim(before_close).await.map(|()| self.state.make_output())
     }
 
-    /// The write type for the running call. An interim publication does not wait for the under-store.
+    /// The write type for the running call. An interim publication (see `publish_interim`) uses `async-through` in
+    /// place of any type that waits for the under-store.
     fn write_type(&self) -> WriteType {
         match self.options.write_type {
             own if own.is_persisted_at_close() && self.state.is_interim() => WriteType::AsyncThrough,
@@ -288,8 +289,8 @@ impl Draft {
         }
     }
 
-    /// Refreshes the draft after the precondition of its write has failed: the file may have been renamed, or the same
-    /// content may have a new version key. Returns `Ok` if a retry is worthwhile.
+    /// If the draft is an exclusive create on a mount, returns the mount's id, for which the master reserves the file's
+    /// name.
     #[boxed]
     async fn catch_up(&mut self, refused: &WriteTerms, refusal: Error) -> Result<(), Error> {
         if !matches!(refusal.status(), Status::NotFound | Status::VersionChanged) {
@@ -323,8 +324,8 @@ impl Draft {
         }
         let Some(file) = self.file.content().await? else { return Ok(()) };
         self.metadata = match lasting_metadata(file).await {
-            // That version has just been replaced or removed. This write will be aborted or conflict, and the next
-            // writer reads the metadata again.
+            // The version whose metadata was being read has just been replaced or removed. This write will be aborted
+            // or conflict, and the next writer reads the metadata again.
             Err(error) if error.status() == Status::VersionChanged => return Ok(()),
             metadata => metadata?,
         };

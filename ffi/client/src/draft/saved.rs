@@ -9,8 +9,8 @@ use citius_rpc::boxed;
 use citius_wire::{Layout, append_archive, read_archive};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The magic prefix of a header that is encoded with `Layout::WithTable`. A header in the plain encoding starts with a
-/// name or a file mode, so it never starts with these bytes.
+/// The magic prefix that marks a header as encoded with `Layout::WithTable`. A header with `Layout::Plain` has no
+/// prefix, and never starts with these bytes.
 const TABLE_MARK: [u8; 4] = [0xff; 4];
 
 /// The saved metadata of a draft. It excludes the content, and the [`TrackedFile`](super::TrackedFile), which the mount
@@ -72,8 +72,8 @@ impl SavedDraft {
 
 impl Draft {
     /// Saves the draft's changes for the mount's next process, together with `note`, opaque bytes from the caller.
-    /// Returns the number that names the saved file. Returns `None` if there are no changes, there is no note, or the
-    /// spool lacks some of the changes.
+    /// Returns the number that names the saved file. Returns `None` if there are no changes, there is no note, the
+    /// draft has failed, the spool lacks some of its content, or the file cannot be written.
     ///
     /// The number changes whenever the draft gets a new base version. The caller must record the new number and base
     /// before it removes the old saved file.

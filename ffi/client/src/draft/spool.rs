@@ -60,7 +60,8 @@ pub(super) enum Need {
 }
 
 impl SpoolSpace {
-    /// Creates a space that keeps unnamed files in `folder`. The default limit is half of the free disk space there.
+    /// Creates a spool space that keeps unnamed temporary files in `folder`. `bytes_max` defaults to half of the free
+    /// disk space there.
     pub fn new(folder: PathBuf, bytes_max: Option<u64>) -> Self {
         let half_of_free = || rustix::fs::statvfs(&folder).map_or(0, |space| space.f_bavail * space.f_frsize / 2);
         let bytes_max = bytes_max.unwrap_or_else(half_of_free);
@@ -69,7 +70,7 @@ impl SpoolSpace {
         Self { shared: Arc::new(space), saved: None, holder: Holder::Administrator }
     }
 
-    /// Space in the folder that `TMPDIR` names.
+    /// Creates a spool space in the system's temporary directory (`TMPDIR`).
     pub fn temporary() -> Self {
         Self::new(std::env::temp_dir(), None)
     }
@@ -185,8 +186,8 @@ impl Spool {
         self.count_with(Usage::add);
     }
 
-    /// Writes the draft's state to the spool file, and returns the file's number. After a failure, or a call without a
-    /// state, the file is never saved again.
+    /// Writes the draft's state to the spool file, and returns the number that names the file. After a failed write, or
+    /// a call without a state, that file is never saved again.
     pub(super) fn save(&mut self, state: Option<&[u8]>) -> Option<u64> {
         let Some(state) = state else {
             self.file.iter_mut().for_each(SpoolFile::drop_name);
@@ -344,7 +345,7 @@ fn total(ranges: &RangeSet<u64>) -> u64 {
     ranges.iter().map(|range| range.end - range.start).sum()
 }
 
-/// Adds to a counter, unless that would pass a limit.
+/// Adds `bytes` to `used`, unless the sum would exceed `limit`. Returns whether they were added.
 fn take(used: &AtomicU64, bytes: u64, limit: u64) -> bool {
     used.fetch_update(Relaxed, Relaxed, |used| Some(used + bytes).filter(|sum| *sum <= limit)).is_ok()
 }

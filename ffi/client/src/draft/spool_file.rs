@@ -11,7 +11,7 @@
 //! holds the number of valid log entries and the newest entry, so sequential writes do not grow the log. Nothing is
 //! synced, because a mount does not survive a reboot.
 //!
-//! Budget: a create and an unlink for each draft; for each change a write of the first page.
+//! Budget: saving costs one create and one unlink per draft, and one write of the first page per change.
 
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -89,7 +89,7 @@ struct Name {
     unlogged: Vec<Range<u64>>,
 }
 
-/// A file that an earlier process has saved.
+/// The contents of a spool file that an earlier process of the mount has saved.
 pub(super) struct Loaded {
     pub(super) file: SpoolFile,
     pub(super) ranges: RangeSet<u64>,
@@ -156,7 +156,7 @@ impl SpoolFile {
         self.file.write_all_at(bytes, CONTENT_START + offset)
     }
 
-    /// Notes that a range has been written for the first time.
+    /// Queues a log entry for a written range, to be stored by the next save. Does nothing for an unnamed file.
     pub(super) fn add_range(&mut self, range: Range<u64>) {
         let Some(Name { unlogged, .. }) = &mut self.name else { return };
         match unlogged
@@ -202,7 +202,7 @@ impl SpoolFile {
         Some(self.name.insert(name).number)
     }
 
-    /// Stops saving this file for the next process.
+    /// Stops saving this file for the mount's next process, and unlinks it if it has never been saved.
     pub(super) fn drop_name(&mut self) {
         self.name = None;
     }
@@ -216,7 +216,7 @@ impl Drop for Name {
     }
 }
 
-/// The most file descriptors that spool files may use: half of the process's limit.
+/// The number of file descriptors that are budgeted for spool files: half of the process's limit.
 pub(super) fn descriptors_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 2
 }

@@ -15,7 +15,7 @@ const LISTED_HOLDERS_MAX: usize = 5;
 /// The user or volume whose spool quota a draft uses.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
-    /// Root on a shared mount, or the only user of a spool.
+    /// Root on a shared mount, or the only user of a spool space. May use all of the free space.
     Administrator,
     User(u32),
     Volume(Arc<str>),

@@ -48,8 +48,8 @@ pub(super) enum Origin {
     Exclusive,
     /// The file is new, and another client may be creating it at the same time.
     New,
-    /// The draft appends to whichever file is at the path. If the existing file is renamed or deleted, the appended
-    /// bytes become a new file at the path.
+    /// The draft appends to whichever file is at the path. If that file disappears and has no stable id to follow, the
+    /// appended bytes become a new file at the path.
     Joined,
     /// The draft will become the next version of an existing file.
     Existing,
@@ -65,7 +65,8 @@ enum Order {
     Ascending { end: u64 },
     /// Like `Ascending`, but the spool ran out of room, so there is no local copy of the streamed bytes.
     Unspooled { end: u64 },
-    /// The written bytes wait in the spool until the draft is published.
+    /// Streaming has stopped, for example after an out-of-order write. The bytes wait in the spool until the draft is
+    /// published.
     Scattered,
     /// The file was deleted, so the written bytes stay in the spool.
     Unlinked,
@@ -84,7 +85,7 @@ pub(super) enum Step {
     Failed(Error),
 }
 
-/// Where the written bytes are so far.
+/// How much of a draft has been streamed to the cluster, and how much is in the local spool.
 #[derive(Clone, Copy)]
 pub(super) struct Progress {
     /// The file offset up to which content has been streamed to the cluster.
@@ -169,7 +170,7 @@ impl State {
         }
     }
 
-    /// An empty draft that ignores the present content of its path.
+    /// The state of a newly created, empty file. Without `overwrite`, the create is exclusive.
     pub(super) fn created(overwrite: bool) -> Self {
         let origin = if overwrite { Origin::New } else { Origin::Exclusive };
         Self { phase: Phase::Replacing, origin, ..Self::clean(None) }
@@ -236,12 +237,13 @@ impl State {
         self.advance(Phase::Appending);
     }
 
-    /// Begins a call, unless the draft has failed.
+    /// Records that the operation `step` is in progress. Fails if the draft has failed or an earlier operation was
+    /// cancelled.
     pub(super) fn begin(&mut self, step: Step) -> Result<(), Error> {
         self.check().map(|()| self.step = step)
     }
 
-    /// Ends a call that has succeeded.
+    /// Marks the draft as idle at the end of an operation, unless a failure has been recorded.
     pub(super) fn finish(&mut self) {
         match self.step {
             Step::Failed(_) => return,
@@ -252,7 +254,8 @@ impl State {
         self.validate();
     }
 
-    /// Ends a call that has failed, but keeps the draft usable.
+    /// Marks the draft as idle at the end of an operation, and clears any recorded failure so that the draft stays
+    /// usable.
     pub(super) fn survive(&mut self) {
         self.step = Step::Idle;
     }
@@ -431,7 +434,8 @@ impl State {
         self.phase = if self.phase == Phase::Emptied { Phase::Replacing } else { self.phase.max(phase) };
     }
 
-    /// Whether a change from `offset` on needs a new writer.
+    /// Whether a change at `offset` touches bytes that were already streamed, so that a new writer must send them
+    /// again. Fails if they have no local copy.
     fn must_rewind(&self, offset: u64, streamed: u64) -> Result<bool, Refusal> {
         if offset < streamed && !self.is_spooled() { Err(Refusal::NotSpooled) } else { Ok(offset < streamed) }
     }

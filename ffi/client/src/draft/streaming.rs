@@ -13,7 +13,7 @@ const PART_BYTES: u64 = 8 << 20;
 /// How far ahead one search for the next changed byte looks.
 const SEARCH_BYTES_MAX: u64 = 1 << 30;
 
-/// How far the content is streamed.
+/// The point in the file at which `stream_until` stops.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     /// Stream up to this offset. More content will follow.
@@ -92,7 +92,7 @@ impl Draft {
     }
 
     /// Writes a block by sending only its differences from the previous version. Returns false if too much of the block
-    /// has changed.
+    /// has changed, or a truncation has removed some of its old bytes.
     async fn patch_block(&mut self, base: &AsyncFile, block: Range<u64>) -> Result<bool, Error> {
         let changed = self.spool.written(block.clone());
         let count = changed.iter().map(|range| range.end - range.start).sum::<u64>() as usize;

@@ -88,7 +88,8 @@ impl TrackedFile {
         self.client = client.clone();
     }
 
-    /// Reads from `file` from now on. If a draft is based on this file, `file` must have the same content as before.
+    /// Makes `file` the tracked version, which serves all further reads. If its content differs from the previous
+    /// version's, the caller must adjust the state of any draft that is based on it.
     pub fn read_through(&mut self, file: AsyncFile) {
         self.base = Some(Base::of(file));
     }
@@ -98,13 +99,13 @@ impl TrackedFile {
         self.presence = Presence::Gone;
     }
 
-    /// Whether another client has moved or deleted the file since the last call.
+    /// Whether `follow_stable_id` has found the file moved or deleted since the last call of this method.
     pub fn take_moved(&mut self) -> bool {
         core::mem::take(&mut self.has_moved)
     }
 
-    /// Gets a stable id, so that the file can be found after another client renames it, as in log rotation. A file that
-    /// has already been renamed or deleted gets no id.
+    /// Gets a stable id, so that the file can be found after another client renames it, as in log rotation. The id is
+    /// looked up by path, so none is obtained if the path no longer exists.
     #[boxed]
     pub async fn identify(&mut self) -> Result<(), Error> {
         if self.may_be_evicted {

@@ -13,8 +13,8 @@ impl Draft {
         self.state = State::created(false);
     }
 
-    /// Writes only to the local spool. Returns false if the spool is full, in which case the caller must use
-    /// [`Draft::write`].
+    /// Writes only to the local spool. Returns false if that is not possible, for example because the spool is full or
+    /// streaming has begun. The caller must then use [`Draft::write`].
     pub fn write_to_spool(&mut self, bytes: &[u8], offset: Option<u64>) -> bool {
         let start = offset.unwrap_or(self.length());
         let progress = Progress { streamed: 0, spooled_bytes: 0 };

@@ -28,7 +28,7 @@ const RENEWALS_MAX: usize = 32;
 /// the file, which saves a round trip.
 const OPENED_STATS_MIN: u32 = 8;
 
-/// A read of metadata.
+/// The kinds of metadata request whose answers the client can cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Query {
     Stat,
@@ -93,7 +93,7 @@ struct Session {
 
 #[derive(Default)]
 struct Directory {
-    /// The cached answers and their expiry times, indexed by the name that [`key`] returns.
+    /// The cached answers and their expiry times, by entry name (see [`key`]).
     answers: HashMap<String, (Answer, Instant)>,
     refused_until: Option<Instant>,
     expired_opens: u32,
@@ -197,7 +197,9 @@ impl MetadataCache {
         (!paths.is_empty()).then_some(paths)
     }
 
-    /// Records the master's reply after a miss: an answer with its lease, or `None` if the lease was refused.
+    /// Caches the master's reply after a miss, unless a recall may have overtaken it, it includes an unpersisted file,
+    /// or it is too large. `leased` is `None` if the master refused the lease, which suspends caching in that directory
+    /// for a while.
     pub(crate) fn record(
         &mut self,
         query: Query,
@@ -238,8 +240,8 @@ impl MetadataCache {
         })
     }
 
-    /// Returns whether the caller must start polling for recalls, now that an external cache such as the kernel's holds
-    /// a lease.
+    /// Marks the cache as polling for recalls, because an external cache such as the kernel's now holds a lease.
+    /// Returns true if it was not polling yet, in which case the caller must start the polling task.
     pub(super) fn start_watching(&mut self) -> bool {
         !core::mem::replace(&mut self.is_polling, true)
     }

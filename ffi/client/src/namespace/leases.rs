@@ -15,7 +15,7 @@ use core::time::Duration;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The pauses after polls that have failed.
+/// The backoff after a failed poll of the master for lease recalls.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RECALL_POLL_INTERVAL);
 
 impl ClientInner {

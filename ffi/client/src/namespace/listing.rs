@@ -10,14 +10,14 @@ use citius_wire::{FileInfo, Flags, LeaseGrant, List, ListPage, NamespacePath};
 use futures::{Stream, stream};
 use std::sync::Arc;
 
-/// The most entries that a cached listing may have.
+/// A listing is not cached if more pages follow after this many entries.
 const CACHED_ENTRIES_MAX: usize = 10_000;
 
 /// The entries of a directory, in the order of their names. In each entry, `path` is only the name.
 ///
-/// Needs bounded memory, whatever the size of the directory, and waits while it fetches the next page. Until the
-/// last page has arrived, the listing uses a connection of its own. If that breaks, the listing continues after the
-/// last entry received. It ends after the first error.
+/// Needs bounded memory, whatever the size of the directory, and waits while it fetches the next page. A listing of
+/// several pages occupies a connection until its last page has arrived. If that connection breaks, the listing resumes
+/// after the last entry received. It ends once it has returned an error.
 pub struct AsyncListing {
     client: Arc<ClientInner>,
     path: NamespacePath,
@@ -87,7 +87,8 @@ impl AsyncListing {
         }
     }
 
-    /// Whether [`AsyncListing::next`] has to wait for another page.
+    /// Whether all received entries have been consumed and another page may follow, so that [`AsyncListing::next`] may
+    /// have to wait.
     pub fn is_between_pages(&self) -> bool {
         self.page.as_slice().is_empty() && !matches!(self.stream, PageStream::Ended)
     }
@@ -97,7 +98,7 @@ impl AsyncListing {
         stream::unfold(self, |mut listing| async move { Some((listing.next().await?, listing)) })
     }
 
-    /// The next entry of the page that has arrived.
+    /// Returns the next entry that has already been received, without fetching another page.
     pub(crate) fn next_buffered(&mut self) -> Option<FileInfo> {
         let entry = self.page.next()?;
         self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
@@ -157,7 +158,8 @@ impl AsyncListing {
         }
     }
 
-    /// Takes the channel on which the next page arrives.
+    /// Returns the connection on which the next page will arrive. Queues a list request first, unless one is in
+    /// progress.
     async fn request(&mut self, deadline: Deadline) -> Result<Box<Checkout>, Fault> {
         if let PageStream::Requested(leader) = core::mem::replace(&mut self.stream, PageStream::NotRequested) {
             return Ok(leader);

@@ -29,8 +29,9 @@ impl AsyncFile {
         let Some(ObjectOutcome::Properties(mut metadata)) = client.on_objects(query).await? else {
             return Err(client.unexpected_outcome());
         };
-        // If both have a property, prefer the master's value, because the bucket cannot store every value exactly. For
-        // tags, prefer the bucket's value, because other programs can change tags without creating a new version.
+        // If both the master and the bucket have a property, prefer the master's value, because the bucket cannot store
+        // every value exactly. For tags, prefer the bucket's value, because other programs can change tags without
+        // creating a new version.
         for (name, value) in self.properties() {
             match metadata.iter_mut().find(|(stored, _)| stored == name) {
                 Some(_) if name == TAGS_PROPERTY => {}
@@ -117,8 +118,8 @@ impl AsyncClient {
 
     /// Lists the access keys of the S3 endpoint, including their secrets.
     ///
-    /// # Errors
-    /// `PermissionDenied` with the client token, or another status that the master returns.
+    /// # Errors `PermissionDenied` for a caller that has only the client token, or another status that the master
+    /// returns.
     pub async fn access_keys(&self) -> Result<Vec<AccessKey>, Error> {
         match self.on_objects(ObjectOperation::Keys).await? {
             Some(ObjectOutcome::Keys(keys)) => Ok(keys),

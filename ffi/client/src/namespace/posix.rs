@@ -78,7 +78,7 @@ impl AsyncClient {
     }
 
     /// Returns the stable id of a file or directory, which survives renames and new versions. The first call for each
-    /// file costs a log entry.
+    /// file adds an entry to the masters' replicated log.
     ///
     /// # Errors
     /// `NotFound`, also for a new file that is still being written; or another status that the master returns.
@@ -146,7 +146,7 @@ impl AsyncClient {
         self.execute_expecting_done(Operation::AbortWrites(client), &NamespacePath::root()).await
     }
 
-    /// A new id for [`AsyncClient::change_once`].
+    /// Reserves a new idempotency key for [`AsyncClient::change_once`].
     pub fn new_change_id(&self) -> (ClientId, Serial) {
         (self.id(), self.0.reserve_serials(1))
     }

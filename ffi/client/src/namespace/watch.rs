@@ -14,7 +14,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-/// A lease on the entries of one directory. It does not cover files that are not persisted.
+/// A promise from the master to report changes to the entries of one directory, so that they can be cached. It does not
+/// cover files that are not persisted.
 #[derive(Clone, Debug)]
 pub struct Lease {
     /// A flag that is shared by all leases granted on the directory since its last recall.
@@ -90,7 +91,8 @@ impl AsyncClient {
 
     /// Requests a lease that lets the caller cache a directory listing fetched after this call. Fetch that listing with
     /// a limit on its entries, which makes it bypass the client's own cache. No lease is granted while the directory is
-    /// changing, or if its mount has a sync interval of 0.
+    /// changing, or if its mount has a sync interval of 0. The result is also `None` if the client's own cache has the
+    /// listing or is disabled.
     ///
     /// # Errors
     /// Any status that the master returns.

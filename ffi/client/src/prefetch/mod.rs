@@ -37,7 +37,7 @@ pub(crate) struct Prefetcher {
     files_in_flight: usize,
 }
 
-/// How an open file has been read so far.
+/// Tracks, for the prefetcher, how many bytes of an open file have been read and whether any read was slow.
 #[derive(Default)]
 pub(crate) struct ReadHistory(Mutex<History>);
 

@@ -40,7 +40,7 @@ pub(super) enum Action {
     Load(Vec<String>, LoadReason),
 }
 
-/// The small files of a listing, in order.
+/// The files in a directory listing that can be prefetched, in name order.
 pub(super) struct Listed {
     pub(super) files: Vec<Sibling>,
     pub(super) is_complete: bool,
@@ -90,7 +90,8 @@ impl Siblings {
         self.files.len()
     }
 
-    /// Records the read of a file. At most `room` files may be requested.
+    /// Records the read of a file, and returns the listing or prefetch to start, if any. At most `room` files are
+    /// prefetched.
     pub(super) fn on_read(&mut self, name: &str, has_waited: bool, room: usize) -> Option<Action> {
         if name == self.last_name {
             return None;
@@ -194,7 +195,8 @@ impl Siblings {
     }
 }
 
-/// How many files from the front of `files` fit within `files_max` and `bytes_max`.
+/// Counts the files to prefetch from the front of `files`, at most `files_max`. The file that takes their total size
+/// past `bytes_max` is the last one included.
 fn window(files: &VecDeque<Sibling>, files_max: usize, bytes_max: u64) -> usize {
     let starts = files.iter().scan(0, |sum, file| Some(core::mem::replace(sum, *sum + file.bytes)));
     starts.take(files_max.min(WINDOW_FILES_MAX)).take_while(|start| *start < bytes_max).count()

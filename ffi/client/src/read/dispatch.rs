@@ -22,8 +22,9 @@ use parking_lot::Mutex;
 
 /// A single request may use a shared connection if its reply is at most this long. Sharing costs a copy of the reply.
 const SMALL_REPLY_BYTES_MAX: usize = 128 << 10;
-/// A request to a worker other than the block's owner may use the remaining time divided by this number. That worker
-/// may have to copy the whole block first, so the rest of the time is kept for falling back to the owner.
+/// A request for an extra copy of a block (`Target::Copy`) may use the remaining time divided by this number. Its
+/// worker may have to copy the whole block first, so the rest of the time is kept for falling back to the block's
+/// owner.
 const COPY_TIME_PART: u32 = 2;
 
 /// Which shard handles a request.
@@ -69,7 +70,8 @@ pub(crate) trait ShardRequest: Send {
 
     fn target(&self) -> Target;
 
-    /// Called after `Redirected`. Returns whether to send the request again, to its new target.
+    /// Called when a busy worker redirects the request to another worker, `_holder`. Returns whether to send the
+    /// request again, to its new target.
     fn redirect(&mut self, _: &Routes, _: &Version, _holder: WorkerId) -> bool {
         false
     }
@@ -80,7 +82,8 @@ pub(crate) trait ShardRequest: Send {
         false
     }
 
-    /// Queues exactly one frame.
+    /// Adds the request to the connection's send queue. It must queue exactly one frame, because replies are matched to
+    /// requests by consecutive ids.
     fn queue(&self, channel: &mut Channel, handle: Handle, capability: &[u8]);
 
     /// Payload length of the expected reply, in bytes.
@@ -91,8 +94,8 @@ pub(crate) trait ShardRequest: Send {
     /// Reads the reply that was just received.
     fn receive(&mut self, channel: &mut Channel) -> impl Future<Output = Result<(), Fault>> + Send;
 
-    /// Called after `Corrupt`. Returns whether to send the request again, which then makes the worker
-    /// fetch the data from the under-store.
+    /// Called when the data in a reply fails its checksum. Returns whether to send the request again, which then makes
+    /// the worker fetch the data from the under-store.
     fn prepare_refetch(&mut self) -> bool {
         false
     }
@@ -167,7 +170,7 @@ pub(crate) async fn dispatch_retrying<R: ShardRequest>(
     Ok(requests.into_iter().map(|tracked| tracked.request).collect())
 }
 
-/// The error for a block without an owner.
+/// The error for a block that has no owner because the cluster has no workers.
 pub(crate) fn no_worker_running() -> Error {
     Error::new(Status::Unavailable, "no worker is running: see `citius cluster`")
 }
@@ -220,7 +223,8 @@ impl Attempt<'_> {
         join_all(pipelines).await;
     }
 
-    /// Sends the requests to one owner, and records their errors.
+    /// Sends requests that all have the same target shard, and records their errors in `self.outcome`. Connection
+    /// errors are ignored if the target is an extra copy.
     async fn run_pipeline<R: ShardRequest>(&self, requests: &mut [Tracked<R>]) {
         let mut deadline = self.deadline;
         // Leave time for falling back to the owner. Map requests are exempt, because they have their own time limit.
@@ -405,7 +409,7 @@ impl Attempt<'_> {
 /// The progress and the errors of one attempt, grouped by what to do about them.
 #[derive(Default)]
 struct Outcome {
-    /// Set when a request has completed.
+    /// The restarted deadline for the remaining requests. `None` if no request has completed in this attempt.
     renewed_deadline: Option<Deadline>,
     /// An error that fails the whole call.
     fatal: Option<Error>,

@@ -8,8 +8,9 @@
 //!                             else ──► split into pieces ──► dispatch to the owners, by TCP or Unix socket
 //! ```
 //!
-//! Once a file has returned a byte, or its length, it stays at that version. If the file is replaced before that, the
-//! client opens the new version by itself. The versions form a linked list, whose last element is the current one.
+//! Once a handle has returned data or metadata, it is *pinned*: it never switches to a version with other content. If
+//! the file is replaced before that, the client opens the new version by itself. The versions form a linked list, whose
+//! last element is the current one.
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::retry::Retry;
@@ -34,7 +35,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Blocks that [`AsyncFile::load`] requests before it waits for them.
+/// The most blocks that [`AsyncFile::load`] requests in one batch.
 const LOAD_BLOCKS_MAX: usize = 1024;
 
 /// A file open for reading, for async code.
@@ -119,7 +120,7 @@ impl AsyncClient {
 }
 
 impl AsyncFile {
-    /// An open file that starts with this version.
+    /// Creates a handle that initially reads the version `first`.
     pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
         let client = Arc::clone(client);
         let version_lock = Mutex::new(());
@@ -184,8 +185,8 @@ impl AsyncFile {
     }
 
     /// Like [`AsyncFile::read_at`], but never waits. It succeeds only if all requested bytes are mapped into this
-    /// process and an earlier read has returned data of the file. Otherwise it returns `None`, and the content of
-    /// `buffer` is unspecified.
+    /// process and the handle has already returned data or metadata of the file. Otherwise it returns `None`, and the
+    /// content of `buffer` is unspecified.
     pub fn read_mapped(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
         self.0.read_warm(buffer, offset, || false)
     }
@@ -259,8 +260,8 @@ impl AsyncFile {
             .inspect(|view| self.0.record_read(view.len(), began)))
     }
 
-    /// Loads all blocks of the file into the memory of their workers, and waits until they are there. Each part may
-    /// take [`Config::transfer_timeout`](crate::Config::transfer_timeout).
+    /// Loads all blocks of the file into the memory of their workers, and waits until they are there. The wait for each
+    /// block may take up to [`Config::transfer_timeout`](crate::Config::transfer_timeout).
     ///
     /// # Errors
     /// `NoSpace` if the blocks do not fit; otherwise as [`AsyncFile::read_at`].
@@ -277,8 +278,8 @@ impl AsyncFile {
             .await
     }
 
-    /// Drops the file's clean blocks from all tiers of all workers, unless it is pinned, and unmaps them in this
-    /// client. Returns the number of bytes dropped.
+    /// Drops the file's clean blocks from all tiers of all workers, unless the file is pinned in the cache, and unmaps
+    /// them in this client. Returns the number of bytes dropped.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].
@@ -356,9 +357,9 @@ impl FileState {
         core::iter::successors(Some(&self.first), |version| version.replacement.get().map(|next| &**next))
     }
 
-    /// Runs `action` on the current version. If the file was replaced and none of its bytes were returned yet, opens
-    /// the new version and runs `action` on that. `returns_bytes` tells whether a result contains data of the file,
-    /// which pins the version.
+    /// Runs `action` on the current version. If the file was replaced and the handle is not yet pinned to its version,
+    /// opens the new version and runs `action` on that. `returns_bytes` tells whether a result contains data of the
+    /// file, which pins the version.
     pub(crate) async fn with_version<'a, T, Action: Future<Output = Result<T, Error>>>(
         &'a self,
         deadline: Deadline,
@@ -426,7 +427,7 @@ impl FileState {
         })
     }
 
-    /// Pins the current version and returns it.
+    /// Returns the current version, and pins the handle to it so that later reads never switch to other content.
     pub(crate) fn pinned(&self) -> &Version {
         loop {
             let version = self.current();
@@ -436,7 +437,8 @@ impl FileState {
         }
     }
 
-    /// Pins a version before data of it is returned. Returns `false` if it was replaced.
+    /// Pins the handle to `version`, so that later reads never switch to other content. Called before data of that
+    /// version is returned. Returns `false` if it is too late, because the handle has switched to a newer version.
     fn pin(&self, version: &Version) -> bool {
         if version.is_pinned.load(Ordering::Acquire) {
             return true;
@@ -680,7 +682,7 @@ fn split_by_blocks<'a>(
     })
 }
 
-/// Has the owners load blocks into their memory.
+/// Asks the workers that own these blocks to load them into memory, and waits until they have.
 #[boxed]
 pub(crate) async fn load_blocks(client: &ClientInner, version: &Version, indexes: Vec<u32>) -> Result<(), Error> {
     for part in indexes.chunks(LOAD_BLOCKS_MAX) {

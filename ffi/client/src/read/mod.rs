@@ -1,4 +1,5 @@
-//! Open files, and their requests to the owners of blocks. `dispatch` is the one pipeline that all requests go through.
+//! Implements reading: the handles of open files, and their requests to the workers that hold the blocks. All block
+//! requests go through `dispatch`.
 
 pub(crate) mod ahead;
 pub(crate) mod dispatch;

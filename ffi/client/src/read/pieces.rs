@@ -28,7 +28,8 @@ impl AsyncFile {
     }
 
     /// Reads the start of a range with one request. Returns at most `length` bytes and at most 1 MiB, and stops at the
-    /// end of the block. Workers fetch ahead within the range. Fixes the version, as [`AsyncFile::len`] does.
+    /// end of the block. Workers fetch ahead within the range. Pins the handle to the file's current version, as
+    /// [`AsyncFile::len`] does.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].

@@ -132,8 +132,8 @@ impl ShardRequest for ReadRequest<'_> {
     }
 }
 
-/// Maps a block. `mapped` stays `Ok(None)` if the worker does not hold all of it in [`MapMode::Resident`], has left the
-/// ring, or cannot serve a [`Target::Copy`].
+/// A request to map a block into this process. `mapped` stays `Ok(None)` if the mode is [`MapMode::Resident`] and the
+/// block is not fully cached, if a specifically targeted worker has left the ring, or if a [`Target::Copy`] fails.
 pub(crate) struct MapRequest {
     pub(crate) index: u32,
     pub(crate) mode: MapMode,
@@ -243,7 +243,7 @@ impl ShardRequest for ResidentRequest {
     }
 }
 
-/// Has the owner of a block fetch a range of it.
+/// Asks the owner of a block to prefetch a range of it from the under-store.
 pub(crate) struct ReadAheadRequest {
     pub(crate) index: u32,
     pub(crate) offset: u64,

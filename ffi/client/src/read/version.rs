@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// A version of a file, and its replacement if the file changed before any byte of this version was returned.
+/// The state for reading one version of a file, with a link to the next version if the handle has switched to one.
 pub(crate) struct Version {
     pub(crate) path: NamespacePath,
     pub(crate) info: FileInfo,
@@ -32,7 +32,8 @@ pub(crate) struct Version {
     /// Protects the file from eviction while it is open. Only files in scratch directories have a hold.
     pub(crate) hold: Option<Hold>,
     pub(crate) slots: SlotTable,
-    /// Whether bytes of this version were returned. From then on, reads return this version or fail.
+    /// Whether data or metadata of this version was returned to the caller. From then on, reads return this version's
+    /// content or fail.
     pub(crate) is_pinned: AtomicBool,
     /// The newer version that readers switched to.
     pub(crate) replacement: OnceLock<Box<Version>>,
@@ -43,8 +44,8 @@ pub(crate) struct Version {
     access: Mutex<ReadAccess>,
 }
 
-/// The signed capability that authorizes reads, and the ring that locates the file's blocks. Renewed when the
-/// capability expires or the blocks move.
+/// The signed capability that authorizes reads, and the epoch of the ring that locates the file's blocks. Renewed when
+/// the capability expires or the blocks move.
 #[derive(Clone)]
 pub(crate) struct ReadAccess {
     pub(crate) capability: Arc<[u8]>,
@@ -70,7 +71,7 @@ impl Version {
         Self::from_opened(client, path, open_at_master(client, path, deadline).await?)
     }
 
-    /// Opens many paths with one call to the master. Returns the results in their order.
+    /// Opens many paths with batched calls to the master. Returns the results in the order of `paths`.
     #[boxed]
     pub(crate) async fn open_all(
         client: &ClientInner,
@@ -179,7 +180,8 @@ impl Version {
         self.may_be_copied().then(|| routes.local_copier(self.place, index))?
     }
 
-    /// The ring that locates the blocks.
+    /// Returns the ring that maps this version's blocks to workers: the ring recorded for a memory-only file, and
+    /// otherwise one at least as recent as the open.
     pub(crate) async fn routes(&self, client: &ClientInner, deadline: Deadline) -> Result<Arc<Routes>, Error> {
         let (epoch, persistence) = {
             let access = self.access.lock();
@@ -250,7 +252,8 @@ impl Version {
     }
 }
 
-/// Whether the master confirms that `later` is the persisted or recomputed form of `earlier`.
+/// Whether the master confirms that two version keys name the same content, because the file was only persisted or
+/// recomputed in between.
 #[boxed]
 pub(crate) async fn is_same_content(
     client: &ClientInner,

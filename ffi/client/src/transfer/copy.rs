@@ -67,7 +67,7 @@ impl AsyncClient {
     }
 
     /// As [`AsyncClient::copy_to`], but the bytes and the metadata pass through this program. A cached source needs no
-    /// download, and the copy is cached too.
+    /// download, and the copy is cached as its write type says.
     ///
     /// # Errors
     /// As [`AsyncClient::copy_by_reading`].

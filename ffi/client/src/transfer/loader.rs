@@ -82,12 +82,13 @@ impl AsyncClient {
 struct Loader {
     client: Arc<ClientInner>,
     scope: LoadScope,
-    /// Bytes that have gone to every host so far.
+    /// The total size of the files that this call has tried to copy to every host. It is checked against each worker's
+    /// memory.
     spread_bytes: AtomicU64,
     /// Blocks loaded so far.
     loaded: AtomicU64,
-    /// Set if the last block used up its retries. Later blocks then get one attempt, so that thousands of files do not
-    /// each wait for the full timeout.
+    /// Set if the most recently finished block used up its retries. Later blocks then get one attempt, so that
+    /// thousands of files do not each wait for the full timeout.
     is_cluster_down: AtomicBool,
 }
 

@@ -53,8 +53,8 @@ impl AsyncClient {
         mark.is_none() || mark != self.eviction_mark().await
     }
 
-    /// Asks the workers how much of these files is cached now. Only the owner of each block is counted. Files that no
-    /// longer exist count as not cached.
+    /// Asks the workers how much of these files is cached now. Only the owner of each block is counted. Files that
+    /// cannot be opened, such as deleted ones, count as not cached.
     ///
     /// # Errors
     /// If the master or a worker does not answer.
@@ -97,7 +97,7 @@ impl AsyncClient {
     }
 }
 
-/// The cached bytes of each block at its owner.
+/// Returns, by block index, how many bytes of each block are cached on the shard that owns it.
 #[boxed]
 async fn cached_by_block(client: &ClientInner, version: &Version) -> Result<Vec<u64>, Error> {
     let deadline = client.deadline();

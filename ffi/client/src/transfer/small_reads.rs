@@ -13,7 +13,8 @@ use std::sync::Arc;
 const FILES_MAX: usize = 256;
 
 impl AsyncClient {
-    /// Reads a whole file. A small one costs one round trip if a lease covers its path, and else two.
+    /// Reads a whole file. A small one costs one round trip to its worker, plus one to the master unless the client has
+    /// cached the result of an earlier open.
     ///
     /// # Errors
     /// As [`AsyncClient::open`] and [`AsyncFile::read_at`].

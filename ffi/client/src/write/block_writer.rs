@@ -31,7 +31,7 @@ pub(super) struct Target<'a> {
     pub(super) created: &'a Created,
 }
 
-/// The failure of an attempt, and whether its connection had been idle.
+/// The error of an attempt, and whether it used an idle pooled connection, which may simply have gone stale.
 pub(super) type FailedAttempt = (Fault, bool);
 
 impl Target<'_> {
@@ -55,7 +55,7 @@ impl Target<'_> {
         }
     }
 
-    /// Waits until the next attempt to reach a shard that holds blocks of the file.
+    /// Pauses before retrying a failed request to a shard that holds blocks of the file.
     ///
     /// # Errors
     /// `Aborted` if its worker has left the ring or was restarted; as [`Retry::wait_after`].
@@ -158,7 +158,8 @@ impl BlockWriter {
         }
     }
 
-    /// Maps the block, unless the worker does not offer that.
+    /// Maps the block for writing. If the worker does not support that, succeeds and leaves the block to be sent over
+    /// the socket.
     async fn map(&mut self, client: &ClientInner, block_bytes: u32, deadline: Deadline) -> Result<(), Fault> {
         match self.call(client, &MapWrite { handle: self.handle, index: self.index }, deadline).await {
             Err(Fault::Failed(Failure { status: Status::Unsupported, .. })) => return Ok(()),
@@ -196,7 +197,7 @@ impl BlockWriter {
         self.receive_replies(client, 0, deadline).await.map_err(|fault| self.error(fault))
     }
 
-    /// Seals the block and returns its length.
+    /// Tells the worker that the block is complete (seals it), and returns the block's length.
     pub(super) async fn seal(mut self, client: &ClientInner) -> Result<u32, Error> {
         self.flush(client, client.transfer_deadline()).await?;
         // Allow more time for an unmapped block: the worker may have spilled it to disk, and must then wait for memory.

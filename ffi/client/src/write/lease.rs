@@ -89,7 +89,8 @@ impl LeaseRenewer {
         }
     }
 
-    /// The time of the next renewal. If there is none, the task ends.
+    /// Returns when the next renewal is due. If no leases are left, marks the renewal task as stopped and returns
+    /// `None`.
     fn next_due(&self) -> Option<Instant> {
         let mut state = self.state.lock();
         state.is_running = !state.leases.is_empty();

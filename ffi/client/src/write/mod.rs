@@ -1,4 +1,5 @@
-//! A file being written: its blocks, their copies, its lease, and its publication in the under-store.
+//! Implements writing a file: sending and replicating its blocks, renewing its writer lease, and publishing it in the
+//! under-store.
 
 mod block_writer;
 pub(crate) mod lease;

@@ -34,7 +34,7 @@ struct StagingBlock {
     id: Option<u64>,
 }
 
-/// The attempts of one request to the publisher.
+/// The retry state of one request to the publisher, the worker that uploads the file.
 struct Attempts<'a> {
     target: Target<'a>,
     owner: Owner,
@@ -116,7 +116,7 @@ impl Publisher {
         }
     }
 
-    /// Publishes the file once all its blocks are staged.
+    /// Waits until all blocks are uploaded, and then has the worker make the file visible in the under-store.
     pub(super) async fn publish(
         &mut self,
         target: Target<'_>,
@@ -143,7 +143,8 @@ impl Publisher {
         }
     }
 
-    /// Waits until the next attempt, which takes a new connection.
+    /// Gives up the connection after a failure, and pauses before the retry. Blocks whose upload is unconfirmed will be
+    /// reported again on a new connection.
     async fn before_retry(&mut self, attempts: &mut Attempts<'_>, failed: FailedAttempt) -> Result<(), Error> {
         self.channel.take().inspect(|(channel, _)| channel.retire());
         self.staging.iter_mut().for_each(|staging| staging.id = None);
@@ -155,8 +156,8 @@ impl Publisher {
         attempts.target.before_retry(&mut attempts.retry, attempts.owner, failed).await
     }
 
-    /// Reports the blocks not yet reported, and waits until at most `unstaged_max` blocks are left to stage. Returns
-    /// the channel.
+    /// Asks the publisher to upload the blocks that it has not been told of yet, and waits until at most `unstaged_max`
+    /// uploads are unconfirmed. Returns the connection and the file's handle on it.
     async fn receive_staged(
         &mut self,
         attempts: &Attempts<'_>,

@@ -8,7 +8,7 @@ use citius_rpc::{Backoff, boxed};
 use citius_wire::{Persistence, Status};
 use core::time::Duration;
 
-/// The pauses while another writer has the path.
+/// The backoff between retries while another writer holds the path's writer lease.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 /// The longest that a new write waits for the overdue upload of the file's previous version.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);

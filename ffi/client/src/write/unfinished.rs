@@ -57,7 +57,7 @@ impl Drop for Unfinished {
     }
 }
 
-/// Has the master create a file.
+/// Sends a create request to the master. If this future is cancelled, the file is discarded in the background.
 pub(super) async fn create(
     client: &Arc<ClientInner>,
     operation: Operation,
@@ -70,7 +70,7 @@ pub(super) async fn create(
     outcome
 }
 
-/// Cleans up after a cancelled create, which the master executes anyway. Dropping this guard repeats the request to
+/// Cleans up after a cancelled create, which the master may execute anyway. Dropping this guard repeats the request to
 /// learn the file's key, and then discards the file.
 struct UnansweredCreate<'a> {
     client: &'a Arc<ClientInner>,

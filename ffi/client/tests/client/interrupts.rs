@@ -6,7 +6,7 @@ use citius_client::{Local, Status, interruptible};
 use citius_wire::Kind;
 use std::time::Duration;
 
-/// A call that is not interrupted succeeds after this time.
+/// Delays the server's reply, so that a call which ignores its interruption succeeds late and fails the test.
 const DELAY: InjectedFault = InjectedFault::Delay(Duration::from_secs(15));
 
 #[test]

@@ -20,8 +20,8 @@ const DESCRIPTORS_MAX: usize = 256;
 /// Standard output and standard error.
 const OUTPUTS: [&str; 2] = ["fdinfo/1", "fdinfo/2"];
 
-/// The `/proc` directory of a calling thread. It cannot be read if the thread is in another PID namespace or belongs to
-/// another user.
+/// The `/proc` directory of the thread that made a FUSE request. It cannot be read if the thread is outside this
+/// process's PID namespace, or belongs to another user and this process is not root.
 struct Process(PathBuf);
 
 /// An entry of proc_pid_fdinfo(5).

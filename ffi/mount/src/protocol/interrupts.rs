@@ -2,8 +2,8 @@
 //!
 //! The kernel reports every signal, including profiler timers and `SIGCHLD`. Programs do not expect `EINTR` from a
 //! disk, and a program that handles Ctrl-C may be finishing a checkpoint. So Ctrl-C interrupts only calls that change
-//! nothing, and other calls are interrupted only by a fatal signal. A call that finishes soon after the signal is never
-//! interrupted.
+//! nothing, and other calls are interrupted only by a fatal signal. A call that finishes soon after the signal is not
+//! interrupted. The exception to all this is a wait for a file lock, which any signal ends.
 
 use super::messages::{Opcode, Request};
 use core::time::Duration;
@@ -38,7 +38,8 @@ impl OnSignal {
         }
     }
 
-    /// Returns once a thread that has got a signal should stop waiting.
+    /// Polls the pending signals of the calling program's `thread`, and returns once one of them should interrupt its
+    /// call.
     pub(super) async fn until_stop_is_wanted(self, thread: u32) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

@@ -156,7 +156,7 @@ impl Reply {
     }
 
     /// Appends a `fuse_entry_out`. The kernel may cache it until the timeouts in `valid` or the entry's lease expire,
-    /// whichever is later.
+    /// whichever is later. The attributes get a timeout of zero unless the entry is cacheable.
     pub(crate) fn entry(self, entry: &Entry, valid: Timeouts) -> Self {
         let both = [valid.names.max(entry.leased_for), valid.of_attributes(entry)];
         let reply = self.u64s(&[entry.node.0, 0]).u64s(&both.map(|time| time.as_secs()));
@@ -228,7 +228,7 @@ impl Device {
         poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout)) != Ok(0)
     }
 
-    /// Whether the mount of a descriptor of /dev/fuse has ended.
+    /// Whether the file system that this /dev/fuse descriptor serves has been unmounted.
     pub(crate) fn is_unmounted(device: impl AsFd) -> io::Result<bool> {
         let mut device = [PollFd::new(&device, PollFlags::OUT)];
         poll(&mut device, Some(&Timespec::default()))?;

@@ -28,7 +28,7 @@ const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 13 
 const FEATURE_POSIX_ACL: u32 = 1 << 20;
 /// `INIT_EXT`: a second word of features follows.
 const MORE_FEATURES: u32 = 1 << 30;
-/// This flag and the next two belong to the second word of features.
+/// This flag and the next two belong to `flags2`, the second word of feature flags in `FUSE_INIT`.
 const FEATURE_EXPIRE_ONLY: u32 = 1 << 3;
 const FEATURE_DIRECT_IO_ALLOW_MMAP: u32 = 1 << 4;
 const FEATURE_PASSTHROUGH: u32 = 1 << 5;
@@ -48,7 +48,7 @@ const WRITE_OF_PAGE_CACHE: u32 = 1;
 const WRITE_HAS_OWNER: u32 = 2;
 /// `O_DSYNC`, which `O_SYNC` includes. rustix gives both the value of `O_SYNC`.
 const SYNCHRONOUS: u32 = 0o10_000;
-/// `__FMODE_EXEC`, which the kernel adds to the flags of an open.
+/// `__FMODE_EXEC`, which the kernel adds to the open flags when it opens a file to execute it.
 const FOR_EXECUTION: u32 = 0x20;
 const RELEASE_FLOCK: u32 = 2;
 const LOCK_IS_FLOCK: u32 = 1;
@@ -517,8 +517,8 @@ impl Server {
 }
 
 /// Converts the flags of an open. Write-only handles bypass the page cache, because they cannot read their bytes back.
-/// Synchronous handles keep the cache: only then does the kernel send a single fsync for a write that takes several
-/// requests.
+/// Handles with `O_SYNC` or `O_DSYNC` use the cache anyway: only then does the kernel send a single fsync for a write
+/// that takes several requests.
 fn open_flags(flags: OFlags, request: &Request, attempt: Attempt) -> OpenFlags {
     OpenFlags {
         can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),

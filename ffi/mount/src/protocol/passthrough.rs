@@ -18,7 +18,8 @@ const KERNEL_MIN: [u32; 2] = [6, 9];
 /// How long to wait for a mount to answer a `getxattr` for a status flag such as `user.citius.passthrough`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The backing files of an open /dev/fuse.
+/// Registers and unregisters backing files, which the kernel reads directly in FUSE passthrough, through ioctls on an
+/// open /dev/fuse.
 pub(crate) struct KernelBackingFiles(pub(crate) OwnedFd);
 
 impl KernelBackingFiles {

@@ -1,5 +1,5 @@
-//! Invalidates the names and attributes that the kernel has cached under a metadata lease, when that lease is recalled
-//! or expires.
+//! Invalidates the names and attributes that the kernel has cached under a metadata lease, when that lease is recalled.
+//! Also drops cached directory listings when their lease expires.
 //!
 //! Attributes are invalidated first, because that never blocks. Invalidating a name waits for the calls in its
 //! directory, which may be waiting for an under-store, so each directory gets its own task.

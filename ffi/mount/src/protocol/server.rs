@@ -4,8 +4,8 @@
 //! a release, which no program waits for, ahead of later calls. A request that has to wait, or copies many bytes,
 //! continues as a task.
 //!
-//! If a lookup, open or read is the only request, it waits on the reader thread until the next request arrives. That
-//! saves waking two other threads.
+//! If a lookup, stat, open or small read is the only running request, it stays on the reader thread until it completes
+//! or the next request arrives. That saves waking two other threads.
 
 use super::interrupts::OnSignal;
 use super::messages::{Device, Opcode, REQUEST_BYTES_MAX, Request, Timeouts};

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const NO_ID: u32 = u32::MAX;
-/// An ACL user or group that this host does not know gets one of these ids, so that getfacl shows its entry and setfacl
-/// keeps it.
+/// The numeric ids for users and groups that an ACL names but this host does not know. With such an id, `getfacl` can
+/// show the entry and `setfacl` keeps it.
 const UNKNOWN_IDS: core::ops::Range<u32> = 4_200_000_000..4_290_000_000;
 /// The `rwx` bits for owner, group and others: the part of a mode that an ACL also expresses.
 const RIGHTS: u32 = 0o777;
@@ -62,7 +62,8 @@ impl Vfs {
         };
         let mode = if kind == AclKind::Access { shown.mode & !RIGHTS | new.mode() } else { shown.mode };
         if kind == AclKind::Access && old.is_none() && !new.is_extended() {
-            // An ACL that only expresses a mode becomes a chmod. `cp -p` sets every mode this way.
+            // The new ACL has no more than the `rwx` bits of owner, group and others, so apply it as a chmod. `cp -p`
+            // sets every mode this way.
             drop(guard);
             let chmod = MetadataChange { mode: Some(mode), ..MetadataChange::default() };
             return self.set_metadata(id, None, None, chmod).await.map(drop);
@@ -173,7 +174,8 @@ impl Vfs {
         Ok(Attributes { mode: Some(mode & (!GROUP_RIGHTS | of_group)), ..rights })
     }
 
-    /// Removes the owner or the group from `attributes` if the calling user is not allowed to assign it to a file.
+    /// Removes from `attributes` what the caller may not assign to a file: any owner, and a group that the caller is
+    /// not a member of. For a superuser, nothing is removed.
     async fn keep_givable(&self, attributes: &mut Attributes) -> Result<()> {
         if (attributes.owner.is_some() || attributes.group.is_some())
             && let Some(user) = self.restricted_user().await?
@@ -184,7 +186,8 @@ impl Vfs {
         Ok(())
     }
 
-    /// Returns an ACL of a node, or `None` if it adds nothing to the mode. The caller must have locked the path.
+    /// Returns a node's access or default ACL. Returns `None` if it has none, or if the access ACL adds nothing to the
+    /// mode. The caller must have locked the path.
     async fn acl(&self, id: NodeId, kind: AclKind) -> Result<Option<Acl>> {
         let record = self.nodes.lock().get(id)?.record.clone();
         let is_new = record.is_private && record.version.is_none();
@@ -202,8 +205,8 @@ impl Vfs {
         })
     }
 
-    /// Returns the permissions of a node, from the cache if they are recent. `None` if the node is no longer at its
-    /// path.
+    /// Returns the permissions of a node, from the cache if they are recent or the node has lost its name. Returns
+    /// `None` if the master does not find the path, or if a nameless node has none cached.
     async fn permissions(&self, id: NodeId) -> Result<Option<Arc<Permissions>>> {
         let (known, changed_ns) =
             self.nodes.lock().get(id).map(|node| (node.permissions.clone(), node.record.metadata.changed_ns))?;

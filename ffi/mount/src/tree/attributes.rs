@@ -89,8 +89,8 @@ impl Vfs {
         nodes.get(id).map(Node::entry)
     }
 
-    /// The user whose permissions an open file uses. `fstat` needs this, because its request names no handle and the
-    /// descriptor may have passed to another user.
+    /// Returns the uid with whose permissions the file is open, or `None` if it is closed. `fstat` needs this, because
+    /// its request names no handle and the descriptor may have passed to another user.
     pub fn user_of_open(&self, id: NodeId) -> Option<u32> {
         self.nodes.lock().get(id).ok().filter(|node| node.record.handles > 0).map(|node| node.record.file_uid)
     }
@@ -156,8 +156,8 @@ impl Vfs {
         let is_foreign = file.is_of_another_user()?;
         let mut must_publish = false;
         if (change.uid.is_some() || change.gid.is_some() || locks_out) && self.restricted_user().await?.is_some() {
-            // Ignore a uid or gid that `stat` already reports; `cp -a` and tar set them again. Such an id may be a
-            // placeholder for a name that this host does not know, and must not overwrite that name.
+            // Ignore a uid or gid that `stat` already reports, as `cp -a` and tar set it again. Such an id may be a
+            // placeholder for an owner or group whose name this host does not know, and must not overwrite that name.
             let shown = file.record()?.metadata;
             (change.uid, change.gid) =
                 (change.uid.filter(|id| *id != shown.uid), change.gid.filter(|id| *id != shown.gid));

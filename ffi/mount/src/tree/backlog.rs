@@ -67,8 +67,8 @@ impl Vfs {
             _ => Ok(()),
         };
         wait_for_uploads(self.client(), new, Uploads::All, fail_if_refused).await.map_err(|error| {
-            // Always report `UnderStore`. After some other errors the kernel would repeat the rename, and not find its
-            // source.
+            // Report every failure as `Status::UnderStore`. After some other errors the kernel would repeat the rename,
+            // which has already happened, and not find its source.
             let text = format!("it has its new name, but is not in its bucket: {}", error.message());
             Error::from(citius_client::Error::new(Status::UnderStore, text).with_path(new))
         })

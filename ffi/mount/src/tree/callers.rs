@@ -31,15 +31,16 @@ use std::time::{Duration, Instant};
 /// Root uses the mount's own cluster client, because it could read the mount's token anyway. Without
 /// `acts_for_callers`, all users share that client.
 pub(super) const ROOT_UID: u32 = 0;
-/// The most users that have a client at once. A further user replaces the one that has been idle longest.
+/// The maximum number of local users that have a cluster client at once. A further user replaces the least recently
+/// active one that has no open file and no running call.
 pub(super) const USERS_MAX: usize = 256;
-/// The cache limits of each user's client. This many names take about 8 MB.
+/// The cache limits of each user's cluster client. A full metadata cache takes about 8 MB.
 const CACHED_NAMES_MAX: usize = 16 << 10;
 const MAPPED_BLOCKS_MAX: usize = 64;
 /// How long the mount caches a user's role and groups, or the master's refusal to let the mount impersonate that user.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A user of this host.
+/// A local user, with the cluster client that makes requests on their behalf.
 pub(super) struct Caller {
     pub(super) uid: u32,
     pub(super) client: AsyncClient,
@@ -219,7 +220,8 @@ impl Editor<'_> {
         Ok(self.open.is_some() && self.record()?.file_uid != self.vfs.caller.uid)
     }
 
-    /// Switches the open file to the caller's permissions, unless it has unpublished changes.
+    /// On a multi-user mount, switches the open file to the caller's cluster client, and so to the caller's
+    /// permissions. Does nothing if the file has unpublished changes.
     pub(super) fn adopt(&mut self) -> Result<()> {
         let vfs = self.vfs;
         if let Some(open) = self.open.as_mut().filter(|open| vfs.config.acts_for_callers && !open.is_private()) {
@@ -256,7 +258,8 @@ impl Editor<'_> {
             return Ok(());
         }
         let Some(path) = vfs.path((self.id, None)) else {
-            // The node has lost its name, so the master cannot check its permissions. Refuse another user's file here.
+            // The node has lost its name, so the master cannot check read access. If the kernel is retrying this open
+            // after `ESTALE`, refuse another user's file here, unless the caller is root.
             let is_refused = flags.is_retry() && is_foreign && vfs.caller.uid != ROOT_UID;
             return match vfs.last_path(self.id).filter(|_| flags.may_change()) {
                 _ if is_refused => Err(Errno::ACCESS.into()),

@@ -33,29 +33,30 @@ pub enum Close {
     InPassing,
     /// The closing process still has another writable descriptor for the same inode on this mount, as after `dup`.
     OfDuplicate,
-    /// The kind of close could not be determined. Any written bytes are then published. A new, empty file is published
-    /// too, because that overwrites nothing.
+    /// The mount could not find out which descriptors remain open. The close then publishes the file if the process has
+    /// written to it, or if the file is new and empty and so overwrites nothing.
     Unknown,
 }
 
 /// The fact about a closing process that decides whether the close publishes the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseQuestion {
-    /// Is this the opener's last descriptor? Asked if the given thread created or emptied the file, and nothing was
-    /// written since.
+    /// Is the process that opened the file closing its last descriptor of it? Asked if the open created or emptied the
+    /// file, and nothing was written since. Holds the id of the opening thread.
     IsLastOfOpener(u32),
-    /// Is the process closing a duplicate? Asked if the process has written to the file.
+    /// Does the closing process keep another descriptor of the file, as after `dup`? Asked if the process has written
+    /// to the file, and the file has a single writable handle.
     IsOfDuplicate,
 }
 
-/// The reason why an open file's changes are being published to the cluster.
+/// The reason why an open file's buffered changes are being published to the cluster.
 #[derive(Clone, Copy)]
 pub(super) enum Publication {
     /// A program has caused the publication, for example by a close or an fsync.
     Requested,
-    /// A timer has expired for a log file that stays open.
+    /// The periodic publication of a log file that stays open is due.
     Interim,
-    /// A timer has expired for a file that is a process's redirected standard output, and is written without
+    /// The periodic publication is due for a file that is a process's redirected standard output, written without
     /// `O_APPEND`.
     OfOutput,
 }
@@ -72,7 +73,8 @@ impl Vfs {
         (node.has_author(owner) && nodes.has_one_writer(id)).then_some(CloseQuestion::IsOfDuplicate)
     }
 
-    /// Handles the close of a descriptor: publishes the process's writes, and releases its `fcntl` locks.
+    /// Handles the close of a descriptor, and releases the process's `fcntl` locks. If this kind of close calls for it
+    /// (see the module doc), first publishes the file or adds it to the write-back queue.
     pub async fn flush(&self, id: NodeId, handle: Handle, owner: u64, close: Close) -> Result<()> {
         if !handle.can_write() && !self.nodes.lock().get(id)?.record.uses_locks {
             return Ok(());
@@ -286,7 +288,8 @@ impl Editor<'_> {
     }
 }
 
-/// Tells the master that a close begins or ends. A failure loses no data, so it is only logged.
+/// Tells the master that this mount starts or finishes publishing a closed file; opens on other hosts wait in between.
+/// A failure loses no data, so it is only logged.
 async fn announce(client: &AsyncClient, path: &str, is_closing: bool) {
     if let Err(error) = client.announce_close(path, is_closing).await {
         tracing::warn!(path, %error, "other hosts do not wait for a file that is being closed");

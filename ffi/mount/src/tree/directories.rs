@@ -1,13 +1,13 @@
-//! Listings. Entries are ordered by a hash of their names, which is also their offset. So a reader neither misses nor
-//! repeats an entry when the directory changes, or when another process takes the mount over.
+//! Directory listings. Entries are ordered by a hash of their names, which is also their `readdir` offset. So a reader
+//! neither misses nor repeats an entry when the directory changes, or when another process takes the mount over.
 //!
-//! Sorting by hash needs all entries. To answer sooner, a directory of several pages is *split* after the last name of
-//! its first page: the entries up to that name (the *head*) come first. The split name is kept as long as the node
-//! exists. A bit in each offset shows whether the reader started before the split, and so which order it needs.
+//! Sorting by hash needs all entries. To answer sooner, a large directory is *split* at the end of an early page of the
+//! master's listing: the entries up to that name (the *head*) are returned first. The split name is kept as long as the
+//! node exists. A bit in each offset shows whether the reader started before the split, and so which order it needs.
 //!
-//! A listing under a lease is cached both here and in the kernel. Each open checks the lease, so it never gets an
-//! outdated listing. The kernel has one cache for all handles of a directory, so only handles with the same lease may
-//! use that cache at the same time.
+//! A listing under a metadata lease is cached both here and in the kernel. Each open checks the lease, so it never gets
+//! an outdated listing. The kernel has one cache for all handles of a directory, so only handles with the same lease
+//! may use that cache at the same time.
 
 use super::metadata::{DIRECTORY_MODE, now_ns};
 use super::nodes::Stamp;
@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// The most entries of a directory that a mount lists. That many take about 1 GB.
+/// The maximum number of entries in a directory listing, which then takes about 1 GB of memory. Listing a larger
+/// directory fails.
 const ENTRIES_MAX: usize = 4 << 20;
 /// The most entries in all listings that the mount caches under leases. The kernel may cache more.
 const KEPT_ENTRIES_MAX: usize = 64 << 10;
@@ -33,7 +34,7 @@ const HEAD_ENTRIES_MIN: usize = 500;
 /// `IN_SPLIT` is set in all offsets of such a directory, and `IN_TAIL` in those of the tail.
 const IN_SPLIT: u64 = 1 << 62;
 const IN_TAIL: u64 = 1 << 61;
-/// The offset of `..`, which precedes all other entries but `.`.
+/// The `readdir` offset of `..`, which precedes all other entries but `.`.
 const PARENT_OFFSET: u64 = 2;
 /// This bit marks a directory handle that uses the kernel's cache. It is part of the handle so that it survives a
 /// server restart.
@@ -54,18 +55,18 @@ pub struct DirEntry {
     /// The file type, as in `st_mode`.
     pub mode: u32,
     /// The entry's attributes; if present, the node's FUSE lookup count was incremented. `None` if the listing may be
-    /// outdated.
+    /// outdated, for open or unpublished files, and for `.` and `..`.
     pub found: Option<Entry>,
 }
 
-/// How a new handle uses the kernel's cache of its directory.
+/// How a new directory handle uses the kernel's cached listing of the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListingCache {
     /// The handle does not use the cache.
     Bypass,
     /// The handle empties the cache, and fills it again.
     Refill,
-    /// The cache is up to date.
+    /// The cached listing is up to date, and the handle reads from it.
     Keep,
 }
 
@@ -91,7 +92,8 @@ struct LeasedListing {
     listing: OnceLock<Arc<Listing>>,
     /// Whether the kernel's cache has been refilled under this lease, and so holds no older listing.
     is_in_kernel: AtomicBool,
-    /// Whether the listing has unpersisted files. Leases do not cover them, so the listing cannot be reused.
+    /// Whether the listing has files that are not in the under-store yet. Metadata leases do not cover such files, so
+    /// the listing cannot be reused.
     has_unpersisted_files: AtomicBool,
 }
 
@@ -116,7 +118,8 @@ struct Unfinished {
 }
 
 impl Listing {
-    /// Whether this listing has the entries that follow `offset`, in the order that the reader needs.
+    /// Whether a `readdir` at `offset` can continue from this listing. The listing must have the following entries, and
+    /// be sorted as the one that produced the offset: as a whole, or in a head and a tail.
     fn continues(&self, offset: u64) -> bool {
         let has_order = offset <= PARENT_OFFSET || self.is_split == (offset & IN_SPLIT != 0);
         has_order && (self.rest.is_none() || self.by_offset.last_key_value().is_some_and(|(last, _)| offset < *last))
@@ -149,7 +152,8 @@ enum Listed {
 
 impl Listings {
     pub(super) fn new() -> Self {
-        // Number handles from the current time, so that they do not collide with those of earlier servers.
+        // Number handles from the current time, so that they do not collide with handles from before a restart of the
+        // FUSE server.
         Self {
             by_handle: Mutex::default(),
             leased: Mutex::default(),
@@ -291,7 +295,8 @@ impl Vfs {
         is_unchanged && self.is_valid(&leased.lease) && !leased.has_unpersisted_files.load(Ordering::Relaxed)
     }
 
-    /// Whether the listing is certainly up to date: it is valid, and the session of its lease is live.
+    /// Whether a cached listing is certainly up to date: no change is known, and the session through which the master
+    /// would recall its lease is still live.
     fn is_listing_current(&self, id: NodeId, leased: &LeasedListing) -> bool {
         self.client().is_current(&leased.lease) && self.is_listing_valid(id, leased)
     }

@@ -1,10 +1,8 @@
-//! The compact form of a node that has not been used for a while. Most nodes of a large tree are in this form.
+//! The compact in-memory form of a node that has not been used for a while. Most nodes of a large tree are in this
+//! form.
 //!
-//! The serialized node is mostly zero bytes, so the packed form omits them:
-//!
-//! ```text
-//!  | length of the archive, u16 | for each 8 bytes: a bit for each that is not 0, u8 | those bytes | ...
-//! ```
+//! The serialized node is mostly zero bytes, so the packed form omits them. It begins with the unpacked length as a
+//! `u16`. Each group of 8 bytes then becomes a one-byte bitmap of its nonzero bytes, followed by those bytes.
 
 use super::nodes::{Node, Stamp};
 use super::reads::KernelPages;
@@ -23,7 +21,8 @@ pub(super) struct Dormant {
 }
 
 impl Dormant {
-    /// Converts a node to its dormant form. Returns `None` if the node is in use, or has state that would be lost.
+    /// Converts a node to its compact form. Returns `None` if the node is in use, has lost its name, or has state that
+    /// the compact form cannot hold.
     pub(super) fn of(node: &Node) -> Option<Self> {
         let record = &node.record;
         let is_in_use = record.handles > 0 || record.backing.is_some() || Arc::strong_count(&node.content) > 1;

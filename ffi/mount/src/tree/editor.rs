@@ -82,7 +82,7 @@ impl Editor<'_> {
         self.opened()?.draft_mut().ok_or_else(super::passthrough::refusal_of_change)
     }
 
-    /// Discards the draft, and keeps the file open for reading.
+    /// Discards the file's buffer of unpublished changes, and keeps the file open for reading.
     pub(super) fn drop_draft(&mut self) {
         *self.open = match self.open.take() {
             Some(OpenFile::Drafting(draft)) => Some(OpenFile::Reading(draft.into_file())),

@@ -1,4 +1,5 @@
-//! Opens, creates and writes. All handles of a node share one open file, so each sees the writes of the others at once.
+//! Opens, creates and writes files. All handles of a node share one open file, so each sees the writes of the others at
+//! once.
 
 use super::editor::Editor;
 use super::metadata::now_ns;
@@ -66,8 +67,8 @@ impl Vfs {
         file.add_handle(flags, call).await
     }
 
-    /// Creates a file and opens it. Other hosts see it only once it is published, but their `O_EXCL` creates of the
-    /// same path fail from now on.
+    /// Creates a file and opens it. Other hosts see the file only once it is published. Until then the name is
+    /// reserved, so that their `O_EXCL` creates fail. A create with `O_APPEND` but without `O_EXCL` reserves nothing.
     pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Opened)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         if call.is_resent {
@@ -75,7 +76,8 @@ impl Vfs {
         }
         let (metadata, attributes) = self.describe_new(&path, FileType::RegularFile, &new).await?;
         let mut draft = self.new_file(&path);
-        // Do not use write-back for an appender: a log stays open for long, and other hosts may append to it too.
+        // Bypass the write-back queue for a file opened with `O_APPEND`: a log stays open for long, and other hosts may
+        // append to it too.
         let claim = if flags.appends { None } else { self.claim_name(new.parent, &path).await? };
         self.note_change(&path);
         match claim {
@@ -220,7 +222,8 @@ impl Editor<'_> {
         Ok(self.record()?.handles > 0 && self.vfs.path((self.id, None)).is_none())
     }
 
-    /// Brings the open file to the version that a new handle must get.
+    /// Switches the node's open file to the newest version before a handle is added. Fails with `ESTALE` if the kernel
+    /// should look the path up again and retry the open.
     async fn prepare_open(&mut self, flags: OpenFlags) -> Result<()> {
         let vfs = self.vfs;
         if !flags.is_retry() && vfs.path((self.id, None)).is_none() {
@@ -238,8 +241,8 @@ impl Editor<'_> {
             // Use the version that is already open. Either it was current when the kernel looked the path up, or it is
             // being reopened through a descriptor.
             _ if length.is_some() => Ok(()),
-            // The file was renamed twice during this open, so create a new one. That assumes O_CREAT, which the kernel
-            // does not pass on but nearly all appenders set.
+            // The file has vanished from its path again during the kernel's retry, as in log rotation, so create a new
+            // one. That assumes `O_CREAT`, which the kernel does not pass on but nearly all appenders set.
             _ if flags.is_appender()
                 && let Some(path) = vfs.last_path(self.id) =>
             {

@@ -16,7 +16,8 @@ const NUMBER_SHIFT: u32 = 3;
 const NUMBER_MASK: u64 = (1 << 29) - 1;
 const USER_SHIFT: u32 = 32;
 
-/// A FUSE file handle. All of its state is encoded in the number, so it stays valid in the next server process.
+/// A FUSE file handle. All of its state is encoded in the number, so it stays valid across a restart of the FUSE
+/// server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Handle(pub u64);
 
@@ -64,21 +65,21 @@ impl Handle {
 pub struct Opened {
     /// The new handle.
     pub handle: Handle,
-    /// The backing file, if the kernel must use passthrough for this handle.
+    /// With FUSE passthrough, the file from which the kernel serves this handle's reads directly.
     pub backing: Option<BackingId>,
-    /// Whether closes of this handle need [`Vfs::flush`](super::Vfs::flush). If a handle without flushes takes an
-    /// `fcntl` lock later, the lock ends when the handle is released.
+    /// Whether the kernel should send `FLUSH` ([`Vfs::flush`](super::Vfs::flush)) at each close of this handle. If not,
+    /// an `fcntl` lock taken through the handle lasts until the handle is released.
     pub needs_flush: bool,
 }
 
 /// Which attempt of an open this is. After `ESTALE`, the kernel looks the path up again and repeats the open once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Attempt {
-    /// The first attempt. The kernel may have cached the node long ago.
+    /// The first attempt. The kernel may have found the node in its name cache, so the node may be outdated.
     #[default]
     First,
-    /// The open was resent after a server restart, and may already have got `ESTALE` once. It is treated like a first
-    /// attempt, but gets `ESTALE` only if that is unavoidable.
+    /// The open arrived just after a restart of the FUSE server, so the previous process may already have answered it
+    /// with `ESTALE`. It is treated like a first attempt, but gets `ESTALE` only if that is unavoidable.
     Unknown,
     /// The kernel's retry, on the node that its new lookup has just found.
     AfterLookup,

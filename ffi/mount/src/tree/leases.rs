@@ -1,10 +1,10 @@
-//! Tracks the names and attributes that the kernel caches under a metadata lease, and must drop when the lease is
-//! recalled.
+//! Tracks the names and attributes that the kernel caches under a metadata lease, and must drop when the master recalls
+//! the lease.
 //!
 //! A recall is acknowledged before the kernel's caches are dropped. The other order could deadlock: dropping a name
-//! needs the directory's lock, which the call that waits for the acknowledgement may hold. So `stat` can lag for a
-//! moment. Close-to-open consistency is not affected, because each open asks the client, and missing names are not
-//! cached.
+//! needs the kernel's lock on the directory, which the call that waits for the acknowledgement may hold. So `stat` can
+//! be out of date for a moment. Close-to-open consistency is not affected, because each open reaches the mount and
+//! checks the version, and missing names are not cached.
 
 use super::nodes::{Node, Stamp};
 use super::{Entry, NodeId, Vfs};
@@ -32,12 +32,12 @@ pub struct LeasedName {
 #[derive(Default)]
 pub(super) struct Leases {
     is_enabled: AtomicBool,
-    /// The leased entries of each directory. Lock this after the table of nodes.
+    /// For each directory, the entries that the kernel caches under a lease. Lock this after the node table.
     by_directory: Mutex<HashMap<NodeId, LeasedDirectory>>,
 }
 
 struct LeasedDirectory {
-    /// The lease on the directory that expires last.
+    /// The longest-lasting of the leases that the master has granted on this directory.
     lease: Lease,
     entries: HashMap<NodeId, Arc<Terms>>,
     /// The lease details of the entry added last, kept so that all entries of one listing share an allocation.
@@ -172,8 +172,8 @@ impl Vfs {
         Entry { leased_for: lease.until() - now, ..entry }
     }
 
-    /// Returns the entry of a node if its lease is still valid. This saves a request when the kernel asks for the
-    /// access time after a first read.
+    /// Returns a node's cached metadata if a valid lease covers it and it has not changed locally. This saves a request
+    /// to the master when the kernel refreshes the access time after a first read.
     pub(super) fn leased_entry(&self, node: &Node) -> Option<Entry> {
         let now = self.lease_time();
         let directories = self.leases.by_directory.lock();

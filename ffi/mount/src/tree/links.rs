@@ -24,7 +24,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Starts a new group, and returns the membership of its first name.
+    /// Starts a group of names that are reported as hard links to one inode, and returns the membership of the first
+    /// name.
     pub(super) fn new(inode_number: u64, version: FileKey) -> Self {
         Self { group: Arc::new(Group { inode_number, has_ended: false.into() }), version }
     }

@@ -31,8 +31,8 @@ pub(super) struct LockState {
 }
 
 impl Vfs {
-    /// Returns another owner's lock that conflicts with the lock `wanted`, if any. A lock held through another mount
-    /// has the pid 0.
+    /// Returns another owner's lock that conflicts with the lock `wanted`, if any. A lock held through another mount is
+    /// reported with pid 0.
     pub async fn conflicting_lock(&self, id: NodeId, wanted: Lock) -> Result<Option<Lock>> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
@@ -211,8 +211,8 @@ impl Editor<'_> {
             return published;
         }
         let unlocked = self.set_locks(rest.clone()).await;
-        // Forget the released locks even if the request failed. The master catches up at the next renewal, or when the
-        // lease expires.
+        // Forget the released locks locally even if the request failed. The master drops them at the next renewal,
+        // which sends the full set of locks, or when their lease expires.
         if let Some(locks) = self.content.locks.lock().await.locks.as_mut().filter(|locks| !locks.is_empty()) {
             *locks = rest;
         }
@@ -243,7 +243,8 @@ impl Editor<'_> {
 
     async fn lose_locks(&mut self, error: Error) -> Result<()> {
         self.content.locks.lock().await.locks = Some(Vec::new());
-        // If the file is open for writing, make its later writes fail too, even if nothing has been written yet.
+        // The locks are lost. If the file is open for writing, make its later writes fail too, even if nothing has been
+        // written yet.
         let error = match self.record()?.writers {
             0 if self.draft_if_any().is_none() => error,
             _ => self.draft()?.fail(error),

@@ -13,13 +13,14 @@ use crate::error::Result;
 use core::time::Duration;
 use std::time::Instant;
 
-/// How often [`Vfs::due_logs`] must be called. Two intervals plus `WAIT_MIN` add up to less than 30 s.
+/// How often [`Vfs::due_logs`] must be called. New bytes of a small log file wait for `WAIT_MIN` plus at most two of
+/// these intervals, so publishing starts within 30 s.
 pub const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WAIT_MIN: Duration = Duration::from_secs(15);
 /// The wait before a log is published grows by one second for this many bytes of its length.
 const BYTES_PER_SECOND: u64 = 1 << 20;
-/// Publishing a log file blocks the program's writes. If it takes longer than the publishing interval divided by this
-/// number, it counts as slow, and the interval is doubled.
+/// Publishing a log file blocks the program's writes. If it takes longer than the normal publishing interval divided by
+/// this number, it counts as slow, and the next interval is doubled.
 const STALL_DIVISOR: u32 = 5;
 /// The interval for publishing an open log file doubles after each consecutive slow or failed attempt, at most this
 /// many times.
@@ -30,12 +31,13 @@ const DOUBLINGS_MAX: u32 = 5;
 pub enum LogKind {
     /// The file is only appended to.
     Appended,
-    /// The file is a log only if it is the standard output or error of one of these threads, which may have ended.
+    /// The file is written without `O_APPEND`. It counts as a log only if it is the standard output or error of one of
+    /// these threads, which wrote or opened it and may have exited since.
     Output(Vec<u32>),
 }
 
-/// Tracks how a file has been written since it was opened, to recognize logs. This state is not saved for the next
-/// server.
+/// Tracks how a file has been written since it was opened, to recognize log files and publish them periodically. This
+/// state does not survive a server restart.
 #[derive(Default)]
 pub(super) struct Log {
     writes: Writes,
@@ -48,7 +50,7 @@ pub(super) struct Log {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Writes {
-    /// This process has not seen a write yet.
+    /// This FUSE server process has not seen a write to the file yet.
     #[default]
     Unknown,
     OnlyAppends,
@@ -57,12 +59,12 @@ enum Writes {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum NewBytes {
-    /// The periodic check has not seen any new bytes yet. The check starts the timer, so that writes need not read the
-    /// clock.
+    /// The periodic check (`due_logs`) has not seen any unpublished bytes yet. That check starts the timer for
+    /// publishing them, so that writes need not read the clock.
     #[default]
     Unnoticed,
     Since(Instant),
-    /// All bytes written so far were published by the timer.
+    /// Nothing has been written since the last periodic publication.
     None,
 }
 

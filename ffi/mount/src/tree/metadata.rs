@@ -15,7 +15,8 @@ pub(super) const DIRECTORY_MODE: u32 = 0o040_755;
 /// The longest target of a symbolic link.
 const TARGET_BYTES_MAX: u64 = 4095;
 
-/// The users or the groups of this host. The cluster keeps names, because hosts may number them differently.
+/// Maps the names of this host's users, or of its groups, to numeric ids and back. The cluster stores names, because
+/// hosts may number them differently.
 pub trait Accounts: Send + Sync {
     /// The id shown for entries that have no owner or group, or one that this host does not know.
     fn default_id(&self) -> u32;
@@ -115,7 +116,8 @@ impl Metadata {
         self.modified_ns = self.changed_ns;
     }
 
-    /// The owner, group and mode that a new entry must be given, because they are not the defaults.
+    /// Converts a new entry's owner, group and mode to cluster attributes, leaving out each one that equals its
+    /// default.
     pub(super) fn to_attributes(self, config: &Config) -> Attributes {
         let name = |of: &dyn Accounts, id| (id != of.default_id()).then(|| of.name(id));
         let mode = match self.mode {

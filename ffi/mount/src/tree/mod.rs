@@ -88,7 +88,8 @@ const NAME_BYTES_MAX: usize = 255;
 pub struct Config {
     /// The directory of the namespace that the mount shows.
     pub root: NamespacePath,
-    /// The write type, which says where a file's data is once the file is published.
+    /// Whether a published file is stored in the cache, the under-store or both, and whether publishing waits for the
+    /// upload.
     pub write_type: WriteType,
     /// Whether the upload of a `cache-through` file with a temporary name is delayed until the file is renamed.
     pub holds_back_temporary: bool,
@@ -122,10 +123,11 @@ pub struct Entry {
     pub metadata: Metadata,
     /// The value of `st_ino`.
     pub inode_number: u64,
-    /// The value of `st_nlink`. It is 0 once the file is deleted or replaced.
+    /// The value of `st_nlink`. It is normally 1, more for emulated hard links, and 0 once the file is deleted or
+    /// another is renamed over it.
     pub links: u32,
-    /// Whether the kernel may cache the metadata. This is false while the file has unpublished changes, has stale
-    /// readers (see `moved_appends`), or is an emulated hard link (see `links`).
+    /// Whether the kernel may cache the metadata. This is false while the file has unpublished changes, is an emulated
+    /// hard link, or has readers whose bytes were shifted by another host's appends (see `moved_appends`).
     pub is_cacheable: bool,
     /// How long the kernel may cache the name and metadata, unless the master recalls the lease. It is zero without a
     /// lease.
@@ -182,7 +184,8 @@ pub struct Shared {
     callers: Mutex<Callers>,
     config: Config,
     holder: ClientId,
-    /// The clients of the process that has served the mount before.
+    /// The cluster clients of the previous FUSE server process, whose unfinished writes must be aborted. Empty for a
+    /// new mount.
     predecessors: Vec<UserClient>,
     nodes: Mutex<Nodes>,
     paths: PathLocks,
@@ -239,8 +242,8 @@ impl Vfs {
         !self.predecessors.is_empty()
     }
 
-    /// Aborts the writes of the previous process and takes over its write lease. Exclusively created names stay
-    /// reserved. This must be the first call after a takeover.
+    /// After a restart of the FUSE server, aborts the previous process's unfinished writes and takes over its write
+    /// lease. Names created with `O_EXCL` stay reserved. Call this before serving any request.
     pub async fn abort_previous_writers(&self) -> Result<()> {
         let abort = |UserClient { uid, client }| async move {
             let successor = if uid == ROOT_UID { self.root.client.clone() } else { self.connect(uid).await? };
@@ -289,7 +292,7 @@ impl Vfs {
     }
 
     /// Starts a draft (a buffer of unpublished changes) for a file. The local storage that it uses counts against the
-    /// limit of the user `uid`.
+    /// per-user limit of `uid`, unless that user is root.
     fn new_draft(&self, file: TrackedFile, uid: u32) -> Draft {
         let mut draft = Draft::of_mount(file, self.config.write_type, self.config.spool.for_user(uid), self.holder);
         if self.holds_back() {
@@ -337,8 +340,8 @@ impl Vfs {
         Some([root, &below, if name.is_some() || is_root { "/" } else { "" }, name.unwrap_or_default()].concat())
     }
 
-    /// The best known path of a node: its current path, the path to which another host moved it, or the path that a
-    /// newer version took from it.
+    /// The best known path of a node: its current path, else the path that it had until a newer version replaced it,
+    /// else the path to which another host moved it.
     fn last_path(&self, id: NodeId) -> Option<String> {
         self.path((id, None)).or_else(|| {
             let nodes = self.nodes.lock();

@@ -15,14 +15,14 @@ use core::time::Duration;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
-/// An open file of up to this length is always copied to local storage before it is deleted, so that it stays readable.
-/// That takes a round trip or two.
+/// Before an open file is deleted, it is copied to local storage so that it stays readable. Up to this length, the copy
+/// takes a round trip or two and has no time limit. `link` uses the same limit for copying through the cache.
 const QUICK_COPY_BYTES_MAX: u64 = 16 << 20;
-/// How long a delete waits for a longer open file to be copied to local storage. It is short because the kernel keeps
-/// the directory locked meanwhile.
+/// How long a delete waits for a large, uncached open file to be copied to local storage. It is short because the
+/// kernel keeps the directory locked meanwhile.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A directory, and a name in it.
+/// A directory entry, given as the parent's node and the entry's name.
 type Name<'a> = (NodeId, &'a str);
 
 /// An open file whose path is being changed by a rename.
@@ -111,8 +111,9 @@ impl Vfs {
         Ok(target)
     }
 
-    /// Gives a file a second name, which must not exist yet. This is atomic across hosts. It makes a hard link in a
-    /// local-folder under-store, and a copy elsewhere. Both names are reported as one inode until either changes.
+    /// Gives a file a second name, which must not exist yet. This is atomic across hosts. A closed file in a
+    /// local-folder under-store gets a real hard link if possible; any other file is copied. Both names are reported as
+    /// one inode until either changes.
     pub async fn link(&self, id: NodeId, (parent, name): Name<'_>, call: Call) -> Result<Entry> {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
         self.begin_change(&[&to]).await?;
@@ -205,7 +206,8 @@ impl Vfs {
         self.finish_removal((parent, name), victim).await
     }
 
-    /// Renames a file or directory. Its open files are published first, and stay open.
+    /// Renames a file or directory. Open files at or below it are published first, and stay open. A file that was just
+    /// added to the write-back queue may be renamed within the queue instead.
     pub async fn rename(&self, from: Name<'_>, to: Name<'_>, overwrite: bool, call: Call) -> Result<()> {
         let ([old, new], guard) = self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
         let may_stay_queued = from.0 == to.0 && !call.is_resent && self.has_no_other_nodes([from, to]);
@@ -289,7 +291,7 @@ impl Vfs {
         Ok(())
     }
 
-    /// Publishes the open files at and below a path that is about to move.
+    /// Publishes the open files at and below a path that is about to be renamed, and returns them with their new paths.
     async fn prepare_move(&self, [old, new]: [&str; 2], change: &NameChange<'_>) -> Result<Vec<MovedFile>> {
         let mut moved = Vec::new();
         for (id, path) in self.open_at_or_below(old) {
@@ -388,8 +390,8 @@ impl Vfs {
             // so a failed copy is not an error. Later reads report the missing bytes.
             let record = file.record()?;
             if file.keep_content(path).await.is_err() && record.writers == 0 && !record.is_private {
-                // Drop the partial copy. It cannot be saved for the next server, so an upgrade would have to wait for
-                // the file's close.
+                // Drop the incomplete local copy. It could not survive a server restart, so keeping it would make an
+                // upgrade of the mount wait until the file is closed.
                 file.drop_draft();
             }
             file.update_node();
@@ -459,7 +461,8 @@ impl Editor<'_> {
 
     /// Publishes a file before a rename or link. Fails if writes to the file were lost, because many programs ignore
     /// the result of `close` and would rename an incomplete file into place. The call keeps failing while the file is
-    /// open for writing, and fails once more afterwards. The first rename of an ancestor directory fails too.
+    /// open for writing, and fails once more afterwards. For a directory, it fails once if a file below it has lost
+    /// writes.
     async fn publish_for_new_name(&mut self) -> Result<()> {
         let has_failed = self.vfs.nodes.lock().update(self.id, |node| {
             let has_failed = node.record.has_failed;

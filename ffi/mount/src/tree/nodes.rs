@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The most unused nodes that are compacted to their dormant form during one node update. `SWEEP_STEPS_MAX` is the same
-/// limit for one [`Nodes::sweep`].
+/// How many nodes one node update examines, to convert unused ones to their compact (dormant) form. `SWEEP_STEPS_MAX`
+/// is the same limit for one [`Nodes::sweep`].
 const SWEEP_STEPS_PER_UPDATE: usize = 4;
 const SWEEP_STEPS_MAX: usize = 4096;
 /// The most files that are remembered as having lost unpublished writes.
@@ -52,8 +52,8 @@ impl NodeId {
         self.0 & INODE_MASK
     }
 
-    /// The preferred id of a child. It is a hash of the name, so the child gets the same id again after the kernel has
-    /// forgotten it.
+    /// The preferred node id of a child. It is a hash of this directory's id and the name, so the child normally gets
+    /// the same id again after the kernel has forgotten it.
     pub(super) fn of_child(self, name: &str) -> Self {
         Self((self.offset_of_child(name) & INODE_MASK).max(3))
     }
@@ -83,7 +83,7 @@ pub(super) struct Node {
     pub(super) record: Record,
     /// The node's previous parent and name. The kernel may still cache that name under a lease.
     pub(super) last_place: Option<(NodeId, String)>,
-    /// When the kernel was last given this node under a lease.
+    /// When this node's name or attributes were last sent to the kernel to be cached under a metadata lease.
     pub(super) told_at: Cell<Option<Instant>>,
     /// Whether the kernel has dropped the node's cached attributes since the time in `told_at`. That happens when the
     /// pages of an older version are invalidated.
@@ -104,9 +104,11 @@ pub(super) struct Node {
     pub(super) link: Option<Link>,
     /// The unpublished changes that the previous server process saved, until this process resumes them.
     pub(super) inherited: Option<Box<SavedDraft>>,
-    /// The id of the file's last [write](super::Write::call).
+    /// The [FUSE request id](super::Write::call) of the file's last write, which keeps a resent write from being
+    /// applied twice.
     pub(super) written_by: u64,
-    /// Whether the last writable handle is being released. The program's `close` has already returned.
+    /// Whether a FUSE `RELEASE` is publishing the file's changes, typically for the last writable handle. The program's
+    /// `close` has already returned.
     pub(super) is_closing: bool,
     /// Whether a writable descriptor is known to be open, so that a close will follow its writes.
     pub(super) expects_close: bool,
@@ -241,7 +243,8 @@ pub(super) struct Nodes {
     /// opened for writing again.
     lost: VecDeque<(NodeId, String)>,
     pub(super) stamp: Stamp,
-    /// Incremented whenever a node's parent or name changes. While it is unchanged, all paths are unchanged.
+    /// Incremented whenever a node's parent or name changes, so that callers can cheaply tell that the paths they
+    /// computed are still valid.
     pub(super) moves: u64,
 }
 
@@ -378,8 +381,8 @@ impl Nodes {
         let mut before = node.record.without_places();
         let result = update(node);
         if node.record.is_private {
-            // Do not save the `Record` if only the metadata changed, because the metadata is saved with the file's
-            // unpublished changes. That spares each write a system call.
+            // While the file has unpublished changes, its metadata is saved along with them. So do not save the
+            // `Record` if only the metadata changed, which spares each write a system call.
             before.metadata = node.record.metadata;
         }
         if before.epoch != node.record.epoch {
@@ -446,7 +449,8 @@ impl Nodes {
         id
     }
 
-    /// Moves the name of an open node to a new node for a newer version, which gets the same inode number.
+    /// Creates a node for a newer version of an open file, and moves the name to it. The new node gets the same inode
+    /// number, unless all 256 ids with that number are in use.
     pub(super) fn displace(&mut self, id: NodeId, metadata: Metadata) {
         let Ok(Node { record: Record { place: Some(place), usage, .. }, .. }) = self.get(id) else { return };
         let place = place.clone();

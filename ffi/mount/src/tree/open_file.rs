@@ -13,7 +13,7 @@ use citius_client::{AsyncFile, Draft, Error, TrackedFile};
 
 pub(super) enum OpenFile {
     Reading(TrackedFile),
-    /// The kernel reads the content from a backing file, which never changes.
+    /// FUSE passthrough: the kernel reads the content directly from an immutable file in a worker's memory.
     PassedThrough(TrackedFile),
     Drafting(Box<Draft>),
 }

@@ -1,8 +1,11 @@
-//! Chooses the files for FUSE passthrough, with which the kernel reads straight from the memory of a worker.
+//! Chooses the files for FUSE passthrough. The kernel reads such a file directly from a *backing file*, an immutable
+//! copy in a local worker's memory, without calling the mount.
 //!
-//! The kernel wants all handles of a node to have the same backing file, or none, and a backing file never changes. So
-//! the first handle decides, and a node that is passed through keeps its version. A writer that replaces the file gets
-//! a new node. Any other writer is refused, because the readers could neither see its changes nor be told of them.
+//! The kernel requires all handles of a node to use the same backing file, or none. So the first open determines
+//! whether the node uses passthrough. If it does, the node shows the same content until its last handle is closed, even
+//! if a newer version is published. A writer that truncates the file to zero gets a new node, if the kernel can still
+//! retry its call. Any other writer gets `ETXTBSY`, because the readers could neither see its changes nor be told of
+//! them.
 
 use super::editor::Editor;
 use super::metadata::now_ns;
@@ -16,13 +19,13 @@ use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// The offsets and magic bytes of databases that change while readers have them open, and so are never passed through:
-/// SQLite, and LMDB with its two page header sizes.
+/// The offsets and magic bytes that identify SQLite files and LMDB files (with either page header size). These
+/// databases change while readers have them open, so they are excluded from FUSE passthrough.
 const DATABASE_MARKS: [(usize, &[u8]); 3] = [(0, b"SQLite format 3\0"), (16, &LMDB_MAGIC), (24, &LMDB_MAGIC)];
 const LMDB_MAGIC: [u8; 4] = 0xBEEF_C0DE_u32.to_ne_bytes();
 const HEADER_BYTES: usize = 32;
-/// A file that was appended to within this time counts as a log. It is not passed through, so that readers can follow
-/// it.
+/// A file that was appended to within this time counts as a log. It is excluded from FUSE passthrough, so that readers
+/// such as `tail -f` see later appends.
 const LOG_AGE_MS_MAX: u64 = 3_600_000;
 
 /// The kernel's id for a FUSE passthrough backing file. It stays valid across a restart of the mount's server.
@@ -33,14 +36,15 @@ pub struct BackingId(pub u32);
 pub trait BackingFiles: Send + Sync {
     /// Whether this mount may register backing files.
     fn is_available(&self) -> bool;
-    /// Adds a file; `None` if the kernel refuses it.
+    /// Registers a backing file with the kernel. Returns `None` if the kernel refuses it.
     fn open(&self, file: BorrowedFd<'_>) -> Option<BackingId>;
     /// Unregisters a backing file. Existing mappings of it stay valid.
     fn close(&self, id: BackingId);
 }
 
 impl Vfs {
-    /// Closes the backing file of a node without handles, so that the worker can evict it.
+    /// Unregisters a node's FUSE passthrough backing file if the node has no handles left, so that the worker can evict
+    /// the data.
     pub(super) fn close_unused_backing(&self, nodes: &mut Nodes, id: NodeId) {
         if let Some(backing) =
             nodes.get(id).ok().and_then(|node| node.record.backing.filter(|_| node.record.handles == 0))

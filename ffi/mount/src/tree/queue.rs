@@ -22,10 +22,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Instant;
 
-/// Queued changes are sent after this long without a new change, so that sending does not compete with a burst for the
-/// CPU. The lease is returned afterwards.
+/// Queued changes are sent after this long without a new change, so that sending does not compete with a burst of
+/// changes for the CPU. The write lease is returned once it has been unused for this long and the queue is empty.
 const REST: Duration = Duration::from_secs(1);
-/// The longest that a change waits for a quiet moment before it is sent. It equals ext4's commit interval.
+/// The longest that a queued change is held back while new changes keep arriving. It equals ext4's commit interval.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 /// The limit on the total length of queued files, because another host that recalls the lease must wait until all are
 /// sent. A file that does not fit is streamed to the cluster while it is written.
@@ -52,7 +52,7 @@ pub(super) struct Queued {
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub(super) enum Change {
-    /// Publishes the draft of a new file. It is skipped unless the node is still [queued](Stage::Queued).
+    /// Publishes the buffered content of a new file. It is skipped unless the node is still [queued](Stage::Queued).
     Publish(NodeId),
     Mkdir(Attributes),
     /// Deletes the given version of a file, or a directory if the version is `None`.
@@ -78,7 +78,8 @@ pub(super) enum Stage {
 pub(super) enum Need {
     Nothing,
     Listing,
-    /// This request must be sent to the master, for the lease with this number.
+    /// A write lease must first be taken, or extended to the directory. Holds the lease's number and the request to
+    /// send to the master.
     Lease(u64, WriteLeaseStep),
     /// Changes in the directory cannot be queued now.
     Impossible,
@@ -171,8 +172,8 @@ impl Queue {
         self.last
     }
 
-    /// Returns the sequence number up to which changes must be sent before another one fits into the queue. It is
-    /// rounded up, so that a full queue frees a whole batch of `RUN_MAX` at once.
+    /// Returns the sequence number up to which changes must be sent before another one fits into the queue, or 0 if
+    /// there is room. It is rounded up, so that a full queue frees a whole batch of `RUN_MAX` at once.
     pub(super) fn last_without_room(&self) -> u64 {
         (self.last + 1).saturating_sub(CHANGES_MAX).next_multiple_of(RUN_MAX as u64)
     }
@@ -249,8 +250,8 @@ impl Queue {
         Ok(self.waiting.iter().take(count).map(|waiting| waiting.queued.clone()).collect())
     }
 
-    /// Whether a queued file can be renamed within the queue. That is safe only for the newest change: the cluster then
-    /// skips one state of the tree, but never sees a state that did not exist.
+    /// Whether a queued file can be renamed within the queue. It must be the newest change, and sending must not have
+    /// begun. The cluster then skips one state of the tree, but never sees a state that did not exist.
     pub(super) fn can_rename(&self, id: NodeId) -> bool {
         self.waiting.back().is_some_and(|Waiting { queued, .. }| {
             matches!(queued.change, Change::Publish(file) if file == id) && queued.number > self.begun
@@ -283,7 +284,8 @@ impl Queue {
         }
     }
 
-    /// Whether the previous process may have sent the change with this number.
+    /// Whether the previous server process may have sent this change before it died. Changes take effect in order, so
+    /// that is possible only for the oldest one that it left in the queue.
     pub(super) fn may_have_sent(&self, number: u64) -> bool {
         number == self.first_inherited
     }
@@ -382,7 +384,7 @@ impl Queue {
         self.lease = Lease::None;
     }
 
-    /// Keeps the lease from counting as idle.
+    /// Records a use of the write lease, so that it is not returned to the master as idle.
     pub(super) fn note_use(&mut self, now: Instant) {
         if let Lease::Held(held) = &mut self.lease {
             held.used_at = now;
@@ -405,7 +407,8 @@ impl Queue {
         }
     }
 
-    /// Marks a name as taken. Call this before anything may be created at the path.
+    /// Adds a name to the cached listing of its directory, so that it no longer counts as free. Call this before
+    /// anything may be created at the path.
     pub(super) fn note_name(&mut self, path: &str) {
         self.names_beside(path).map(|names| names.insert(split(path).1.to_owned()));
     }

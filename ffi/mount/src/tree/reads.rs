@@ -16,10 +16,11 @@ use citius_wire::FileKey;
 use rustix::io::Errno;
 use std::sync::Arc;
 
-/// An open reads all of a file up to this length, so that the kernel's following read needs no further request to the
-/// under-store.
+/// An open makes a test read to check that the version still exists in the under-store. A file up to this length is
+/// read whole, so that the kernel's following read needs no further request to the under-store.
 const WHOLE_FILE_BYTES_MAX: u64 = 512 << 10;
-/// Up to this length, the open also keeps the content, so that the first read needs no request to a worker.
+/// For a file up to this length, the bytes that the open has read are kept in memory, so that the kernel's first read
+/// needs no request to a worker.
 const KEPT_BYTES_MAX: u64 = 128 << 10;
 
 /// The whole content of a small file, from its open until its first read.
@@ -46,8 +47,9 @@ impl Vfs {
         }
     }
 
-    /// Estimates how many bytes a closing handle has read from the page cache. If the kernel sent no read, the handle
-    /// is assumed to have read everything cached, as is assumed for passthrough.
+    /// Estimates how many bytes a closing handle has read from the kernel's page cache. If the kernel sent no read
+    /// while the file was open, the handle is assumed to have read all bytes given to the kernel earlier. Otherwise,
+    /// and for writable or passthrough handles, the result is 0.
     pub fn bytes_read_in_kernel(&self, id: NodeId, handle: Handle) -> u64 {
         let is_served =
             |node: &&Node| !handle.can_write() && !node.kernel_pages.has_missed && node.record.backing.is_none();
@@ -59,7 +61,7 @@ impl Vfs {
             .map_or(0, |node| node.kernel_pages.given_bytes.min(node.record.metadata.length))
     }
 
-    /// Checks that a handle may read up to the end of its file.
+    /// Fails with `ESTALE` if another host's appends have shifted bytes that this handle may already have read.
     pub fn check_reader(&self, id: NodeId, handle: Handle) -> Result<()> {
         self.nodes.lock().get(id)?.moved_appends.check_read(handle, u64::MAX)
     }

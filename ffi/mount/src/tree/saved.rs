@@ -56,7 +56,8 @@ pub(super) struct UserClient {
     pub(super) client: ClientId,
 }
 
-/// A request to the cluster that may have taken effect although the kernel's call has not been answered.
+/// A cluster request that may already have taken effect. It is saved so that a restarted FUSE server can find out the
+/// result, instead of applying the change twice.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unanswered {
     /// The last request that has changed a name in a directory. The kernel allows one such call at a time.
@@ -67,7 +68,8 @@ pub(super) enum Unanswered {
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Request {
-    /// A mkdir, delete or rename. Some calls take several steps.
+    /// A change of the namespace, such as a mkdir, delete or rename. `step` numbers the requests of a FUSE call that
+    /// needs several.
     Change { step: u8, id: (ClientId, Serial) },
     /// The write that creates the file of a link or symlink.
     Write(FileKey),
@@ -75,7 +77,7 @@ pub(super) enum Request {
     Queued,
 }
 
-/// How a file is used.
+/// How programs use a file. Only `Plain` files are eligible for FUSE passthrough.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Usage {
     #[default]
@@ -110,7 +112,8 @@ pub(super) struct Record {
     pub(super) handles: u32,
     /// The number of writable handles.
     pub(super) writers: u32,
-    /// Whether one of the writers may do more than append.
+    /// Whether a writer has opened the file without `O_APPEND`. It stays set until the last writable handle is
+    /// released.
     pub(super) has_editors: bool,
     /// Whether more than one user has shared the open file.
     pub(super) has_several_users: bool,
@@ -133,9 +136,9 @@ pub(super) struct Record {
     pub(super) uses_locks: bool,
     /// Whether this mount holds a lock on the file at the master.
     pub(super) has_locks: bool,
-    /// Whether the kernel may have pages of another version.
+    /// Whether the kernel's page cache may hold outdated content of the file, and must be invalidated.
     pub(super) has_stale_pages: bool,
-    /// The backing file that all handles of the node are passed through to.
+    /// With FUSE passthrough, the file from which the kernel serves all handles of this node.
     pub(super) backing: Option<BackingId>,
     pub(super) usage: Usage,
     /// Whether the kernel was ever allowed to cache the node, or its listing, under a lease.
@@ -189,7 +192,7 @@ pub(super) struct SavedNodes {
     splits: HashMap<NodeId, (String, usize)>,
 }
 
-/// The state that an earlier process has left.
+/// The saved state that the previous FUSE server process of this mount has left.
 #[derive(Default)]
 pub(super) struct Inheritance {
     pub(super) header: Option<Header>,
@@ -266,8 +269,8 @@ impl SavedNodes {
         self.slots.allocate(SLOT_BYTES)
     }
 
-    /// Writes a node's `Record` to the state file, and returns its slot, which may have changed. It costs one system
-    /// call, or two if the node was stored in compact (dormant) form.
+    /// Writes a node's `Record` to the state file, and returns its slot. That takes one system call, unless the node
+    /// was stored in compact (dormant) form and must move to a larger slot.
     pub(super) fn save(&mut self, slot: usize, record: &Record) -> usize {
         let archive = rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, Vec::with_capacity(SLOT_BYTES));
         self.replace(slot, SLOT_BYTES, &archive.expect(OUT_OF_MEMORY))

@@ -20,10 +20,11 @@ use core::time::Duration;
 use futures::future::{join, join_all};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
-/// A mount whose queue has been stuck for this long stops renewing its lease, so that other hosts can proceed.
+/// If the oldest queued change has kept failing for this long, the mount stops renewing its write lease, so that other
+/// hosts can proceed.
 const STUCK_MAX: Duration = Duration::from_secs(20);
-/// If a path has another writer for this long, that writer is assumed to be another host. A failed earlier attempt by
-/// this mount can block the path for only a minute.
+/// If the path of a queued file is busy for this long, another host is assumed to be writing it, and the file is stored
+/// under another name. A failed earlier attempt by this mount can block the path for only a minute.
 const BUSY_MAX: Duration = Duration::from_secs(90);
 /// A file of at least this length goes straight to its under-store if the workers' journals have no room for it,
 /// because it may never fit.
@@ -36,7 +37,8 @@ enum Attempt {
     First,
     /// A retry. An earlier attempt may have taken effect.
     Repeated,
-    /// A retry in which the file is stored under another name if its own path still has another writer.
+    /// A retry after the file's path has had another writer for `BUSY_MAX`. If it still has, the file is stored under
+    /// another name.
     LastForName,
     /// A retry after the workers' journals had no room. A large file goes straight to its under-store.
     WithoutJournal,
@@ -80,8 +82,8 @@ impl Vfs {
         }
     }
 
-    /// Renews the lease until it must be returned. Then sends the queue, announces the open new files to the master,
-    /// and gives the lease back.
+    /// Renews the write lease until it is recalled, lost or no longer needed. Then sends the queue, registers the
+    /// still-open new files with the master, and gives the lease back.
     async fn hold_lease(&self) {
         let Some(number) = self.queue().lease_number() else { return };
         let settle = async {
@@ -92,7 +94,7 @@ impl Vfs {
             let open: Vec<_> = self.nodes.lock().open().map(|node| (node.record.id, node.record.stage)).collect();
             let unannounced = open.into_iter().filter(|(_, stage)| *stage == Stage::Unannounced);
             let announce = |(id, _)| async move {
-                // Retry until the file is announced, or has been closed.
+                // Retry until the new file is registered with the master, or has been closed.
                 while let Ok(mut file) = self.edit(id).await
                     && file.announce().await.is_err()
                 {
@@ -248,7 +250,8 @@ impl Vfs {
 }
 
 impl Editor<'_> {
-    /// Tries to publish a queued file. After a refusal it prepares the next attempt.
+    /// Tries once to publish a queued file; after an error the caller retries. Before returning the error, this
+    /// recreates a missing parent directory, or gives a refused file another name.
     async fn send(&mut self, attempt: Attempt) -> Result<()> {
         let vfs = self.vfs;
         let id = self.id;

@@ -11,7 +11,7 @@ pub(super) const SLOT_BYTES_MIN: usize = PAGE_BYTES / u64::BITS as usize;
 #[derive(Default)]
 pub(super) struct Slots {
     pages: Vec<Page>,
-    /// The pages that have a free slot, by the size of their slots. Empty pages have the size 0.
+    /// The pages that have a free slot, as pairs of slot size and page number. Empty pages have the slot size 0.
     with_room: BTreeSet<(usize, usize)>,
 }
 

@@ -65,7 +65,8 @@ impl Node {
         Some(())
     }
 
-    /// Serializes the `Note` that is saved with the draft. Returns `None` if the file is no longer open.
+    /// Serializes the node fields that are saved together with the file's unpublished changes. Returns `None` if the
+    /// file is no longer open.
     fn note(&self) -> Option<Vec<u8>> {
         let authors =
             if self.authors.len() > AUTHORS_MAX { vec![None] } else { self.authors.iter().copied().collect() };
@@ -96,12 +97,12 @@ impl NameChange<'_> {
         matches!(self.sent, Some(Request::Change { step, .. }) if step >= wanted)
     }
 
-    /// Whether the previous process may have queued this change.
+    /// Whether the previous server process may already have added this change to the write-back queue.
     pub(super) fn was_queued(&self) -> bool {
         matches!(self.sent, Some(Request::Queued))
     }
 
-    /// Whether the previous process had already received the call. Resent calls are never queued.
+    /// Whether the kernel has resent this call after a server restart. Such calls bypass the write-back queue.
     pub(super) fn is_resent(&self) -> bool {
         self.call.is_resent
     }
@@ -224,7 +225,8 @@ impl Editor<'_> {
         self.draft_if_any()?.save(|| vfs.nodes.lock().get(id).ok()?.note())
     }
 
-    /// Restores the open file of the node, if the previous process had it open.
+    /// After a restart of the FUSE server, reopens the node's file if the previous process had it open, and restores
+    /// any saved changes.
     pub(super) async fn resume(&mut self) -> Result<()> {
         let vfs = self.vfs;
         let record = self.record()?;
@@ -234,7 +236,8 @@ impl Editor<'_> {
         if record.handles == 0 || record.version.is_none() {
             return Ok(());
         }
-        // Fall back to the caller if the file's user no longer exists, so that the file can still be closed.
+        // Fall back to the caller if the mount can no longer act for the user who opened the file, so that the file can
+        // still be closed.
         let user = vfs.for_user(record.file_uid).await.unwrap_or_else(|_| vfs.clone());
         self.find_last_path(&user, &record).await?;
         if vfs.last_path(self.id).is_some() {

@@ -1,8 +1,8 @@
-//! Decides how an open file goes on when another host has published a new version.
+//! Decides what the handles of an open file see when another host has published a new version.
 //!
-//! The kernel has one page cache per node, so all handles of a node see the same version. The handles follow appends,
-//! and switch to the newest version at each lock. After any other change they keep their version, and the name moves to
-//! a new node with the same inode number.
+//! The kernel has one page cache per node, so all handles of a node see the same version. As a rule, the handles follow
+//! appends, and switch to the newest version when a file lock is taken. After other changes they keep the old content,
+//! and the name moves to a new node with the same inode number. `Response::to` has the exceptions.
 //!
 //! Budget: while a program watches an open file, the mount sends one `stat` per attribute timeout, or none under a
 //! lease.
@@ -24,8 +24,8 @@ use std::sync::Arc;
 /// How long an `fstat`, or a read at the end of a file, waits to learn of a newer version. The limit keeps cached files
 /// readable without a master.
 const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
-/// An `fstat` this soon after an open does not fail for a replaced file, because the program probably just wants the
-/// length before reading.
+/// `fstat` normally fails with `ESTALE` once another host has replaced the file. It does not this soon after an open,
+/// when the program probably just wants the length before reading.
 const FIRST_STAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason for asking for the metadata of a node.
@@ -37,7 +37,7 @@ pub enum StatPurpose {
     Length,
 }
 
-/// Why a file is compared with the newest version.
+/// The kind of call that makes the mount check whether an open file has a newer version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Occasion {
     Stat,
@@ -96,7 +96,8 @@ impl Response {
 }
 
 impl Vfs {
-    /// Runs `refresh` if the kernel may have cached pages of another version of a file. Other callers wait for it.
+    /// Runs `refresh`, which invalidates the kernel's page cache for the file, if that cache may hold outdated content.
+    /// Concurrent callers wait until it is done.
     pub async fn if_pages_are_stale(&self, id: NodeId, refresh: impl Future<Output = ()>) {
         let stale = |node: &Node| node.record.has_stale_pages.then_some((node.record.version, node.record.epoch));
         let stale_now =
@@ -120,7 +121,8 @@ impl Vfs {
     }
 
     /// Returns the metadata of a file that is open only for reading or appending, and follows other hosts' appends. If
-    /// the file was replaced, a program's `stat` gets `ESTALE`, because `tail -F` would otherwise never notice.
+    /// the file was replaced, a program's `fstat` gets `ESTALE` (except just after an open), because `tail -F` would
+    /// otherwise never notice.
     pub(super) async fn watch(&self, id: NodeId, purpose: StatPurpose) -> Result<Entry> {
         let is_recent = |time: Option<_>, age_max| time.is_some_and(|time| self.age(time) < age_max);
         let is_due = !is_recent(self.nodes.lock().get(id)?.compared_at, self.config.attribute_timeout);
@@ -156,14 +158,16 @@ impl Vfs {
 }
 
 impl Editor<'_> {
-    /// Returns true if another host has just moved or deleted the open file. The node has no name then.
+    /// Checks whether another host has moved or deleted the open file since the last check. If so, detaches the node
+    /// from its name and returns true.
     pub(super) async fn has_left(&mut self) -> Result<bool> {
         let Some(open) = &mut *self.open else { return Ok(false) };
         open.tracked_mut().follow_stable_id().await?;
         Ok(detach_if_moved(open.tracked_mut(), &mut self.vfs.nodes.lock(), self.id))
     }
 
-    /// As [`Editor::revalidate`]. The first open of a version also makes sure that it can still be read.
+    /// Like [`Editor::revalidate`], for an open. The first open of a version also makes a test read, and opens the file
+    /// again if another program has replaced it in the under-store.
     pub(super) async fn open_newest(&mut self, flags: OpenFlags) -> Result<Standing> {
         let known = self.record()?;
         let standing = self.revalidate(Occasion::Open).await?;
@@ -184,7 +188,8 @@ impl Editor<'_> {
         if self.has_left().await? { Ok(Standing::Gone) } else { self.switch_to_newest(occasion).await }
     }
 
-    /// Opens the newest version, or has the open file [respond](Response) to it.
+    /// Opens the newest version of the file. If an older one is already open, [`Response`] determines whether its
+    /// handles switch.
     pub(super) async fn switch_to_newest(&mut self, occasion: Occasion) -> Result<Standing> {
         let vfs = self.vfs;
         let Some(path) = vfs.last_path(self.id) else { return Ok(Standing::Gone) };

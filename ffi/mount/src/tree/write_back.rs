@@ -47,7 +47,7 @@ impl Pace {
         self.0.is_some_and(|(_, changes)| changes >= BRISK_CHANGES)
     }
 
-    /// Counts a change, and returns whether it is the one that reaches `BRISK_CHANGES`.
+    /// Counts a create or delete. Returns true once, when the rate first becomes high enough to recommend write-back.
     fn note_change(&mut self, now: Instant) -> bool {
         if self.is_brisk() {
             return false;
@@ -64,8 +64,8 @@ pub(super) struct WriteBack {
     queue: Mutex<Queue>,
     /// Notified when the lease changes, and when queued changes are sent or become due.
     pub(super) changed: Notify,
-    /// Read-locked by calls that create files without telling the master. The lease is returned only after those calls
-    /// finish.
+    /// Calls that create files without telling the master hold this lock for reading. The write lease is returned only
+    /// after those calls finish.
     pub(super) creating: RwLock<()>,
     asking: tokio::sync::Mutex<()>,
     /// The error that keeps the first queued change from being sent, and when that change first failed.
@@ -178,7 +178,8 @@ impl Vfs {
     /// Returns a guard if the creation of `path` can be queued. The write lease is kept for as long as the guard
     /// exists.
     pub(super) async fn claim_name(&self, parent: NodeId, path: &str) -> Result<Option<RwLockReadGuard<'_, ()>>> {
-        // Only the master can apply a default ACL.
+        // Do not queue a create in a directory that has an ACL: the new entry may inherit a default ACL, which only the
+        // master can apply.
         let has_acl = self.nodes.lock().get(parent)?.record.metadata.has_acl;
         if has_acl || !is_plain(path) || !self.lease_directory(parent).await? {
             return Ok(None);
@@ -262,8 +263,8 @@ impl Vfs {
         Ok(Some(file))
     }
 
-    /// Queues a change of attributes if the path is a directory that this mount has just created, as tar does. Returns
-    /// whether it was queued.
+    /// Queues a change of attributes if the path is a directory that this mount has just created; tar makes many such
+    /// changes. Returns whether it was queued.
     pub(super) async fn queue_attributes(&self, id: NodeId, path: &str, attributes: &Attributes) -> Result<bool> {
         Ok(self.queue().is_new_directory(path, self.lease_time())
             && self.lease_directory(id).await?

@@ -1,4 +1,5 @@
-//! The integration suite of `object_store`. `docs/object-store.md` names the functions that do not apply.
+//! Runs the integration test suite of the `object_store` crate against Citius. `docs/object-store.md` lists the tests
+//! that do not apply.
 
 use crate::server::Server;
 use citius_client::{Config, Local, WriteType};

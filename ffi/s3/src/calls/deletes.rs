@@ -98,7 +98,8 @@ impl Calls {
             self.delete_file(&key, object).await
         };
         match deleted {
-            // An invalid name does not count as deleted, because the under-store may have an object with that name.
+            // Deleting a missing key succeeds, as in S3. A name that Citius rejects stays an error, because the
+            // under-store may have an object with that name.
             Err(error) if error.is_absent() && error.status() != Some(Status::InvalidName) => Ok(None),
             Err(error) if error.status() == Some(Status::VersionChanged) => Err(precondition_failed()),
             deleted => deleted.map(|()| key.path.parent()),
@@ -144,7 +145,8 @@ impl Calls {
     /// An empty directory that remains is listed as a key, so a client can delete it.
     pub(super) async fn prune(&self, mut directory: Option<NamespacePath>) {
         while let Some(path) = directory.filter(|path| path.parent_str().is_some_and(|parent| parent != "/")) {
-            // Check with a listing first, because attempting the delete would hold up the directory's writers.
+            // Check with a listing that the directory is empty, because even a failed delete would hold up writes into
+            // it.
             let Ok(mut listing) = self.client.list_from(path.as_str(), "", Some(1)) else { return };
             if listing.next().await.is_some() || self.client.prune_directory(path.as_str()).await.is_err() {
                 return;

@@ -51,7 +51,8 @@ impl Default for HeadStarts {
 }
 
 impl Calls {
-    /// Hands a part that the master has recorded to the upload's background task, and starts that task if needed.
+    /// Passes an uploaded part to the background task that streams the upload to the under-store ahead of its
+    /// completion. The first part of at least `PART_BYTES_MIN` starts that task.
     pub(super) fn pass_on(&self, upload: &Upload, part: Part) {
         let mut uploads = self.head_starts.uploads.lock();
         if part.length >= PART_BYTES_MIN && !uploads.contains_key(&upload.name.id) {
@@ -90,8 +91,8 @@ impl Calls {
         None
     }
 
-    /// Creates the parent directories of the object. A tentative write does not create them, because listings must not
-    /// show an unfinished upload.
+    /// Creates the parent directories of the object. A write that starts before `CompleteMultipartUpload` does not
+    /// create them, because listings must show no trace of an unfinished upload.
     async fn make_directory_of(&self, target: &Target) -> Result<()> {
         let Some(directory) = target.key.path.parent_str() else { return Ok(()) };
         match self.client.stat(directory).await {
@@ -141,8 +142,8 @@ impl Calls {
                 Event::Part(part) => drop(waiting.insert(usize::from(part.number), part)),
                 Event::Completion(completion) => return Some(completion),
             }
-            // Start only once there are two parts. A single-part upload gains nothing, and is often completed much
-            // later.
+            // Start writing the object only once part 1 and another part have arrived. A single-part upload gains
+            // nothing from an early start, and is often completed much later.
             if head_start.is_none() && waiting.len() > 1 && waiting.contains_key(&1) {
                 _turn = Some(self.head_starts.writes.try_acquire().ok()?);
                 let writer = self.begin_tentatively(upload).await.ok()?;

@@ -16,7 +16,7 @@ use std::time::Instant;
 const ENTRIES_MAX: i32 = 1000;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'*');
 pub(super) const STORAGE_CLASS: &str = "STANDARD";
-/// An id that sorts after all uploads of a path.
+/// The highest upload id. As a listing marker, it skips all multipart uploads of a path.
 pub(super) const LAST_UPLOAD: UploadId = UploadId([u8::MAX; 16]);
 
 /// The parameters that all listings share.

@@ -36,8 +36,8 @@ use tokio::sync::Semaphore;
 pub(crate) struct Calls {
     /// A client with the permissions of the request's sender.
     pub(crate) client: AsyncClient,
-    /// A client with full permissions, for the files of multipart uploads. They are in the root of their mount, where
-    /// users may not access them.
+    /// A client with full permissions, for the files that hold the parts of multipart uploads. Those files are stored
+    /// under the root of the under-store mount, and users may not access them.
     parts: AsyncClient,
     pub(crate) meter: Arc<TrafficMeter>,
     /// Limits how many buffers of copied data all downloads together hold in memory.

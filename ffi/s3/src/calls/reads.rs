@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The most versions that a get tries to read if the file keeps being replaced.
+/// How many times a `GetObject` or `HeadObject` is attempted if the file keeps being replaced meanwhile.
 const VERSIONS_MAX: u32 = 8;
 /// If a client takes longer than this to receive a chunk, further chunks are copied instead of memory-mapped, so that
 /// the client does not pin blocks in the worker's memory.
@@ -46,7 +46,7 @@ pub(super) struct Object {
     etag: ETag,
 }
 
-/// The conditions of a read; RFC 9110, section 13.2.2.
+/// The HTTP preconditions of a read; see RFC 9110, section 13.2.2.
 pub(super) struct Conditions<'a> {
     pub(super) if_match: &'a Option<ETagCondition>,
     pub(super) if_none_match: &'a Option<ETagCondition>,
@@ -54,7 +54,8 @@ pub(super) struct Conditions<'a> {
     pub(super) if_unmodified_since: &'a Option<Timestamp>,
 }
 
-/// Copied bytes on their way to a client, and the permit that counts them against `PIECES_MAX`.
+/// A buffer of response data. A full-size buffer also holds a permit, which counts it against `PIECES_MAX` until it has
+/// been sent.
 struct Piece {
     bytes: Vec<u8>,
     _share: Option<OwnedSemaphorePermit>,
@@ -117,8 +118,8 @@ impl Object {
     /// # Errors
     /// `PreconditionFailed` if the client requires another version.
     pub(super) async fn is_modified(&mut self, conditions: Conditions<'_>) -> Result<bool> {
-        // A file gets a new version when it is persisted. Accept the old ETag, so that a download in ranges can
-        // continue.
+        // A file gets a new version, and so a new ETag, when it is persisted to the under-store. Accept the old ETag in
+        // `If-Match` if the content is the same, so that a download in ranges can continue.
         if let (Some(ETagCondition::ETag(etag)), Some(file)) = (conditions.if_match, &self.file)
             && *etag != self.etag
             && let Some(earlier) = version_of(etag)

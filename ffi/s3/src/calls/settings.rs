@@ -1,5 +1,5 @@
-//! Tags, CORS rules and ACLs. ACLs are off, as in a new bucket of S3: the owner has full control, and that cannot be
-//! changed.
+//! Handles the S3 calls for tags, CORS rules and ACLs. ACLs are disabled, as in a new S3 bucket: the owner has full
+//! control, and that cannot be changed.
 
 use super::{Calls, not_configured};
 use crate::access::no_acls;

@@ -354,8 +354,8 @@ impl Calls {
         if found.0.phase == UploadPhase::Open { Ok(found) } else { Err(no_such_upload()) }
     }
 
-    /// Deletes the files of these parts. Replaced parts and the files of failed requests are deleted later, when the
-    /// upload expires.
+    /// Deletes the files that hold these parts, ignoring errors. The periodic cleanup later deletes any leftovers,
+    /// including replaced parts and the files of failed requests.
     async fn delete_parts(&self, upload: &Upload, parts: Vec<Part>) {
         let delete =
             |part: Part| async move { drop(self.parts.delete(&upload.path_of_part(part.attempt), false).await) };
@@ -392,7 +392,8 @@ impl Calls {
         }
     }
 
-    /// Deletes the leftover part files of completed or aborted uploads, using one listing of their directory.
+    /// Deletes the leftover part files of completed or aborted uploads, using one listing of their directory. Then
+    /// removes the uploads from the masters' state.
     async fn forget_uploads(&self, directory: &str, uploads: Vec<Upload>) -> Result<()> {
         let unless_gone =
             |error: citius_client::Error| if error.status() == Status::NotFound { Ok(()) } else { Err(error) };
@@ -421,8 +422,8 @@ fn new_id() -> Result<UploadId> {
     Ok(UploadId(id))
 }
 
-/// The ETag of a part. It depends only on the content, because an abandoned attempt may arrive after its retry and
-/// replace it.
+/// Derives a part's ETag from its length and a digest of its content (or of its source, for a server-side copy).
+/// Retries must get the same ETag, because an abandoned attempt may arrive after its retry and replace it.
 fn etag_of(part: &Part) -> ETag {
     etag(format_args!("{:016x}{:016x}", u64::from_be_bytes(part.digest), part.length))
 }

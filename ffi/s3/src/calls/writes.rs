@@ -89,13 +89,13 @@ impl Calls {
     /// other write may fail and leave the key free.
     pub(super) async fn create(&self, Target { key, terms, options }: &Target) -> Result<AsyncWriter> {
         let created = self.client.in_turn(|| self.client.create_with(key.path.as_str(), *options, terms)).await;
-        // `NotFound` is a valid answer only for a write that expects an existing object. Other writes should be
-        // retried.
+        // Pass `NotFound` on only for a write with `If-Match`, which expects an existing object. Other writes create
+        // their parent directories, so for them it means a race, and the client should retry.
         created.map_err(|error| if options.parents { retry_if_missing(error.into()) } else { error.into() })
     }
 
-    /// Turns the result of a write into an ETag or an S3 error. After a failure, it removes the directories that the
-    /// write may have created.
+    /// Turns the result of a write into an ETag or an S3 error. After most kinds of failure, it also removes the empty
+    /// parent directories that the write may have created.
     pub(super) async fn conclude(&self, target: &Target, written: Result<FileKey>) -> Result<ETag> {
         let error = match written {
             Ok(version) => {

@@ -1,8 +1,9 @@
-//! Sends a file of a repository.
+//! Serves the download of a file from a Hugging Face repository.
 //!
 //! Workers fetch a large file by ranges, for which the Hub has no hashes, and huggingface_hub checks only the length.
-//! So a download that reaches the end of a file is verified here, and its last piece is sent only if the hash is right.
-//! A resumed download is verified from the file's start, because its client has got those bytes from the same cache.
+//! So a full or resumed (`Range: bytes=N-`) download is verified here, and its last chunk is sent only if the hash is
+//! right. A resumed download is hashed from the file's start, because its client got the earlier bytes from the same
+//! cache. Other ranges are not verified.
 
 use super::refusal::{Refusal, Result};
 use super::set_header;

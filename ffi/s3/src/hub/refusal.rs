@@ -15,7 +15,7 @@ pub(super) enum Refusal {
     NotMounted(Repository),
     NoRepository(Repository),
     NoRevision(Repository),
-    /// The file does not exist. The value is the commit, under which the client caches this answer.
+    /// The repository has no such path. Holds the commit hash, under which huggingface_hub caches the negative answer.
     NoEntry(String),
     WrongRange,
     TooManyEntries,
@@ -53,7 +53,8 @@ impl Refusal {
             Self::TooManyEntries => {
                 (400, "", "the repository has too many files for one answer: read it through `citius fuse`".into())
             }
-            // Report `GatedRepo`, because the client shows any other refusal as a network error.
+            // Report a permission error as `GatedRepo`, because huggingface_hub shows any other refusal as a network
+            // error.
             Self::Denied(message) => (403, "GatedRepo", message.clone()),
             Self::Failed(message) => (502, "", message.clone()),
         };

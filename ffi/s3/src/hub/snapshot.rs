@@ -1,7 +1,8 @@
 //! Finds the namespace directory that holds a given revision of a Hugging Face repository.
 //!
-//! Clients ask for a branch once, and then for its commit. Blocks are cached by path, so both must lead to the same
-//! directory. That is the branch's directory if the branch is at this commit, and `NAME@COMMIT` otherwise.
+//! Clients resolve a branch name once, and then ask for files by commit hash. Blocks are cached by path, so both kinds
+//! of request must lead to the same directory. That is the branch's directory if the branch is at this commit, and
+//! `NAME@COMMIT` otherwise.
 //!
 //! Invariant: an update can move the branch at any time. So each answer checks, as its last step, that the commit is
 //! unchanged.

@@ -32,7 +32,7 @@ pub(crate) struct KeyQuery {
 /// An entry of a listing.
 #[derive(Clone, Debug)]
 pub(crate) struct Listed {
-    /// The key, or the common prefix of a group.
+    /// The object's key or, if the delimiter rolls several keys up, their common prefix.
     pub(crate) key: String,
     /// The metadata of the key, or `None` for a common prefix.
     pub(crate) info: Option<FileInfo>,
@@ -185,7 +185,7 @@ impl KeyListing {
     /// Reads the next page of a directory. Returns false if the directory is gone, or the caller may not read it.
     async fn read_page(&self, directory: &mut Directory) -> Result<bool, Error> {
         let Some(after) = directory.more_after.take() else { return Ok(true) };
-        // Ask for the first page without a limit, because the client caches only such listings.
+        // Ask for the first page without an entry limit, because the client library caches only unlimited listings.
         let limit = (!after.is_empty()).then_some(LIST_PAGE_ENTRIES_MAX as u64);
         let listing = self.client.list_from(&format!("{}/{}", self.top, directory.key), &after, limit)?;
         let Some(page) =
@@ -201,7 +201,7 @@ impl KeyListing {
     }
 
     /// Treats missing and forbidden entries as absent, because S3 cannot refuse just a part of a listing. A permission
-    /// error is kept only for the directory that the prefix names.
+    /// error is kept only for an entry on the path of the query's prefix.
     fn unless_hidden<T>(&self, key: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Err(error) if error.status() == Status::PermissionDenied && !self.query.prefix.starts_with(key) => Ok(None),

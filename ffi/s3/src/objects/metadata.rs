@@ -18,7 +18,8 @@ const OBJECTS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not z
 const METADATA_BYTES_MAX: usize = 512;
 /// How long a response whose content is ready waits for the metadata. A bucket that takes longer is considered down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shorter wait that applies while a bucket is considered down, which lasts for up to `OUTAGE_AGE_MAX`.
+/// The shorter wait for object metadata while an under-store bucket is considered down. It counts as down until a
+/// metadata request succeeds, or for `OUTAGE_AGE_MAX`.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(200);
 const OUTAGE_AGE_MAX: Duration = Duration::from_secs(30);
 

@@ -1,9 +1,8 @@
 //! Presents a directory tree as a bucket of objects.
 //!
-//! | file | contents |
-//! |---|---|
-//! | `keys` | lists a tree in the byte order of its keys |
-//! | `range` | streams a range of a file |
+//! - `keys` lists a tree in the byte order of its keys.
+//! - `metadata` caches the object metadata of under-store buckets.
+//! - `range` streams a byte range of a file.
 
 mod keys;
 mod metadata;

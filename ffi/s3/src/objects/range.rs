@@ -6,7 +6,7 @@ use core::ops::Range;
 /// The most bytes that are returned as one memory-mapped view. Checksums are verified at first use without yielding, so
 /// a longer view would stall other tasks.
 const VIEW_BYTES_MAX: u64 = 2 << 20;
-/// The first piece of a long range is short, so that it arrives early.
+/// The size limit for the first copied chunk of a long range. It is small to shorten the time to the first byte.
 const FIRST_PIECE_BYTES_MAX: usize = 128 << 10;
 
 /// Reads a byte range of one file version sequentially. Each read waits only for the bytes that it returns.
@@ -15,7 +15,8 @@ pub(crate) struct RangeReader {
     block_bytes: u64,
     rest: Range<u64>,
     has_copied: bool,
-    /// The last block that could not be mapped.
+    /// The index of the last block that could not be memory-mapped. The rest of that block is copied without another
+    /// attempt.
     uncached_block: Option<u64>,
 }
 

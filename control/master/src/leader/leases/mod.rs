@@ -33,7 +33,8 @@ const LEASE_MS_MAX: u64 = 300_000;
 /// How often ended leases are forgotten.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The leases of one leader, and the requests that wait for them.
+/// The metadata leases (permissions for clients to cache a directory) that this leader has granted, and the requests
+/// that wait for their recall.
 pub(crate) struct Leases {
     /// Lock order: this table is locked before the state and before `held_polls`.
     table: Mutex<LeaseTable>,
@@ -62,7 +63,7 @@ impl Leases {
         }
     }
 
-    /// The size and the usage of [`SharedLimit::Leases`].
+    /// Returns the cluster-wide limit for metadata leases ([`SharedLimit::Leases`]), and how many each user holds.
     pub(crate) fn usage(&self) -> (u64, Usage) {
         (LEASES_MAX as u64, self.table.lock().usage.clone())
     }
@@ -178,7 +179,8 @@ impl Leader {
         self.leases.recall(paths).await
     }
 
-    /// Recalls the leases around a path whose change does not go through the log.
+    /// Recalls the metadata leases at, above and below a path that is about to change without a Raft log entry. Keep
+    /// the returned guard until the change is done: it blocks new leases.
     pub(crate) async fn recall_for_path(&self, path: &NamespacePath) -> ChangeGuard<'_> {
         let path = self.state(|state| may_be_cached(state, path)).then(|| path.clone());
         self.leases.recall(path.into_iter().collect()).await
@@ -236,7 +238,8 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::Access(change) => match &**change {
             AccessChange::SetPermissions(path, ..) => return with_rights_at(state, path),
             AccessChange::SetUser(_) | AccessChange::RemoveUser(_) => return with_rights_at(state, "/"),
-            // A revoked token needs no recall: its polls are refused, so its session expires.
+            // Other access changes need no lease recall. A client whose token was revoked can no longer renew its
+            // leases, so they expire.
             _ => Vec::new(),
         },
         Change::Object(change) if let ObjectChange::SetProperties { path, version: Some(_), .. } = &**change => {

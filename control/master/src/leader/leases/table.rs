@@ -86,7 +86,7 @@ impl LeaseTable {
         self.sessions.contains_key(&client)
     }
 
-    /// Whether another client with a live session holds a lease on a directory strictly below `top`.
+    /// Whether another client with a live session holds a metadata lease on a directory strictly below `top`.
     pub(super) fn has_other_holder_below(&self, client: ClientId, top: &str, now: Instant) -> bool {
         let is_other = |(holder, end): (&ClientId, &Instant)| {
             *holder != client && now < *end && self.sessions.get(holder).is_some_and(|session| now < session.live_until)
@@ -95,8 +95,10 @@ impl LeaseTable {
         below.any(|path| self.directories[path].holders.iter().any(is_other))
     }
 
-    /// Grants a lease that starts now. `is_unsettled` tells whether the under-store is still carrying out a change that
-    /// this table no longer tracks. It is called only if the directory has no lease holder yet.
+    /// Grants a metadata lease on the directory `path`, and returns the client's session. Returns `None` if the table
+    /// is full, or if the directory is changing or has changed recently. `is_unsettled` tells whether the under-store
+    /// is still carrying out a change that this table no longer tracks. It is called only if the directory has no lease
+    /// holder yet.
     pub(super) fn grant(
         &mut self,
         client: ClientId,
@@ -130,8 +132,8 @@ impl LeaseTable {
         Some(session.id)
     }
 
-    /// Recalls the leases that a change of a path touches, and grants none until [`LeaseTable::end_change`]. Returns
-    /// the recalls to wait for.
+    /// Recalls the leases on the directories at, above and below `path`, and grants no new ones there until
+    /// [`LeaseTable::end_change`]. Returns the recalls that the change must wait for.
     pub(super) fn begin_change(&mut self, path: &str, now: Instant) -> Vec<PendingRecall> {
         *self.changes.entry(path.to_owned()).or_default() += 1;
         let mut pending = Vec::new();

@@ -1,10 +1,10 @@
 //! Sets modes, times, owners, ACLs and extended attributes on the files of a local-folder under-store.
 //!
-//! A file is opened once, without following a link, and all calls go through that descriptor. So they cannot reach
-//! another file, whatever happens to its name. Nothing gets setuid or setgid.
+//! A file's name is resolved once, without following a link, and all calls go through that descriptor. So they cannot
+//! reach another file, whatever happens to the name. No setuid or setgid bit is ever added.
 //!
-//! Budget: one system call for each attribute, and one fsync. A staged file needs no fsync, because the fsync of its
-//! directory commits the same file system journal.
+//! Budget: one system call for each attribute, and one fsync. The temporary file of a write needs no fsync, because the
+//! fsync of its directory commits the same file system journal.
 
 use std::{
     os::fd::{AsRawFd, OwnedFd},
@@ -51,7 +51,8 @@ pub(super) fn set_at(inner: &Inner, path: &StorePath, wanted: &AttributeChange, 
     let fd = inner.root().open_name(path)?;
     let stat = fs::fstat(&fd).map_err(failed)?;
     let is_link = FileType::from_raw_mode(stat.st_mode) == FileType::Symlink;
-    // Pipes and devices are refused here, and not opened.
+    // Reopen the file for reading, which the fsync below needs. `to_stat` rejects pipes and devices before they are
+    // opened.
     let readable = match is_link {
         true => None,
         false => to_stat(path.as_str(), &stat).map(|_| open_readable(&fd).ok())?,
@@ -255,7 +256,8 @@ impl Rights {
         (is_inherited && has_other_owner && check_writable(replaced).is_ok()).then_some(old)
     }
 
-    /// Applies these rights to a file as root. The mode is set again too, because the user may have changed it.
+    /// Applies this owner, group, mode and ACL to a file, with the process's own (root) permissions. The mode is
+    /// included because the impersonated user may have changed it meanwhile.
     pub(super) fn restore(&self, fd: &OwnedFd) -> Result<(), Errno> {
         as_process(|| self.set_owner(fd).and_then(|()| self.set_mode(fd)))
     }

@@ -48,8 +48,9 @@ impl Folder {
         self.0.blocking(Call::Short, "", move |inner| id(inner, &inner.root())).await
     }
 
-    /// Creates a probe file that another process can look for, to confirm that both see the same directory. Picks an
-    /// existing entry if no file can be created. Pass the result to [`Folder::remove_sample`] afterwards.
+    /// Creates a probe file that another process can look for, to confirm that both see the same directory. If
+    /// `may_write` is false or the creation fails, picks an existing entry, or reports that the directory is empty.
+    /// Pass the result to [`Folder::remove_sample`] afterwards.
     pub async fn take_sample(&self, may_write: bool) -> Result<FolderSample> {
         let take = move |inner: &Arc<Inner>| {
             let root = inner.root();
@@ -76,7 +77,8 @@ impl Folder {
         self.0.blocking(Call::Short, "", remove).await
     }
 
-    /// Whether this directory has the probe entry that another process chose, so that both see the same directory.
+    /// Whether this directory has the probe entry that another process chose, which shows that both see the same
+    /// directory. For `FolderSample::Empty`, whether this directory is empty too.
     pub async fn has(&self, sample: FolderSample) -> Result<bool> {
         let has = move |inner: &Arc<Inner>| {
             let found = match &sample {

@@ -70,7 +70,7 @@ pub(super) fn check_keeps_target(root: &Root, from: &StorePath, to: &StorePath) 
     Err(Error::InvalidName { path: from.to_string(), reason: reason.to_owned() })
 }
 
-/// Whether one of the directories from `top` down to `path` is a link.
+/// Whether one of the directories from `top` down to the parent of `path` is a symbolic link.
 pub(super) fn is_behind_link(folder: &Path, top: &StorePath, path: &StorePath) -> bool {
     let mut dirs = std::iter::successors(path.parent(), StorePath::parent).take_while(|dir| top.contains(dir));
     dirs.any(|dir| folder.join(dir.as_str()).is_symlink())

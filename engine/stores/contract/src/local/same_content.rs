@@ -81,7 +81,8 @@ impl Drop for Watched<'_> {
         if versions.last() != Some(&earlier) {
             *versions = vec![earlier];
         }
-        // Keep the oldest version, because the longest-running readers use it.
+        // When the list is full, drop the second-oldest version. The oldest stays, because the longest-running readers
+        // use it.
         if versions.len() == VERSIONS_MAX {
             versions.remove(1);
         }

@@ -85,9 +85,9 @@ impl Temp {
         inherited.unwrap_or(Err(Errno::STALE)).map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
     }
 
-    /// Runs the rename that publishes the temporary file, and then restores the owner of the file that the user has
-    /// replaced. If the owner were changed first, the user could neither retry a failed rename nor remove the temporary
-    /// file.
+    /// Runs the rename that publishes the temporary file. If an impersonated user thereby overwrites someone else's
+    /// file, then gives the new file the old one's owner. If the owner were changed first, the user could neither retry
+    /// a failed rename nor remove the temporary file.
     pub(super) fn keeping_owner(
         &self,
         parent: &OwnedFd,

@@ -14,7 +14,7 @@ pub(super) const ENCRYPTION_SCOPE: &str = "x-ms-encryption-scope";
 const TIER: &str = "x-ms-access-tier";
 
 impl Azure {
-    /// The headers of a version of a blob.
+    /// Sends a HEAD request for a blob. Fails with `VersionChanged` if the blob's ETag is not `version`.
     pub(super) async fn head_of(&self, key: &str, version: &str) -> Result<BufferedResponse> {
         let head = self.send_head(key).await?;
         if head.header("etag") != Some(version) {

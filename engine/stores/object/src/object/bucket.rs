@@ -48,7 +48,7 @@ impl Tree {
 }
 
 impl Inner {
-    /// Returns the location of the attribute tree that `find_tree` last found. The default is the mount's own prefix.
+    /// Returns the location of the attribute objects, as found by `find_tree`. The default is the mount's own prefix.
     fn tree(&self) -> Tree {
         let mut top = self.prefix_key();
         let mount = top.split_off(self.tree_top_bytes.get().copied().unwrap_or(top.len()));
@@ -56,7 +56,7 @@ impl Inner {
     }
 
     /// Searches the mount's key prefix and its ancestors for a tree of attribute objects, and selects the nearest one.
-    /// Returns whether one was found.
+    /// Returns `false` if the search finds none. A mount of a whole bucket needs no search, and gets `true`.
     async fn find_tree(&self) -> Result<bool> {
         let prefix = self.prefix_key();
         if prefix.is_empty() || self.tree_top_bytes.get().is_some() {

@@ -23,7 +23,7 @@ use citius_understore::{Condition, ConditionCheck, ConditionalRequest, Condition
 
 /// The maximum number of bytes that all running copies of one mount may buffer in memory.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// The memory for one copy, which sends a few parts at a time.
+/// The most memory that one copy reserves. A larger object needs no more, because it is sent a few parts at a time.
 const COPY_BYTES_MAX: u64 = 64 << 20;
 
 /// Limits the memory of copies whose content passes through this process.
@@ -48,7 +48,8 @@ impl Inner {
         self.protocol.probe(request, &self.prefix_key()).await
     }
 
-    /// Chooses the cheapest way to copy `object` for which the store enforces `condition` on the target.
+    /// Chooses the cheapest way to copy `object` for which the store enforces `condition` on the target. Falls back to
+    /// a server-side copy if there is no such way.
     pub(super) async fn copy_method(&self, object: &Object, condition: &Condition) -> Result<CopyMethod> {
         use ConditionalRequest::*;
 
@@ -135,7 +136,7 @@ impl Inner {
         };
         let completed = completed.await;
         if completed.is_err() {
-            // If this fails too, garbage collection finds the upload.
+            // If the abort fails too, garbage collection removes the upload later.
             let _ = self.protocol.abort_upload(to, &upload.upload_id).await;
         }
         completed

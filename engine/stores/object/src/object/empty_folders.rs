@@ -1,4 +1,5 @@
-//! Directories without any key, which a store that serves a folder can have ([`Protocol::has_empty_folders`]).
+//! Handles empty directories that have no marker object. They occur in object stores that are backed by a file system
+//! ([`Protocol::has_empty_folders`]).
 //!
 //! Only a listing with a delimiter shows such a directory, as a common prefix. Renames and deletions treat it as if it
 //! had a marker.

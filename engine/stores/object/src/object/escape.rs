@@ -36,7 +36,7 @@ pub(super) enum Segment {
     Head(String),
 }
 
-/// Whether a name, or any name in a path, is escaped or invalid.
+/// Whether a name or path contains a control character, as every escaped name does.
 pub(super) fn is_escaped(text: &str) -> bool {
     text.bytes().any(|byte| byte.is_ascii_control())
 }

@@ -23,8 +23,8 @@ use citius_understore::{Error, Result, Stat, StorePath};
 
 const LONG_SEGMENTS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
 
-/// A cache from shortened names to their full segments. A name contains the digest of its segment, so an entry never
-/// becomes stale.
+/// Caches the full text of key segments that were shortened to fit a file name. The shortened name contains a digest of
+/// the segment, so an entry never becomes stale.
 pub(super) struct LongSegments(Mutex<LruCache<String, String>>);
 
 impl Default for LongSegments {
@@ -87,7 +87,7 @@ impl Inner {
         {
             return Ok(Some(Stat::dir(0)));
         }
-        // An empty object whose key ends in a slash is the marker of the directory above.
+        // An empty object whose key ends in a slash is a directory marker, not a file with an empty name.
         let file = object.filter(|_| !is_hidden && (has_content || !key.ends_with('/')));
         file.map(|object| to_stat(path.as_str(), object)).transpose()
     }

@@ -114,7 +114,8 @@ impl TreeListing {
         directories
     }
 
-    /// Adds a key to its directory, and each new directory to the one above it.
+    /// Records a listed key as an entry of its directory. A directory that is seen for the first time is in turn
+    /// recorded as an entry of its parent.
     fn add(&mut self, mut key: Key) {
         let name = name_of(&key).to_owned();
         let is_text = key.name.is_ok();

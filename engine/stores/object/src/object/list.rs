@@ -41,8 +41,8 @@ const UNSORTED_KEYS_MAX: usize = 1_000_000;
 const REPEATED_TOKEN: &str = "the store returned the same continuation token twice, so the listing would never end";
 
 impl Inner {
-    /// The next keys that begin with `prefix`, in order, and the token of the page after them. The list is empty only
-    /// at the end of the listing: a store may send empty pages first, as Amazon does while it skips delete markers.
+    /// Returns the next page of keys that begin with `prefix`, sorted, and the continuation token. The page is empty
+    /// only at the end of the listing, because this skips empty pages, which S3 sends while it passes delete markers.
     pub(super) async fn keys(
         &self,
         prefix: &str,
@@ -90,7 +90,8 @@ impl Inner {
         Ok(page)
     }
 
-    /// All keys and common prefixes of a directory in order, from a store that lists in no order and may repeat them.
+    /// Lists all keys and common prefixes of a directory, sorted and deduplicated in memory. This works even if the
+    /// store lists them in no order or repeats them.
     pub(super) async fn sorted_keys(&self, dir_key: &str) -> Result<Vec<Key>> {
         let mut sorted = BTreeMap::new();
         let mut tokens = HashSet::new();
@@ -131,8 +132,8 @@ struct Listing {
     /// The unescaped name after which the store starts listing; empty to start at the first key.
     start: String,
     order: NameOrder<Object>,
-    /// If the last listed name is long, the prefix that shortening keeps of it. Shortening can reorder names that share
-    /// this prefix, so they are buffered in `same_head` and sorted again.
+    /// Set if the last listed name is so long that it may have been shortened to a prefix and a digest: that prefix.
+    /// Digests reorder the names that share a prefix, so those are buffered in `same_head` and sorted again.
     head: Option<String>,
     same_head: BTreeMap<String, Stat>,
     entries: VecDeque<Entry>,
@@ -189,7 +190,7 @@ impl Listing {
         })
     }
 
-    /// The next full page, or the last entries.
+    /// Returns the next page of entries, or `None` at the end of the listing.
     async fn page(&mut self) -> Result<Option<Page>> {
         loop {
             self.name_ordered().await?;
@@ -213,7 +214,7 @@ impl Listing {
         Ok(Some(page))
     }
 
-    /// Escapes the segments whose position in the sort order is final, and turns them into entries.
+    /// Takes the listed names whose position in the sort order is final, escapes them, and queues them as entries.
     async fn name_ordered(&mut self) -> Result<()> {
         while let Some((segment, entry)) = self.order.pop() {
             let (name, stat) = match entry {

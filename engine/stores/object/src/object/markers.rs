@@ -73,13 +73,13 @@ impl KnownMarkers {
         marked[self.slot(dir)].as_ref().is_some_and(|(known, at)| known == dir && at.elapsed() <= MARKER_AGE_MAX)
     }
 
-    /// Forgets the markers at and below `top`. Call this before the directory is removed.
+    /// Drops `top` and the directories below it from the cache. Call this before `top` is removed.
     pub(super) fn forget(&self, top: &StorePath) {
         self.marked.lock().iter_mut().for_each(|marked| drop(marked.take_if(|(dir, _)| top.contains(dir))));
     }
 }
 
-/// Whether an object is a marker that listings leave out.
+/// Whether an object is a `_$folder$` directory marker, which listings hide.
 pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
     object.len == 0 && key.ends_with(FOLDER_SUFFIX)
 }
@@ -168,7 +168,8 @@ impl Inner {
         Ok(markers.iter().all(Option::is_none))
     }
 
-    /// Creates a directory marker if the deleted file had the marker's key, so that the directory does not vanish.
+    /// Creates a directory marker if the deleted file's key ends in a slash. Such a file also served as the marker of
+    /// its directory, which could otherwise vanish.
     pub(super) async fn restore_marker(&self, deleted_key: &str) -> Result<()> {
         if deleted_key.ends_with('/') { self.protocol.put_marker(deleted_key).await } else { Ok(()) }
     }

@@ -54,12 +54,12 @@ impl Properties {
         Self(self.0.iter().filter(|(name, _)| !is_left_out(name)).cloned().collect())
     }
 
-    /// The headers.
+    /// Iterates over the properties as HTTP header names and values.
     pub(crate) fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// The headers, with a default for the content type, whose header is `type_header`.
+    /// Returns the properties as HTTP headers. Adds the default content type if there is no header named `type_header`.
     pub(crate) fn headers_with_type<'a>(&'a self, type_header: &'a str) -> Vec<(&'a str, &'a str)> {
         let has_type = self.headers().any(|(name, _)| name == type_header);
         self.headers().chain((!has_type).then_some((type_header, CONTENT_TYPE_DEFAULT))).collect()

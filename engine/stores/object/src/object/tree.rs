@@ -32,8 +32,7 @@ const CLOCK_DIFFERENCE_MS_MAX: i64 = 60_000;
 /// The maximum number of keys that a recursive delete buffers (about 200 MB). At this limit it deletes them, and then
 /// resumes its listing.
 const LISTED_KEYS_MAX: usize = 1_000_000;
-/// How many times a listing is repeated while it still shows deleted keys. The next constant is the pause between the
-/// attempts.
+/// How many times a listing is repeated while it still shows deleted keys.
 const DELETE_IDLE_ROUNDS_MAX: usize = 10;
 const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -88,8 +87,8 @@ impl Inner {
         Ok(copy)
     }
 
-    /// Describes a finished copy for the caller. Returns `None` if an eventually consistent store may have reported an
-    /// older object instead of the copy.
+    /// Builds the record that tells the caller of a rename a file's old and new versions. Returns `None` if a version
+    /// is invalid, or if an eventually consistent store may have reported an older object instead of the copy.
     fn moved_file(&self, suffix: &str, source: &Object, copy: &Object) -> Option<MovedFile> {
         let source_mtime_ms = source.mtime_ms;
         let source = token_of(suffix, &source.version).ok()?;
@@ -252,11 +251,11 @@ impl Inner {
         self.move_dir(from, to, &of_copies, &MoveBegun::default()).await.map(|_| Stat::dir(0))
     }
 
-    /// Copies all objects of a directory, then deletes the copied versions. A failure before the last copy leaves the
-    /// source complete.
+    /// Renames a directory: copies its objects, then deletes the copied versions. A failure before the last copy leaves
+    /// the source complete. A resumed rename leaves behind the objects that were written after it began.
     ///
-    /// `condition` is that of each copy. With `MustNotExist`, an object that another program puts into the target makes
-    /// the rename fail.
+    /// `condition` applies to the target of each copy. With `MustNotExist`, the rename fails if another program has put
+    /// different content under a target key.
     pub(super) async fn move_dir(
         &self,
         from: &StorePath,
@@ -401,6 +400,7 @@ impl Inner {
     }
 
     /// Deletes the source objects of a directory rename, each only if it still has the version that was copied.
+    /// Directory markers have no version in `keys`, and are deleted last, unconditionally.
     async fn delete_copied(&self, keys: Vec<(String, Option<String>)>) -> Result<()> {
         let (markers, objects): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.ends_with('/'));
         let objects: Vec<_> = objects.into_iter().filter_map(|(key, version)| Some((key, version?))).collect();
@@ -431,8 +431,9 @@ impl Inner {
         Ok(())
     }
 
-    /// Deletes the objects that a directory has now. They are listed before the first is deleted, and only once, so
-    /// objects that are written meanwhile stay. A failed call can simply be repeated.
+    /// Deletes a directory recursively. Keys are listed once, and deleted in batches of about `LISTED_KEYS_MAX`. An
+    /// object that is written after the listing has passed its key stays, and the call then fails with `NotEmpty`. A
+    /// failed call can simply be repeated.
     async fn delete_tree(&self, dir_key: &str) -> Result<()> {
         let mut listed = ListedTree::default();
         listed.add(self.empty_folders(dir_key).await?)?;

@@ -58,7 +58,8 @@ impl S3 {
         Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY }
     }
 
-    /// Copies an object if it still has the given version, and returns the last answer.
+    /// Copies an object server-side if it still has the given version. Returns the response to the request that created
+    /// the copy.
     pub(super) async fn copy_object(
         &self,
         from: &str,
@@ -92,8 +93,9 @@ impl S3 {
                     let other = Error::VersionChanged { path: from.to_owned() };
                     return Err(self.target_exists_or(to, &answer, other).await);
                 }
-                // If the target is unchanged, the store has misread the condition or the source has changed. A retry
-                // without the condition shows which.
+                // A precondition has failed. If the target still has the expected version, then either the store has
+                // misread the target's precondition, or the source has changed. A retry without that precondition shows
+                // which.
                 Condition::Replaces(_)
                     if condition_header.is_some() && self.is_condition_failure(&failure, condition) =>
                 {
@@ -115,8 +117,8 @@ impl S3 {
         of_puts == ConditionalWrite::Atomic && (!self.needs_probes() || self.probes.is_checked(request))
     }
 
-    /// Verifies a copy of `source`, and returns the new object. This costs no request if the response has the source's
-    /// ETag or comes from Amazon.
+    /// Verifies a copy of `source`, and returns the new object. This costs a HEAD request, unless the copy took a
+    /// single request whose response has the source's ETag or comes from Amazon.
     pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
         let dialect = self.client.dialect;
         let whole = answer.document::<CopyAnswer>(to).ok();
@@ -198,7 +200,7 @@ impl S3 {
         };
         let copied = copied.await;
         if copied.is_err() {
-            // If this fails too, garbage collection finds the upload.
+            // If the abort fails too, garbage collection removes the upload later.
             let _ = self.abort_upload(to, &upload_id).await;
         }
         copied

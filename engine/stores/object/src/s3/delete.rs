@@ -1,4 +1,5 @@
-//! Deletes objects. Each delete is conditional on the object's version, so a delayed request deletes nothing newer.
+//! Deletes objects. If the caller gives a version, it is sent as a precondition, so that a delayed request deletes
+//! nothing newer.
 //!
 //! If a store rejects or misinterprets that precondition, later deletes are sent without it.
 
@@ -88,7 +89,8 @@ impl S3 {
         Ok(!is_misread)
     }
 
-    /// Deletes keys with their ETags in one request.
+    /// Deletes `(key, ETag)` pairs in bulk. The ETags are preconditions if the store supports that, and are otherwise
+    /// ignored.
     pub(super) async fn delete_objects(&self, objects: &[(String, String)]) -> Result<()> {
         if self.try_delete_with_etags(objects).await? {
             return Ok(());

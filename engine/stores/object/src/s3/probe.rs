@@ -34,8 +34,8 @@ pub(super) struct Probes {
     pub(super) bulk_delete: DeleteProbe,
 }
 
-/// Records whether the store checks the condition of a deletion. The first real deletion serves as the probe: if the
-/// store ignores the condition, it only deletes the object that the caller wanted deleted.
+/// Records whether the store enforces preconditions on deletes. To find out, the first real delete is sent with a wrong
+/// ETag. If the store ignores that, it only deletes an object that the caller wanted deleted.
 pub(super) struct DeleteProbe {
     is_sent: AtomicBool,
     is_checked: AtomicBool,
@@ -163,7 +163,7 @@ impl S3 {
             self.client.send(&complete).await
         };
         let completed = completed.await;
-        // If this fails, garbage collection finds the upload.
+        // If the abort fails, garbage collection removes the upload later.
         let _ = self.abort_upload(key, &upload_id).await;
         completed
     }

@@ -35,8 +35,8 @@ const ACL_SETTING_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct AclSetting(Mutex<Option<(bool, Instant)>>);
 
 impl S3 {
-    /// Reads all properties of an object version, and the id of the write that created it. Costs three concurrent
-    /// requests.
+    /// Reads all properties of an object version, and the id of the write that created it. Headers, ACL and tags each
+    /// take a request, and are read concurrently.
     pub(super) async fn all_properties(&self, key: &str, version: &str) -> Result<(Properties, Option<String>)> {
         let dialect = self.client.dialect;
         let (head, grants, tags) = try_join3(self.head_of(key, version), self.grants(key), self.read_tags(key)).await?;

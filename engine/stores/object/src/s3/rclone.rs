@@ -30,8 +30,8 @@ const MARKER_TYPE: (&str, &str) = ("content-type", "application/x-directory");
 #[derive(Default)]
 pub(super) struct RcloneSigns {
     is_recognized: AtomicBool,
-    /// Whether it was checked if the mount's first directory marker turned into a file, as it does on rclone. Writes of
-    /// other markers wait on this lock until the check is done.
+    /// Set after the check for whether the mount's first directory marker has turned into a file, as it does on rclone.
+    /// Writes of other markers wait on this lock until the check is done.
     is_marker_examined: Mutex<bool>,
     /// Whether the store enforces "must not exist" on directory markers, which rclone does not. This is tested by
     /// sending the first marker again with that precondition.
@@ -50,8 +50,8 @@ impl S3 {
         }
     }
 
-    /// Implements [`Protocol::put_marker`]. A mount's first directory marker costs extra requests: a listing to detect
-    /// rclone, and a second PUT to test whether the store enforces preconditions on markers.
+    /// Implements [`Protocol::put_marker`]. On an S3-compatible server, a mount's first directory marker costs extra
+    /// requests: a listing to detect rclone, and a second PUT to test whether preconditions on markers are enforced.
     pub(super) async fn mark_directory(&self, dir_key: &str) -> Result<()> {
         let mut is_examined = self.rclone.is_marker_examined.lock().await;
         if !*is_examined && self.needs_probes() && !self.is_rclone() {

@@ -31,7 +31,7 @@ pub(crate) fn wastes_memory(first_block_bytes: u32, reads: u32) -> bool {
 pub(crate) struct BlockRead {
     /// Length of the block.
     pub(crate) block_bytes: u64,
-    /// Bytes to read from the block now.
+    /// The number of bytes that this read needs from the block.
     pub(crate) length: u64,
     /// The length in bytes of the sequential run that this read continues, or 0 if there is none.
     pub(crate) sequence_bytes: u64,
@@ -56,7 +56,7 @@ pub(crate) enum ReadMethod {
 }
 
 impl BlockRead {
-    /// Chooses the method.
+    /// Chooses between reading through the socket and mapping the block.
     pub(crate) fn read_method(&self) -> ReadMethod {
         let fetch_bytes_min = self.block_bytes.div_ceil(COMPLETE_DIVISOR);
         let run_bytes = self.sequence_bytes.max(self.length);
@@ -88,7 +88,7 @@ mod tests {
     const BLOCK: u64 = 64 << 20;
     const MIB: u64 = 1 << 20;
 
-    /// Simulates reads of `length` bytes from one block. Returns the number and method of each read that is not
+    /// Simulates reads of `length` bytes from one block. Returns the ordinal and method of each read that is not
     /// `Inline`.
     fn methods(length: u64, reads: u32, is_sequential: bool) -> Vec<(u32, ReadMethod)> {
         let pattern = |read: u32| BlockRead {

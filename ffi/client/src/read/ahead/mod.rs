@@ -1,5 +1,5 @@
-//! Read-ahead within a file, for every interface. The client does the predicting, because a worker's shard sees only
-//! the reads of its own blocks.
+//! Read-ahead within a file, shared by all client APIs. The client does the predicting, because a worker's shard sees
+//! only the reads of its own blocks.
 //!
 //! - `pattern` decides which bytes to fetch ahead. It does no I/O.
 //! - `method` decides whether a reader on the worker's host should wait for the whole block and map it. It does no I/O.
@@ -30,8 +30,9 @@ use std::sync::Arc;
 const MEMORY_PARTS: u64 = 4;
 
 impl AsyncFile {
-    /// Asks the workers to prefetch a byte range in the background, unless the read type is `no-cache`. Use it when the
-    /// file format tells you what will be read next. Errors are reported only when the range is read.
+    /// Asks the workers to prefetch a byte range in the background, unless the read type is `no-cache` or the file
+    /// exists only in memory. Use it when the file format tells you what will be read next. Errors are reported only
+    /// when the range is read.
     pub fn read_ahead(&self, range: Range<u64>) {
         self.0.fetch_range(self.0.current(), range);
     }
@@ -82,7 +83,7 @@ impl FileState {
     }
 
     /// Queues for mapping the blocks from index `first` up to the offset `end`. Mapping a block that another host owns
-    /// makes an extra copy on this host.
+    /// can make an extra copy on this host.
     fn map_blocks(self: &Arc<Self>, version: &Version, first: u32, end: u64) {
         let routes = self.client.rings.newest();
         if !self.client.config.map || routes.as_ref().is_some_and(|routes| routes.local_member().is_none()) {

@@ -14,9 +14,11 @@ const STEP_BYTES_MAX: u64 = 16 << 20;
 /// A sequential run counts as steady after this many reads. A shorter run may come from a single page fault, so its
 /// read-ahead window is only as large as the run itself.
 const STEADY_READS_MIN: u64 = 5;
-/// The smallest read-ahead window of a steady sequence. Above it, the window is twice the length of the sequence.
+/// The smallest read-ahead window once a sequential run has `STEADY_READS_MIN` reads. The window is then twice the
+/// run's length, until the run reaches `SCAN_BYTES_MIN`.
 const STEADY_WINDOW_BYTES_MIN: u64 = 1 << 20;
-/// A steady sequence of this length is probably a scan. Its window is 16 times its length.
+/// A sequential run of this length and at least `STEADY_READS_MIN` reads is probably a full scan. Its read-ahead window
+/// is 16 times its length.
 const SCAN_BYTES_MIN: u64 = 8 << 20;
 /// The read-ahead window within a streamed range. Workers fetch this much in vain if the receiver gives up.
 const STREAM_WINDOW_BYTES: u64 = 32 << 20;
@@ -44,7 +46,8 @@ pub(crate) enum Outlook {
 pub(super) struct Forecast {
     /// The range to fetch now, which is usually empty.
     pub(super) ahead: Range<u64>,
-    /// The length of the sequence including this read, or 0 if the read continues no sequence.
+    /// The length in bytes of the sequential run, including this read. It is 0 if the read continues no run, or the run
+    /// has skipped over a quarter of its bytes.
     pub(super) sequence_bytes: u64,
 }
 

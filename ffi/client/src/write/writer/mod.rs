@@ -1,4 +1,4 @@
-//! A file being written, block by block. Closing the writer acknowledges the file.
+//! Writes a file block by block. The write counts as acknowledged once closing the writer has succeeded.
 //!
 //! ```text
 //! write ──► block i ──full──► Seal at its owner ──► Stage at the publisher ──► …
@@ -59,7 +59,7 @@ pub struct CreateOptions {
     pub block_bytes: u32,
 }
 
-/// A file that was written and acknowledged.
+/// Describes a file that was written and closed successfully.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
     /// The path of the file.
@@ -95,8 +95,8 @@ pub struct AsyncWriter {
     /// Whether the workers have all of the content, so that closing only has to tell the master.
     is_with_workers: bool,
     failed: Option<Error>,
-    /// Set while a step runs, so that it stays set if the step is cancelled. It is then unknown which bytes were
-    /// written.
+    /// Set at the start of each append or close, and cleared when that call succeeds. It thus stays set after a
+    /// cancellation, when it is unknown which bytes were written.
     is_interrupted: bool,
     /// Declared after `copies` so that it is dropped later: workers must not receive data once the master has discarded
     /// the file.
@@ -108,9 +108,8 @@ impl AsyncClient {
     /// [`Config::timeout`](crate::Config::timeout). An `async-through` file also waits while the backlog of its
     /// mount is full, for at most [`Config::wait_timeout`](crate::Config::wait_timeout), and then fails with `Busy`.
     ///
-    /// # Errors
-    /// `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
-    /// `ReadOnly` if the mount is, or another status that the master returns.
+    /// # Errors `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
+    /// `ReadOnly` if the mount is read-only, or another status that the master returns.
     pub async fn create(&self, path: &str, options: CreateOptions) -> Result<AsyncWriter, Error> {
         self.create_with(path, options, &WriteTerms::default()).await
     }
@@ -454,8 +453,8 @@ impl AsyncWriter {
         Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
     }
 
-    /// Sends all remaining content to the workers, for a file whose close does not wait for the under-store. Closing it
-    /// afterwards takes only one entry in the master's log.
+    /// Sends all remaining content to the workers, for a file whose close does not wait for the under-store. Closing
+    /// the file afterwards takes only one entry in the master's log.
     pub(crate) async fn prepare_close(&mut self) -> Result<(), Error> {
         self.check_failure()?;
         self.is_interrupted = true;
@@ -542,7 +541,8 @@ impl AsyncWriter {
         !self.copies.is_empty() && self.copies.iter().all(BlockWriter::is_mapped)
     }
 
-    /// Sends bytes to all copies of the block, opened if needed. `use_map` tells whether the block is worth mapping.
+    /// Sends bytes to all replicas of the current block, and first opens them on their workers if needed. `use_map`
+    /// allows newly opened replicas to be written through mapped memory.
     #[boxed]
     async fn send(&mut self, bytes: &[u8], use_map: bool, deadline: Deadline) -> Result<(), Error> {
         let Self { client, routes, created, copies, index, block_filled, .. } = self;

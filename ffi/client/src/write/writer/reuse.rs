@@ -71,7 +71,8 @@ impl AsyncWriter {
     }
 
     /// Appends a range of `source` by a server-side copy in the bucket. The bytes are also read in two cases: for a
-    /// block that contains new bytes too, and if the whole source is cached, so that the new file is cached as well.
+    /// block that contains new bytes too, and in a `cache-through` write whose source is fully cached, so that the new
+    /// file is cached as well.
     ///
     /// # Errors
     /// `InvalidArgument` unless [`AsyncWriter::can_copy`]. Otherwise as [`AsyncFile::read_at`] and

@@ -13,12 +13,13 @@ use super::{StagedObject, UploadTarget, retry_while_unavailable};
 use crate::object::{Inner, protocol::Object, version_text};
 use citius_understore::{Error, PARTS_MAX, Part, Result, StorePath, VersionToken};
 
-/// Shorter ranges are downloaded and sent again, which is faster than the requests of a multipart upload.
+/// A file that consists of one range of at most this size is downloaded and uploaded again, which is faster than a
+/// multipart upload with a server-side copy.
 pub(super) const COPIED_BYTES_MIN: u64 = 1 << 20;
 const COPIED_PART_BYTES: u64 = 128 << 20;
 const CHECKS_IN_FLIGHT_MAX: usize = 32;
 
-/// A version of an object.
+/// The object, in a specific version, from which ranges are copied.
 pub(super) struct Source {
     pub(super) key: String,
     pub(super) object: Object,

@@ -17,7 +17,7 @@ pub(in crate::s3) struct Chain {
     pub(super) roles: Vec<Role>,
 }
 
-/// Whether a profile names a source of temporary keys.
+/// Whether an AWS profile configures a source of temporary credentials, such as a role, SSO or a command.
 pub(in crate::s3) fn names_source(found: &ProfileSettings) -> bool {
     const SETTINGS: [&str; 6] = [
         "credential_process",

@@ -20,7 +20,7 @@ use citius_understore::Secret;
 
 /// Time after which the command and its children are killed.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest output. Keys with a session token take a few kilobytes.
+/// The maximum size of the command's output. Credentials with a session token take a few kilobytes.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 /// A command that prints access keys.
@@ -31,7 +31,8 @@ pub(in crate::s3) struct Process {
 }
 
 impl Process {
-    /// Splits the command as the AWS CLI does: with the quotes of a shell, but without its expansions.
+    /// Splits the command into words as the AWS CLI does: shell quoting applies, but nothing is expanded. Fails if the
+    /// profile's file is not trusted to run commands.
     pub(super) fn new(profile: &Profile, command: &str) -> Result<Self, String> {
         if !profile.can_run_commands {
             return Err(
