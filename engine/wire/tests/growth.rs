@@ -155,7 +155,8 @@ fn each_added_field_of_the_protocol_has_its_own_number() {
     let mut numbers = std::collections::BTreeSet::new();
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src")).unwrap() {
         let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
-        for rest in text.lines().filter_map(|line| line.trim().strip_prefix("#[rkyv(with = Added<")) {
+        let attributes = text.lines().filter(|line| line.trim().starts_with("#[rkyv("));
+        for (_, rest) in attributes.filter_map(|line| line.split_once("Added<")) {
             assert!(numbers.insert(rest.to_owned()), "Added<{rest} is used twice");
         }
     }

@@ -129,7 +129,8 @@ impl Draft {
     /// application has not asked for a sync and should not be delayed, so this call tries once and does not wait for
     /// the under-store (`async-through`). If the draft's own write type is more durable, the draft stays dirty.
     ///
-    /// # Errors As [`Draft::publish`]. The draft keeps its changes, unless some have no local copy, or no master can be
+    /// # Errors
+    /// As [`Draft::publish`]. The draft keeps its changes, unless some have no local copy, or no master can be
     /// reached to tell whether they were published.
     pub async fn publish_interim(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin(Step::PublishingInterim)?;

@@ -118,7 +118,8 @@ impl AsyncClient {
 
     /// Lists the access keys of the S3 endpoint, including their secrets.
     ///
-    /// # Errors `PermissionDenied` for a caller that has only the client token, or another status that the master
+    /// # Errors
+    /// `PermissionDenied` for a caller that has only the client token, or another status that the master
     /// returns.
     pub async fn access_keys(&self) -> Result<Vec<AccessKey>, Error> {
         match self.on_objects(ObjectOperation::Keys).await? {

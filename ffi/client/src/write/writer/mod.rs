@@ -108,7 +108,8 @@ impl AsyncClient {
     /// [`Config::timeout`](crate::Config::timeout). An `async-through` file also waits while the backlog of its
     /// mount is full, for at most [`Config::wait_timeout`](crate::Config::wait_timeout), and then fails with `Busy`.
     ///
-    /// # Errors `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
+    /// # Errors
+    /// `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
     /// `ReadOnly` if the mount is read-only, or another status that the master returns.
     pub async fn create(&self, path: &str, options: CreateOptions) -> Result<AsyncWriter, Error> {
         self.create_with(path, options, &WriteTerms::default()).await
