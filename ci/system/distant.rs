@@ -325,8 +325,9 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
     client.mkdir("/data/d/_temporary/0", true).unwrap();
     bucket.requests();
     (0..9).for_each(|part| write(&client, &format!("_temporary/0/{part}"), WriteType::AsyncThrough).unwrap());
-    // Check that the files in `_temporary` are held back from upload. Uploads run oldest first, so they would otherwise
-    // be in the bucket once this later file is. This `_SUCCESS` does not wait for them.
+    // Check that the files in `_temporary` are held back from upload. To do so, write a newer file and wait for its
+    // upload. Uploads run oldest first, so any file that is not held back is in the bucket by then. Although the newer
+    // file is named `_SUCCESS`, its upload does not wait for files in `_temporary`.
     write(&client, "_SUCCESS", WriteType::AsyncThrough).unwrap();
     client.persist("/data/d/_SUCCESS").unwrap();
     assert_eq!(bucket.prefix.entries("d/_temporary/0"), []);
@@ -404,8 +405,8 @@ fn a_cold_walk_in_any_order_lists_many_directories_with_each_request() {
     assert!(requests <= 30, "{requests}");
 }
 
-/// This resembles `rm -r` of a source tree. Each directory has few siblings, so the master cannot rely on listings of
-/// siblings to detect the tree walk.
+/// Walks a deep, narrow tree, as `rm -r` of a source tree does. The master must detect the walk and prefetch listings,
+/// even though the client never lists many sibling directories in a row.
 #[test]
 fn a_cold_walk_of_a_deep_tree_lists_many_directories_with_each_request() {
     let bucket = Distant::new("far-deep-walk", (0, 0), &[HOUR]);

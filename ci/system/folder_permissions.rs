@@ -1,5 +1,5 @@
-//! Tests files for which the master stores no permissions. They get the mount's defaults, or their own permissions in a
-//! local-folder under-store.
+//! Tests files for which the master stores no permissions. Such a file gets the mount's default permissions. In a
+//! local-folder under-store, it can instead get those that it has in the local file system.
 
 use crate::users::{Team, mode, write};
 use citius_client::{Attributes, Client, Config, CreateOptions, Endpoint, FileInfo, Status, WriteType};

@@ -12,7 +12,7 @@ const DISK_VARIABLE: &str = "SMALL_DISK_OF_TEST";
 const LOCAL: [&str; 5] = ["local", "--listen=127.0.0.1:0", "--shards=1", "--memory", MEMORY];
 const MASTER: [&str; 2] = ["master", "--listen=127.0.0.1:0"];
 
-/// Sets the file size limit of a running process, which from then on acts like a full disk.
+/// Simulates a full disk for a running process, by limiting the size of the files that it may write.
 pub(crate) fn limit_files(process: &Process, bytes: &str) {
     let limit = format!("--fsize={bytes}:");
     let status = Command::new("prlimit").args(["--pid", &process.id().to_string(), &limit]).status().unwrap();
@@ -108,8 +108,8 @@ fn assert_reserve_is_free(disk: &Path) {
     assert!(free_mib >= 62 && space.f_favail >= 60, "{free_mib} MiB and {} inodes are free", space.f_favail);
 }
 
-/// Regression: by default, `/` is stored on the same disk as the master's log, so any user could block the log with a
-/// large file.
+/// Regression: any user could fill the disk that holds the master's log, because by default the under-store of the root
+/// mount is on the same disk.
 #[test]
 fn files_of_users_leave_room_for_the_log() {
     on_small_disk(|disk| {

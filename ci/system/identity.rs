@@ -318,7 +318,8 @@ fn impersonate(mut stream: TcpStream) -> (Option<Hello>, Vec<Kind>, Vec<u8>) {
     (hello, kinds, heard)
 }
 
-/// Regression: the first bytes of each connection were the administrator's token.
+/// Regression: each connection used to begin by sending the administrator's token, so any program that listened at the
+/// address could steal it.
 #[test]
 fn listener_at_the_address_of_a_dead_master_gets_no_token_and_no_request() {
     let mut first = Process::start(&["master", "--listen", "127.0.0.1:0"]);

@@ -92,8 +92,8 @@ fn patient() -> Config {
     Config { timeout: 3 * TIMEOUT, ..Config::default() }
 }
 
-/// Regression: a leader was cut off during `rm -r`. Its successor finished, new files were acknowledged, and the old
-/// leader deleted them.
+/// Regression: a leader was cut off during `rm -r`. The next leader took over, and clients wrote new files. The old
+/// leader then went on with its delete, and removed those files.
 #[test]
 fn a_deposed_leader_deletes_nothing_that_was_written_after_it() {
     let prefix = Prefix::new("deposed");
@@ -164,8 +164,8 @@ fn the_upload_of_a_dead_worker_with_a_wrong_clock_brings_no_deleted_file_back() 
     assert_eq!(prefix.get("file"), None);
 }
 
-/// Regression: the master compared its own clock with the times of the objects, and took all objects for newer than the
-/// rename. It then reported success with the files still at the source.
+/// Regression: when resuming a rename, the master compared its own clock with the store's timestamps. All objects
+/// seemed to have been written after the rename began, so it moved none of them, but reported success.
 #[test]
 fn a_master_with_a_wrong_clock_completes_an_interrupted_rename() {
     let prefix = Prefix::new("clock");

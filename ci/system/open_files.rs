@@ -1,4 +1,4 @@
-//! Programs that keep more files open than the memory of a worker holds.
+//! Tests programs that keep more files open for writing than fit into a worker's memory.
 
 use crate::bucket::Prefix;
 use crate::support::{Process, files_below, noise, poll, put};

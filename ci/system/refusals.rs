@@ -1,4 +1,5 @@
-//! No command copies or moves data into itself, or silently replaces a setting that was made for something else.
+//! Tests that no command copies or moves a file or directory into itself, or silently replaces or drops a setting such
+//! as a TTL.
 
 use crate::bucket::Prefix;
 use crate::http_api::Api;

@@ -27,7 +27,8 @@ const MIB: usize = 1 << 20;
 /// Bounds the attempts to exhaust a limit. Every user in these tests is refused before that.
 const TAKES_MAX: usize = 600;
 
-/// A guard that holds units of a limit until it is dropped, or the message of the refusal.
+/// The result of trying to take some of a limited resource. `Ok` has a guard that holds the resource until it is
+/// dropped. `Err` has the message of the refusal.
 type Taken = Result<Box<dyn Any>, String>;
 
 struct Cluster {
@@ -44,8 +45,8 @@ struct Taker<'a> {
 }
 
 enum Plan {
-    /// Calls fail at the limit. The first field optionally lowers the limit for the test. The second is a call that
-    /// consumes some of the resource, given a new path and a sequence number.
+    /// Calls fail once the user has reached the resource limit under test. The first field optionally lowers the limit
+    /// for the test. The second is a call that consumes some of the resource, given a new path and a sequence number.
     Refused(Option<u64>, fn(&Taker<'_>, &str, usize) -> Taken),
     /// Calls do not fail at the limit: they wait, or go on without the resource. The first field is the limit to set,
     /// and the test checks that the greedy user holds exactly that much. The second is a call that consumes some of the

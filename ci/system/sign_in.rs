@@ -1,4 +1,5 @@
-//! Signing in with ID tokens and by uid. control/deploy/tests does it with Kubernetes' API server as the provider.
+//! Tests signing in with ID tokens and by uid. The tests in `control/deploy/tests` cover Kubernetes' API server as the
+//! identity provider.
 
 use crate::http_api::Api;
 use crate::support::{Process, citius, poll};
@@ -204,7 +205,8 @@ fn a_process_signs_in_as_its_account_also_after_a_crash() {
     team.local.kill();
     team.local.restart();
     let run = |uid: &str, arguments: &[&str]| {
-        // The program is passed as a descriptor, because other accounts may not reach its folder.
+        // Run the executable through a descriptor, because the other account might lack access to the directory that
+        // contains it.
         let mut command = std::process::Command::new("setpriv");
         command.args(["--reuid", uid, "/proc/self/fd/0", "--token-file", &socket]).args(arguments);
         let output = command.stdin(std::fs::File::open(citius().get_program()).unwrap()).output().unwrap();

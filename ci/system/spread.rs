@@ -186,8 +186,8 @@ fn a_copier_leaves_a_source_that_is_slow() {
     let (address, rate) = &links[slow];
     rate.store(300_000, Relaxed);
     map(copier);
-    // The bound allows for one full read on the slow worker: its local client has memory-mapped the file, which counts
-    // as reading it.
+    // The limit of 75 MiB leaves room for one full read of the file, because `map(slow)` above counts as a read on the
+    // slow worker.
     let workers = hosts.master.client().cluster().unwrap().workers;
     let source = workers.iter().find(|worker| worker.data_address == *address).unwrap();
     assert!(source.counters.read_bytes < 75 * MIB as u64 && hosts.fetches() == 0, "{source:?}");

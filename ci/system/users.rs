@@ -328,7 +328,8 @@ fn jobs_and_ttls_have_the_rights_of_their_user() {
     assert_eq!(status(bo.set_ttl("/moved", ttl(1))), DENIED);
     bo.set_ttl("/copy", ttl(1)).unwrap();
     poll("the TTL deletes", || team.admin.stat("/copy").err().ok_or(String::new()));
-    // Send both operations in one batch, so that the user has lost the rights before the TTL expires.
+    // Set a TTL, and then make the directory read-only, so that the TTL's delete must be denied. One batch does both,
+    // so that the TTL cannot expire in between.
     write(&bo, "/kept/f").unwrap();
     let set_ttl = citius_client::raw::wire::JobOperation::SetTtl("/kept".into(), ttl(5000)).into();
     let close = Operation::SetAttributes { path: "/kept".into(), attributes: Box::new(mode(0o555)) };
@@ -460,8 +461,8 @@ fn http_requests_and_sessions_have_the_rights_of_their_token() {
         ("PUT /content?path=/data/team/g", 1),
         ("GET /config", 0),
     ] {
-        // Run the unauthorised callers first. Once the file exists, they would get "already exists" instead of a
-        // refusal.
+        // Run the unauthorised callers first. After an authorised PUT has created the file, they would get "already
+        // exists" instead of 403.
         let mut codes: Vec<_> = callers.iter().rev().map(|caller| caller.code_of(request)).collect();
         codes.reverse();
         assert!(

@@ -109,7 +109,8 @@ fn uploads_that_wait_leave_the_api_to_others() {
     }
 }
 
-/// The rename's copies alone take twice the timeout: 192 objects, 8 at a time, with 3 sequential requests each.
+/// The rename copies 192 objects, 8 at a time, each with 3 sequential requests of 250 ms. That takes 18 s, twice the
+/// client's timeout.
 #[test]
 fn a_rename_outlasts_its_time_limit_while_the_store_makes_progress() {
     let prefix = Prefix::new("long-rename");

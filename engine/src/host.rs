@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 pub use crate::agent::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
 
-/// The configuration of a hosted agent, and the components that it runs on.
+/// The configuration of a `HostedAgent`, and the network, shards and journal that it uses.
 pub struct AgentConfig {
     /// The worker's entry in the ring.
     pub member: Member,
@@ -39,8 +39,8 @@ pub struct AgentConfig {
     pub journal: Box<dyn JournaledBlocks>,
 }
 
-/// A running worker agent. Its methods are the calls that a shard would make. Its background tasks end when their tokio
-/// runtime shuts down.
+/// A running agent: the part of a worker that talks to the master and to under-stores. Its methods are the calls that a
+/// shard would make. Its background tasks end when their tokio runtime shuts down.
 pub struct HostedAgent(Arc<SharedWorkerState>);
 
 impl HostedAgent {
@@ -76,7 +76,7 @@ impl HostedAgent {
         Ok(Self(worker_state))
     }
 
-    /// The epoch of the newest ring that the agent knows.
+    /// The version number of the newest hash ring that this worker knows.
     pub fn epoch(&self) -> Epoch {
         self.0.view().ring.epoch
     }

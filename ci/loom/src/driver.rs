@@ -4,8 +4,8 @@ use crate::stubs::{core, parking_lot, rustix, std};
 
 include!(concat!(env!("OUT_DIR"), "/driver.rs"));
 
-/// Two threads wake the driver at once. The second may find it already woken and skip the eventfd signal, but the
-/// driver must still see the work of both.
+/// Two threads wake the driver (a client thread's event loop) at once. The second may find it already woken and skip
+/// the eventfd signal, but the driver must still see the work of both.
 #[test]
 fn no_wake_up_is_lost() {
     crate::model(|| {

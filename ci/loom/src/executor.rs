@@ -4,7 +4,7 @@ use crate::stubs::{core, eventfd::wait_and_clear, pace, rustix, std, task_queues
 
 include!(concat!(env!("OUT_DIR"), "/executor.rs"));
 
-/// Runs the tasks that `spawn` starts until all have ended, in the way of a shard's event loop.
+/// Runs the tasks that `spawn` starts until all have ended, as a worker's event loop would.
 fn run_shard(spawn: impl FnOnce(&Executor)) {
     // Loom runs all its threads on one OS thread, so every wake-up would look local. Giving the executor the id of a
     // different OS thread forces the cross-thread path.

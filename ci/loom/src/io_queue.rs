@@ -4,7 +4,8 @@ use crate::stubs::{core, std};
 
 include!(concat!(env!("OUT_DIR"), "/span.rs"));
 
-/// Stands for the bytes of a span, because loom does not see accesses through raw pointers.
+/// A stand-in for the bytes of an I/O buffer. The real code accesses them through raw pointers, which loom cannot
+/// check.
 #[derive(Clone)]
 pub struct Memory {
     is_freed: std::sync::Arc<loom::cell::Cell<bool>>,

@@ -14,8 +14,9 @@
 //!
 //! `stubs` replaces the libraries and the kernel, and `io_queue` has memory whose accesses loom checks.
 //!
-//! Counters, simple flags, and state that a single lock protects have no model. Neither have the leader's lease in
-//! `control/raft`, the fence of an under-store, and memory that is shared between processes.
+//! Counters, simple flags, and state that a single lock protects have no model. Also not modelled are the leader's
+//! lease in `control/raft`, the fence that stops under-store changes when a lease ends, and memory that is shared
+//! between processes.
 
 #![cfg(test)]
 // The models use only a part of the included files, which also contain unsafe code and public items.
@@ -47,7 +48,8 @@ fn model(test: impl Fn() + Send + Sync + 'static) {
 
 /// Starts two threads that each finish some work and then call `waker`. Returns a check of whether both have finished.
 ///
-/// The work is a relaxed store, so only the waker can guarantee that the woken task sees it.
+/// Each thread's work is a `Relaxed` atomic store, which orders nothing. So the woken task is sure to see it only if
+/// the waker synchronizes correctly.
 fn wake_from_two_threads(waker: &std::task::Waker) -> impl Fn() -> bool + use<> {
     use loom::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

@@ -1,4 +1,5 @@
-//! Replacements for the crates and modules that the included files use, under the same names.
+//! Fake crates and modules for the Citius source files that are compiled into these loom tests. Each has the same name
+//! as the real one that it replaces.
 
 pub mod std {
     pub use ::std::*;

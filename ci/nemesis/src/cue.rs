@@ -1,5 +1,5 @@
-//! Lets a fault ask the clients to start the kind of work that the fault is most likely to break. By chance alone the
-//! two would rarely coincide.
+//! Lets the fault injector ask the test clients for the workload that its next fault is most likely to break. By chance
+//! alone, the fault would rarely hit that workload.
 
 use parking_lot::Mutex;
 
@@ -19,10 +19,10 @@ pub(crate) enum Cue {
     LockFile,
 }
 
-/// A point in a test program's work that can trigger a fault of its FUSE server.
+/// A point in a test program's work at which a fault can be injected into the FUSE server that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
-    /// The program has the lock of a file that another host has just changed, and reads the file next.
+    /// The program has locked a file that another host has just changed, and is about to read it.
     LockHandedOver,
     /// The program has written data, and is about to make it visible to other hosts.
     Written,

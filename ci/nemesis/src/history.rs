@@ -77,8 +77,8 @@ pub(crate) enum Operation {
     /// A system call on a FUSE mount, or a whole run of a tool such as git. The string labels its row in the results
     /// table.
     SystemCall(&'static str),
-    /// A program appends an entry (a line, row or commit) to its directory's shared list. This spans all system calls
-    /// up to the one that makes the entry visible.
+    /// A program appends an entry (a line, row or commit) to the list that all programs in a test directory share. The
+    /// operation covers all system calls up to the one that makes the entry visible.
     Add {
         entry: Entry,
         /// The index at which the program expects its entry: the length of the list that it read under a lock, or 0
@@ -86,11 +86,12 @@ pub(crate) enum Operation {
         position: Option<usize>,
         write_type: WriteType,
     },
-    /// A program reads its directory's shared list. This spans all system calls from the open or the lock onwards.
+    /// A program reads all entries that `Add` operations have appended. The operation covers all system calls from the
+    /// open or the lock onwards.
     ReadEntries,
-    /// A read of the list through a mount at the end of the run.
+    /// A read of all appended entries through a FUSE mount, at the end of the run.
     FinalEntries,
-    /// A read of the list directly from the under-store at the end of the run.
+    /// A read of all appended entries directly from the under-store, at the end of the run.
     FinalStoreEntries,
 }
 
@@ -154,9 +155,9 @@ pub(crate) enum Seen {
     File(ContentId),
     /// Citius reports the file's data as lost. The content id is `None` after a failed open, which does not reveal it.
     Lost(Option<ContentId>),
-    /// A length or bytes that no write had.
+    /// The file's length or content matches none of the writes.
     WrongBytes,
-    /// The file has a different mode or time than its write set.
+    /// The file's mode or time differs from the one that it was written with.
     WrongAttributes,
 }
 

@@ -1,7 +1,8 @@
 //! A child process that makes system calls on a FUSE mount on behalf of the test harness.
 //!
-//! Threads of the harness would not work: they would share their `fcntl` locks, each child process would inherit and
-//! then close their files, and a hung call could not be killed.
+//! Threads of the harness would not work. They would share their `fcntl` locks. Any program that the harness starts
+//! would inherit their open files and close them, which the mount would see. And a thread in a hung call cannot be
+//! killed.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -109,7 +110,8 @@ impl Process {
 }
 
 impl Drop for Process {
-    /// Kills the process and waits for it. The caller has closed the file, so the exit cannot block on a mount.
+    /// Kills the process and waits for it. The caller must have made the process close its open file first. Otherwise
+    /// the exit would close that file, and could block on the mount.
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
             let _ = child.kill();
@@ -187,7 +189,7 @@ fn execute(call: SystemCall, file: &mut Option<File>) -> io::Result<String> {
             let count = open_file?.read_at(&mut bytes, 0)?;
             return Ok(String::from_utf8_lossy(&bytes[..count]).into_owned());
         }
-        // On Linux, `pwrite` ignores its offset if the file was opened for appending.
+        // Offset 0 also works for appends: on Linux, `pwrite` ignores its offset if the file was opened for appending.
         SystemCall::Write(text) => open_file?.write_all_at(text.as_bytes(), 0)?,
         SystemCall::Sync => open_file?.sync_all()?,
         // Close explicitly, because dropping the file would hide the result.

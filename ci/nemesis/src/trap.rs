@@ -24,7 +24,8 @@ impl<Condition> Default for Traps<Condition> {
 }
 
 impl<Condition> Traps<Condition> {
-    /// Waits for the next event that meets the condition, and holds its thread.
+    /// Waits for the next event that meets the condition. The thread that reports the event stays blocked until the
+    /// result is dropped.
     pub(crate) fn catch(&self, condition: Condition, timeout: Duration) -> Option<Caught> {
         let (sender, receiver) = mpsc::channel();
         self.0.lock().push((condition, sender));

@@ -22,7 +22,8 @@ pub(crate) struct Memory(Arc<Mutex<BTreeMap<BlockId, Block>>>);
 
 struct Block {
     bytes: Bytes,
-    /// The capability with which the block was written, and the time of the write. `None` once the block is persisted.
+    /// The write permission that the block's writer presented, and the time of the write. `None` once the block is
+    /// persisted.
     dirty: Option<(Arc<Claims>, Instant)>,
 }
 

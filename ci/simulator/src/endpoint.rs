@@ -70,7 +70,7 @@ pub(crate) async fn run() {
 
 struct Program<'a> {
     client: &'a Client,
-    /// The version of the shared key that this program has read last.
+    /// The version that this program last read of `SHARED`, the object that all writers compete for.
     last_read: Option<(FileId, ETag)>,
 }
 
@@ -106,7 +106,8 @@ impl Program<'_> {
         write(Target::new(SHARED, condition, Some(header))).await;
     }
 
-    /// Writes the shared key with a Rust client. The file is `async-through`, so its ETag changes when it is persisted.
+    /// Writes the object `SHARED` with the Rust client, bypassing the S3 endpoints. The file is `async-through`, so its
+    /// ETag changes when it is persisted.
     async fn write_past_the_endpoints(&self) {
         let write_type = WriteType::AsyncThrough;
         let file = cluster().history.lock().add_file(write_type, 0);
@@ -193,8 +194,8 @@ async fn upload(target: Target) -> S3Result<()> {
     Ok(())
 }
 
-/// Completes an upload, with retries. All attempts count as one call in the history, because the object may appear only
-/// once.
+/// Completes an upload, with retries. All attempts count as one call in the recorded history, because together they
+/// must not create the object more than once.
 async fn complete(target: &Target, input: CompleteMultipartUploadInput) {
     let began = next_event();
     for attempt in 1..=COMPLETIONS_MAX {

@@ -1,5 +1,6 @@
-//! Programs share files ("pages") in a scratch directory, which has no under-store, as LLM KV caches do. They run first
-//! without faults and then with them. A page may be missing at any time, but must never be wrong.
+//! Simulates programs that share an LLM KV cache. Each cache *page* is a file in a scratch directory, which has no
+//! under-store. The programs run first without faults and then with faults. A page may be missing at any time, but must
+//! never be wrong.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -18,7 +19,7 @@ use crate::scenario::{CLIENTS, LONG_TIMEOUT, Size, form, wait_for, wait_until_qu
 use crate::{Violation, faults};
 
 const DIRECTORY: &str = "/kv/model";
-/// The ids of the pages. An id is the page's file name and its length, and determines its content.
+/// The ids of the KV cache pages. Each page is a file whose name, length and content are derived from its id.
 const PAGES: std::ops::Range<u64> = 1..25;
 const FITTING_PAGES: u64 = 10;
 
@@ -64,8 +65,8 @@ async fn store(client: &AsyncClient, page: u64) -> Result<(), Error> {
     client.rename(&temporary, &format!("{DIRECTORY}/{page}"), true).await
 }
 
-/// Reads a page, and returns whether it existed. Some reads keep the page open while other programs replace the rest of
-/// the directory.
+/// Reads the file of one KV cache page, and returns whether it existed. Some reads pause after the open, so that other
+/// programs cause evictions while the file is open.
 async fn load(client: &AsyncClient, page: u64) -> Result<bool, Error> {
     let file = match client.open(&format!("{DIRECTORY}/{page}")).await {
         Err(error) if error.status() == Status::NotFound => return Ok(false),

@@ -8,7 +8,7 @@
 //! - `holder`: the caller owns the token that is acted on, or is an administrator.
 //! - `author`: the caller is the client that began the write.
 
-/// The `NEEDS` field of an operation to which no user's rights apply, such as starting a server.
+/// Stands in a test case's list of required rights (`NEEDS`) if user rights do not apply, as for starting a server.
 pub(super) const NO_RIGHTS: &str = "-";
 /// The roles, each of which includes the rights of the earlier ones. No user has the role `server`.
 const ROLES: [&str; 6] = ["monitor", "reader", "writer", "superuser", "administrator", "server"];
@@ -26,9 +26,10 @@ pub(super) const CALLERS: [Caller; 7] = [
     Caller { name: "su", role: "superuser", class: OTHERS },
     Caller { name: "chief", role: "administrator", class: OTHERS },
 ];
-/// The directory and file modes under which each case runs. The first two give each permission to a different set of
-/// callers, and would let the user with the `reader` role write, so that only the role prevents it. In the third, a
-/// superuser owns the file, which inherits its permissions.
+/// The directory and file modes under which each case runs. The first two pairs grant each permission to a different
+/// set of callers, so that a check of the wrong permission is noticed. They also give write permission to the user with
+/// the `reader` role, to test that the role alone prevents writing. In the third pair, a superuser owns the file, and
+/// the file inherits the directory's permissions.
 pub(super) const MODES: [Modes; 3] = [
     Modes { dir: 0o770, file: Some(0o646) },
     Modes { dir: 0o715, file: Some(0o660) },

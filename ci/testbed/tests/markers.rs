@@ -173,8 +173,8 @@ async fn rmdir_deletes_no_object_with_content() {
     assert_eq!(bucket.all_keys(), [""; 0]);
 }
 
-/// Keys that are not valid paths are listed under escaped names. Any other escaped spelling must be refused: it could
-/// reach an object under different permissions, or overwrite another object.
+/// Keys that are not valid paths are listed under escaped names. An escaped name that no listing would show must be
+/// refused. It could be an alias for another object, and so bypass that object's permissions or overwrite it.
 #[tokio::test]
 async fn escaped_names_exist_only_where_they_are_listed() {
     let bucket = Bucket::default();

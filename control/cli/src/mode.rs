@@ -24,7 +24,7 @@ enum Permissions {
     Bits(u32),
     /// A permission list with `X`: these bits, plus execute if the path is a directory or already has an execute bit.
     BitsAndSearch(u32),
-    /// `u`, `g` or `o`: copies the bits of the class that is at this shift in the mode.
+    /// Copies the `rwx` bits of the user, the group or others, as in `g=u`. Holds their bit offset in the mode.
     OfClass(u32),
 }
 

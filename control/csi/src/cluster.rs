@@ -7,8 +7,8 @@ use core::time::Duration;
 use tokio::sync::OnceCell;
 use tonic::{Code, Status};
 
-/// The timeout of calls to the cluster. It is well below the kubelet's two minutes, after which the kubelet would
-/// report no reason.
+/// The timeout of calls to the cluster. It is well below the kubelet's own timeout of two minutes, so that the user
+/// sees the driver's error message instead of a bare timeout.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most entries in the metadata cache of each mount's client. That many take about 16 MB.
 const CACHED_NAMES_MAX: usize = 32 << 10;
@@ -84,7 +84,8 @@ pub(crate) fn to_status(error: Error) -> Status {
         Unauthenticated => Code::Unauthenticated,
         NoSpace => Code::ResourceExhausted,
         NotADirectory | ReadOnly | FileBusy => Code::FailedPrecondition,
-        // `Unavailable` tells Kubernetes that the call may have taken effect.
+        // After any other error, the call may or may not have taken effect. Kubernetes treats `Unavailable` as such an
+        // unknown outcome.
         _ => Code::Unavailable,
     };
     Status::new(code, error.to_string())

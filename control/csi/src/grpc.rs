@@ -85,8 +85,8 @@ impl Driver {
                 () = node.mounts.retire(timeout) => {}
             }
         }
-        // Without the socket, the kubelet waits for the next driver. If the removal fails, that driver replaces the
-        // socket.
+        // Remove the socket, so that the kubelet waits for the next driver. A failure is harmless, because that driver
+        // replaces a leftover socket.
         drop(fs::remove_file(&self.socket));
     }
 

@@ -10,7 +10,8 @@
 //! - `volume` parses the volume attributes and mount options that users write.
 //! - `controller` creates and deletes volumes.
 //! - `node` decides whether a pod may mount a volume.
-//! - `mounts` serves the FUSE mounts. After a restart it takes them back from the keeper, which has held them open.
+//! - `mounts` serves the FUSE mounts. A separate process, the *keeper*, holds them open while the driver restarts, and
+//!   the new driver takes them back.
 //! - `cluster` connects to Citius, and converts its errors to gRPC statuses.
 
 mod cluster;

@@ -63,8 +63,8 @@ impl Node {
         options.extend(request.is_read_only.then(|| "ro".to_owned()));
         let target = self.lock(&request.target)?;
         let volume = Settings(request.attributes);
-        // Inline volumes are only for the worker, because a pod's author writes their attributes and must not choose a
-        // user or an under-store.
+        // Only the worker may use an inline volume (one that is defined in the pod's spec). Anybody who can create a
+        // pod can set such a volume's attributes, and must not be able to choose a user or an under-store that way.
         if volume.of_kubernetes("ephemeral") == Some("true") {
             return self.publish_to_worker(&target.0, &volume);
         }
@@ -96,8 +96,8 @@ impl Node {
         let target = self.lock(&request.target)?;
         self.mounts.remove(&target.0).await?;
         let removed = match rustix::fs::rmdir(&target.0) {
-            // If the target is still a mount point, it is the socket folder of a worker's pod and must be unmounted
-            // first.
+            // Any FUSE mount is gone by now. So a target that is still a mount point is the other kind of volume: the
+            // folder of Unix sockets that a worker's pod gets. Unmount it first.
             Err(Errno::BUSY) => citius_mount::unmount(&target.0).and_then(|()| fs::remove_dir(&target.0)),
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(error.into()),
@@ -142,8 +142,8 @@ impl Node {
         let permissions = volume.permissions()?;
         match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
             Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => {
-                // Somebody else may have mounted the bucket, so check that its root has a mode. Without one, it is open
-                // to every user.
+                // The bucket is already mounted, but perhaps by somebody who set no permissions. Refuse it if its root
+                // has no mode, because it is then open to every user.
                 let advice = "give it a mode with `citius chmod`, or leave out uri";
                 return match has_mode(client, path).await? {
                     true => Ok(()),
@@ -194,8 +194,8 @@ async fn has_mode(client: &AsyncClient, path: &str) -> Result<bool, Status> {
     Ok(client.stat(path).await.map_err(to_status)?.attributes.is_some_and(|attributes| attributes.mode.is_some()))
 }
 
-/// Checks that a path is a directory that the user may list. Reading its extended attributes needs the same right as a
-/// listing, but no request to the under-store.
+/// Checks that a path is a directory that the user may list. The permission is tested by reading the directory's
+/// extended attributes. That needs the same right as a listing, but no request to the under-store.
 async fn check_directory(client: &AsyncClient, path: &str) -> Result<(), Status> {
     if client.stat(path).await.map_err(to_status)?.kind != EntryKind::Directory {
         return Err(Status::failed_precondition("it is a file: name its directory, and the file in subPath"));

@@ -35,8 +35,8 @@ impl Settings {
         self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// Returns a value that the kubelet or the provisioner has added. They overwrite any value that a user has given
-    /// for the same key.
+    /// Returns a value that the kubelet or the provisioner has added. Kubernetes overwrites any value that a user has
+    /// given for the same key.
     pub(crate) fn of_kubernetes(&self, key: &str) -> Option<&str> {
         self.get(&format!("csi.storage.k8s.io/{key}"))
     }

@@ -14,8 +14,8 @@ pub fn closed_mode(source: Option<u32>) -> Option<u32> {
     source.filter(|mode| mode & READ_BY_ALL != READ_BY_ALL).map(|mode| mode & 0o750 | 0o600)
 }
 
-/// Returns the mode to set on a copy at `to` of a local file whose mode is `source`. Returns `None` if `to` exists
-/// already, or the copy needs no restriction.
+/// Chooses the mode for a local file that is being copied to the path `to`. `source` is the local file's mode. Returns
+/// `None` if `to` exists already, or the copy needs no restriction.
 ///
 /// # Errors
 /// If the master does not answer, or the user cannot reach the path.

@@ -31,7 +31,8 @@ pub(crate) fn record(attempt: &Attempt, before: Option<EvictionMark>) {
 }
 
 fn count_if_last(attempt: &Attempt) -> Result<Option<String>, Error> {
-    // Each task reports before it reads the job's totals, so at least one task sees the results of all.
+    // Each task reports its own counts before it reads the job's totals. So even if tasks finish together, at least one
+    // sees the complete totals.
     attempt.report();
     let job = attempt.client.job(attempt.id.job, Duration::ZERO)?;
     let is_last = job.is_listed && job.tally.files + job.tally.failed >= job.found_files;

@@ -1,7 +1,7 @@
-//! Sandboxes the commands that non-administrators submit to run on workers. Without it, a command could read the
-//! cluster's token and every local-folder under-store, as the worker's system user can. The sandbox exposes only the
-//! system's programs and the working directory, and hides other processes. If the worker runs as root, the command runs
-//! as `nobody`.
+//! Sandboxes the commands that non-administrators submit to run on workers. Without a sandbox, a command would have the
+//! rights of the worker's system user, and could read the cluster's token and every local-folder under-store. The
+//! sandbox exposes only the system's programs and the working directory, and hides other processes. If the worker runs
+//! as root, the command runs as `nobody`.
 
 use crate::launch::words;
 use std::collections::BTreeSet;
@@ -86,8 +86,8 @@ pub(crate) fn sandbox_words(
     directories.iter().flat_map(|path| names_of(path)).for_each(|shown| all.add("--tmpfs", &[&shown]));
     all.bind("--bind", folder);
     all.add("--chdir", &[folder]);
-    // Root switches to `nobody` with setpriv, which also drops the two added capabilities. A user namespace would only
-    // rename root, who would still own root's files.
+    // Root switches to `nobody` with setpriv, which also drops the two added capabilities. A user namespace would not
+    // be enough: the process would see another uid, but still count as the owner of root's files.
     let as_nobody = format!(
         "--cap-add CAP_SETUID --cap-add CAP_SETGID -- setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups --inh-caps=-all --"
     );
@@ -103,7 +103,8 @@ pub(crate) fn hand_over(folder: &Path) -> io::Result<()> {
     }
     let give = |path: &Path| std::os::unix::fs::lchown(path, Some(NOBODY), None);
     fs::read_dir(folder)?.try_for_each(|entry| give(&entry?.path()))?;
-    // The group keeps access, because bubblewrap enters the folder with the group's rights.
+    // Let the folder's group enter it. Once `nobody` owns the folder, bubblewrap has access only as a member of that
+    // group.
     fs::set_permissions(folder, fs::Permissions::from_mode(0o750))?;
     give(folder)
 }

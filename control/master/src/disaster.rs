@@ -38,7 +38,7 @@ pub struct RecoveredState {
 }
 
 impl RecoveredState {
-    /// Reads a backup. Blocks.
+    /// Reads a backup. This does blocking I/O.
     ///
     /// # Errors
     /// `Corrupt` if the file is damaged or is not a backup.
@@ -47,7 +47,7 @@ impl RecoveredState {
         Self::new(machine, coverage)
     }
 
-    /// Reads the log of a master that does not run. Blocks.
+    /// Reads the Raft log of a stopped master. This does blocking I/O.
     ///
     /// # Errors
     /// `NotFound` if the home has no log; `Corrupt` if it cannot be read.
@@ -115,7 +115,7 @@ impl RecoveredState {
     }
 
     /// Writes this state as the new Raft log in the directory `home`. Returns where the previous log was moved, if
-    /// there was one. Blocks.
+    /// there was one. This does blocking I/O.
     ///
     /// # Errors
     /// `Aborted` if the directory cannot be written.
@@ -124,8 +124,8 @@ impl RecoveredState {
         let next = home.join(format!("raft-until-{}", now_ms()));
         home::check_format(&next).map_err(failed)?;
         offline::bootstrap(&next, &mut self.machine, &self.coverage).map_err(failed)?;
-        // Carry over the file with the listen address. Without that file, the new master would take a call from an old
-        // master as a sign that its own home directory had been lost.
+        // Carry over the file with the listen address. Its existence shows that this master has had peers. If a single
+        // master without that file is contacted by another master, it concludes that its own home directory was lost.
         let listen = home::read(&current.join(home::LISTEN_FILE)).map_err(failed)?;
         home::write(&next.join(home::LISTEN_FILE), &listen.unwrap_or_default()).map_err(failed)?;
         if let Some(uri) = home::read(&current.join(home::HOME_ROOT_FILE)).map_err(failed)? {
@@ -144,7 +144,7 @@ impl RecoveredState {
     }
 }
 
-/// Verifies the checksum of a backup. Blocks.
+/// Verifies the checksum of a backup. This does blocking I/O.
 ///
 /// # Errors
 /// `Corrupt`.
@@ -199,7 +199,7 @@ impl BackupObject {
         published
     }
 
-    /// Copies the file into an empty local one.
+    /// Downloads the backup into `to`, an empty local file.
     ///
     /// # Errors
     /// Fails if the under-store cannot be read or the local file cannot be written.

@@ -1,4 +1,5 @@
-//! A master whose caller provides the disks, the transport of the log and the connections. The simulator runs these.
+//! A master for the simulator. The caller provides its disks, the transport for Raft messages, and its client
+//! connections.
 //!
 //! It has the service, the background tasks and the connection handling of a [`Master`](crate::Master). It has no
 //! threads and no HTTP, and lacks the tasks that connect to other masters by TCP: joining, handing over and retiring.
@@ -28,7 +29,8 @@ pub struct HostedMaster {
 }
 
 impl HostedMaster {
-    /// Starts a master over a running log, on the current tokio runtime. `config` must name a root.
+    /// Starts a master on the current tokio runtime. `raft` must already be running, and `config.root` must name the
+    /// under-store to mount at `/`.
     ///
     /// # Errors
     /// If this master is to create the cluster, and cannot.

@@ -1,8 +1,8 @@
 //! An OpenID Connect provider that the cluster trusts. Its keys are found by OpenID Connect Discovery, at the first
 //! sign-in.
 //!
-//! Budget: two requests for each [`KEYS_INTERVAL`], and at most two for each [`FETCH_INTERVAL`] however many wrong
-//! tokens arrive.
+//! Fetching the keys takes two requests, normally once per [`KEYS_INTERVAL`]. Wrong tokens can trigger further fetches,
+//! but at most one per [`FETCH_INTERVAL`].
 
 use crate::id_token::{IdToken, Subject};
 use citius_wire::UserRole;

@@ -2,15 +2,16 @@
 //!
 //! A follower lags if it lacks an entry that the leader has had for five seconds, whatever the reason: a slow link, a
 //! slow disk, a disk that hangs. The number of missing entries says nothing, because a busy cluster always has many in
-//! flight. Only the leader can tell, so it tells the follower.
+//! flight. Only the leader can detect the lag, so it notifies the follower.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// How many election ticks a follower may take to get an entry before it counts as lagging. Ticks stretch when the
-/// leader's machine stalls.
+/// How many election ticks a follower may take to get an entry before it counts as lagging. Counting ticks instead of
+/// elapsed time keeps a stall of the leader's own machine from counting as lag.
 const LAG_TICKS: usize = 50;
-/// How long a leader's notice of lag, or a follower's report of a log error, stays valid unless it is repeated.
+/// How long a report stays valid unless it is repeated. There are two kinds: the leader tells a follower that it lags,
+/// or a follower tells the leader that it cannot write its log.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Tracks which followers lag behind the leader's log.
@@ -20,7 +21,7 @@ pub(crate) struct Lag {
     lengths: VecDeque<u64>,
     /// On the leader, the members that can no longer write their logs, each with its error and the time of its report.
     stopped: BTreeMap<u64, (String, Instant)>,
-    /// On a follower that the leader has declared lagging, the log index that it must reach, and when the notice
+    /// Set when the leader tells this follower that it lags: the log index to reach, and the time at which the message
     /// arrived.
     notice: Option<(u64, Instant)>,
 }

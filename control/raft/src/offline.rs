@@ -2,8 +2,8 @@
 //! new log from such a state.
 //!
 //! The new log shares nothing with the old one. Its only member has a new id, so it refuses the messages of old
-//! members. Its term and index lie far ahead, so an old member that joins it gets a snapshot, and none of its entries
-//! is taken for a new one.
+//! members. The new log starts at a much higher term and index. So an old member that joins gets a snapshot, and old
+//! entries cannot be mistaken for new ones.
 //!
 //! All functions block.
 
@@ -28,10 +28,10 @@ use super::{Result, runtime};
 /// How far the new log's index jumps ahead. It is more than the old log can have grown since the state was saved.
 const INDEX_GAP: u64 = 1_000_000_000_000;
 
-/// The position in the Raft log, and the membership, at which a recovered state machine stands.
+/// Describes how recent a recovered state is: its last applied Raft entry, and the members at that point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
-    /// The id of the last applied entry. Of two members, the one with the greater id has the newer state.
+    /// The id of the last applied entry. Of two members, the one with the greater `last` has the newer state.
     pub last: EntryId,
     /// The timestamp of the last applied command, by the log's clock.
     pub time_ms: u64,
@@ -85,7 +85,7 @@ pub fn bootstrap(dir: &Path, machine: &mut impl Machine, old: &Coverage) -> Resu
     // The term comes from the clock, so that two recoveries from the same state get different terms.
     let term = runtime::wall_time().as_secs().max(old.last.term + 1);
     let last = EntryId { term, index: old.last.index + INDEX_GAP };
-    // The address is left empty, because the only voter records it when it starts.
+    // The new member's address is left empty. As the only voter, it records its own address when it starts.
     let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, BasicNode::new(""))]));
     let members = StoredMembership::new(Some(last.into()), members.expect("the voter is a member"));
     let header = SnapshotHeader { last: Some(last), members, time_ms: old.time_ms };

@@ -1,5 +1,6 @@
-//! Catalogs: key-value records that an under-store with revisions keeps in the log, such as the commit of a branch.
-//! Only the store knows what its records mean and which it can drop. A catalog is deleted with its mount.
+//! A catalog is a set of key-value records that the Raft log keeps for a Git-like under-store, such as the commit to
+//! which a branch pointed. Only the store's adapter interprets and removes records. A catalog is deleted with its
+//! mount.
 
 use crate::State;
 use crate::command::Reply;
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
-/// The first log [format](crate::LOG_FORMAT) that supports catalogs.
+/// The first log [format](crate::LOG_FORMAT) in which under-stores can keep key-value records (catalogs).
 pub const CATALOG_FORMAT: u32 = 5;
 /// Limit for the total size of the keys and values in one mount's catalog. That is enough for about 150,000 files of
 /// the Hugging Face Hub.

@@ -2,12 +2,12 @@
 //! precondition fails.
 //!
 //! An unpersisted file may replace only the version that was at its path when it was created or renamed. If it took the
-//! place of another unpersisted file, it inherits the condition of that file. Whatever else the under-store has at the
-//! path belongs to another program. The file then gets another name in its directory, and the conflict is recorded
-//! until a user renames or deletes it.
+//! place of another unpersisted file, it inherits the condition of that file. Anything else at that path in the
+//! under-store was written by another program. The unpersisted file is then renamed within its directory. The conflict
+//! stays recorded until a user renames or deletes that file.
 //!
-//! No other command is accepted or refused because of a condition, so a log written by a release without conditions
-//! replays with the same results.
+//! Conditions never decide whether a command outside this module succeeds. So a log written by a release without
+//! conditions replays with the same results.
 
 use super::State;
 use super::command::{Effect, Reply};
@@ -39,7 +39,8 @@ impl PersistCondition {
         token.map_or(Self::Absent, |token| Self::Version(token.to_vec()))
     }
 
-    /// Whether the stored version with this token may be overwritten by the file, or deleted together with it.
+    /// Whether the condition allows replacing the under-store's version `token`. If so, persisting the file may
+    /// overwrite that version, and deleting the file may delete it.
     pub fn allows(&self, token: &[u8]) -> bool {
         match self {
             Self::Absent => false,
@@ -58,10 +59,12 @@ pub enum ConditionChange {
     Set {
         /// The file.
         file: FileKey,
-        /// The token of the version that it may replace; `None` if it may replace none.
+        /// The token of the under-store version that the file may overwrite. `None` means that the path must not exist
+        /// there.
         replaces: Option<Vec<u8>>,
     },
-    /// Renames a file because another program has written its path, and records the conflict.
+    /// Renames an unpersisted file, because another program has written a file to the same path in the under-store.
+    /// Also records the conflict.
     RecordConflict {
         /// The file.
         file: FileKey,
@@ -72,7 +75,8 @@ pub enum ConditionChange {
     ForgetConflict(String),
 }
 
-/// A file that was renamed because another program had written its path.
+/// A write conflict: before a file was persisted, another program wrote a file to the same path in the under-store.
+/// Citius renamed its own file, so that both survive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     /// The path that has the other program's file.
@@ -111,8 +115,8 @@ impl State {
         self.files_below(path).filter(hides).map(|file| (file.key, self.path_of(file))).collect()
     }
 
-    /// Returns the files that were renamed because another program had written their path, and that no user has dealt
-    /// with yet. Allocates.
+    /// Returns the write conflicts that no user has resolved yet. Each is a file that Citius renamed because another
+    /// program had written to the same path in the under-store. Allocates memory for the paths.
     pub fn conflicts(&self) -> impl Iterator<Item = Conflict> {
         self.entries.indexes().conflicts.iter().filter_map(|((mount, store_path), name)| {
             let kept_at = self.path_in(*mount, store_path)?;
@@ -137,8 +141,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Looks up a closed, unpersisted file. Fails while the file is being published, because the under-store may
-    /// already have it then.
+    /// Looks up a closed, unpersisted file. Fails while the file is being committed to the under-store, because the
+    /// under-store may already have it then.
     fn find_unpublished(&self, key: FileKey) -> Result<WrittenFile, Failure> {
         let replaced = || Failure::new(Status::Unavailable, format!("file {key} has just been replaced: try again"));
         let file = self.file(key).filter(WrittenFile::is_complete).ok_or_else(replaced)?;

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! A restarted holder counts as a copy only after this verification, because its crash may have lost blocks that were
-//! not yet in a journal. A file is copied only if it ends up on more workers or hosts. Otherwise the state would forget
-//! a stopped holder and gain nothing.
+//! not yet in a journal. A file is copied only if it ends up on more workers or hosts. The reason is that a new epoch
+//! replaces the file's list of holders, so a stopped holder no longer counts even if it comes back.
 //!
 //! Every `must-cache` file with a block on a draining worker is added to the backlog. The file is safe once it is
 //! copied to another worker or persisted, whichever comes first.
@@ -34,7 +34,7 @@ pub enum WorkerChange {
     Remove(WorkerId),
     /// Records that all workers of a [`CopyTarget`] have their blocks of a file in their journals.
     Copied {
-        /// The file.
+        /// The file whose blocks were copied.
         file: FileKey,
         /// The version of the worker ring by which the copies were placed.
         epoch: Epoch,
@@ -53,9 +53,9 @@ pub struct CopyTarget {
 /// Describes which workers an unpersisted file depends on, and whether it needs more copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exposure {
-    /// The workers that the file depends on, because each holds a block that no other live, non-draining worker is
-    /// known to have. While the file waits to be copied to `target`, all draining workers with its blocks count too.
-    /// For a lost `must-cache` file, these are the stopped workers that had its blocks.
+    /// The workers that the file depends on. A worker is included if it holds a block that has no known copy on another
+    /// live, non-draining worker. While the file waits to be copied to `target`, all draining workers with its blocks
+    /// count too. For a lost `must-cache` file, these are the stopped workers that had its blocks.
     pub needed: BTreeSet<WorkerId>,
     /// For an `async-through` file that is not lost, the lowest number of running workers that hold any one of its
     /// blocks.
@@ -102,8 +102,8 @@ impl Holder<'_> {
         self.now.is_some_and(|now| now.member.incarnation == self.member.incarnation)
     }
 
-    /// Whether this worker's copy is usable whenever the worker is running. A worker that was declared dead may come
-    /// back without having restarted, and then still has its blocks.
+    /// Whether this worker has neither restarted since it got the blocks, nor begun to drain. It need not be live: a
+    /// worker that was declared dead may come back without having restarted, and then still has its blocks.
     fn can_serve(self) -> bool {
         self.is_same_incarnation() && !self.is_draining
     }
@@ -142,8 +142,8 @@ impl State {
     }
 
     /// Whether files that were placed by this version of the worker ring may lack copies. That is so if one of its
-    /// workers has stopped, restarted or begun to drain, or if the cluster now has a second worker or host that it
-    /// lacked.
+    /// workers has stopped, restarted or begun to drain. It is also so if that ring had only one worker or host, and
+    /// the cluster now has a second.
     pub fn is_ring_degraded(&self, epoch: Epoch) -> bool {
         let Some(ring) = self.ring_of(epoch) else { return false };
         let spread = Spread::of(&ring.members);
@@ -194,8 +194,8 @@ impl State {
         Exposure { needed, running_copies: is_pending(file).then_some(running), target }
     }
 
-    /// Chooses the workers that should copy a file. If all running workers are draining, the present holders write the
-    /// blocks to their own journals instead.
+    /// Chooses the workers that should copy a file. If all running workers are draining, there is nowhere to copy it
+    /// to. The workers that already have its blocks are then chosen, and save them in their on-disk journals.
     fn copy_target(&self, file: WrittenFile) -> Option<CopyTarget> {
         let is_in_place = self.ring().members.is_empty();
         let epoch = if is_in_place { file.epoch } else { self.ring().epoch };
@@ -203,7 +203,8 @@ impl State {
         let mut workers = Vec::new();
         for holder in (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(copied, index)) {
             if is_in_place && holder.can_serve() {
-                // This holder is down and cannot journal its blocks, but it would count as a copy if it returned.
+                // Give up. This holder is down, so it cannot write its blocks to its journal. If the copy went ahead
+                // and the holder came back, it would wrongly be counted as having done so.
                 return None;
             }
             let worker = WorkerIncarnation { worker: holder.member.worker, incarnation: holder.member.incarnation };
@@ -275,8 +276,9 @@ impl State {
         }
     }
 
-    /// Queues a file to be persisted in the background. For a `must-cache` `_SUCCESS` file, this also queues the
-    /// mount's other unpersisted files below its directory, because it must not reach the under-store without them.
+    /// Queues a file to be persisted in the background. A `_SUCCESS` marker says that a job's output is complete, so it
+    /// must not reach the under-store without that output. If the file is such a marker and is `must-cache`, this also
+    /// queues the mount's other unpersisted files below its directory.
     pub(super) fn add_to_backlog(&mut self, file: WrittenFile, since_ms: u64) {
         let directory = (!is_pending(file) && self.is_marker(file)).then(|| self.path_of(file).parent()).flatten();
         let marked = directory.iter().flat_map(|directory| self.files_below(directory));
@@ -286,9 +288,9 @@ impl State {
         self.backlog.add(file, since_ms);
     }
 
-    /// Records that a file's blocks were copied to the workers that ring version `epoch` assigns, which makes the file
-    /// `async-through`. Does nothing if the file has left the backlog, or if `epoch` is neither the current one nor the
-    /// file's.
+    /// Records that a file's blocks were copied to the workers that ring version `epoch` assigns. The blocks are now in
+    /// journals, so a `must-cache` file becomes `async-through`. Does nothing if the file has left the backlog, or if
+    /// `epoch` is neither the current one nor the file's.
     fn copied(&mut self, key: FileKey, epoch: Epoch) {
         let Some(slot) = self.files.find(key).filter(|_| self.backlog.get(key).is_some()) else { return };
         let file = self.files.get(slot);

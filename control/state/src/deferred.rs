@@ -8,16 +8,16 @@
 //! ```
 //!
 //! The rest of the state treats a deferred change as if the bucket had already applied it. The bucket *catches up*
-//! later through an ordinary intent (a logged under-store change), with the usual protection against delayed requests.
-//! A change that cannot be deferred is refused until the deferred changes that affect its paths have reached
-//! the bucket, and its client retries.
+//! later through an *intent*: a log entry for a change that an under-store is about to make. So it is as safe against
+//! requests that reach the bucket late as any other under-store change. A change that cannot be deferred is refused
+//! until the deferred changes that affect its paths have reached the bucket, and its client retries.
 //!
 //! Invariants:
 //! - Nothing below a deferred directory is sent to the bucket. So the log knows all of its entries, and can rename it.
 //! - Only other removals can be below a deferred removal. An `async-through` file may be written at the path of a
 //!   removed file, and then replaces the removed version.
-//! - The removal of a private path is never deferred. Its permissions would leave the log at once, while the bucket
-//!   still had the object that they protect.
+//! - A removal is never deferred if the path's mode or ACL restricts reading. Its permissions would leave the log at
+//!   once, while the bucket still had the object that they protect.
 
 use crate::State;
 use crate::command::{Action, Effect, PriorVersions, Reply};
@@ -61,7 +61,7 @@ pub struct Deferred {
     pub since_ms: u64,
 }
 
-/// A command for deferred changes. The proposer holds the locks on its paths.
+/// A command for deferred changes. The master must lock the affected paths before it proposes the command.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum DeferredChange {
     /// Makes a change in the log without waiting for the bucket. The fields are those of
@@ -71,7 +71,8 @@ pub enum DeferredChange {
     /// refused if a new file has just superseded the change, which can happen because closing a file takes no path
     /// lock.
     CatchUp(String),
-    /// Drops the deferred removal at this path, because its object is gone or it would delete another program's data.
+    /// Drops the deferred removal at this path. Either the object is already gone, or the removal would delete another
+    /// program's data.
     Forget(String),
     /// Defers the rename of a file or directory that is already in the bucket.
     Move(Move),
@@ -84,7 +85,7 @@ enum Plan {
     /// The operation adds no work for the bucket, because it concerns only files or directories that are not there yet.
     Keep,
     Add(Lack),
-    /// The change cancels the deferred change at its path.
+    /// The operation cancels an earlier deferred change at the same path, as an rmdir cancels a deferred mkdir.
     Undo,
 }
 
@@ -113,7 +114,8 @@ impl Deferred {
         if self.is_removal() { Overlay::Hidden } else { Overlay::Implied }
     }
 
-    /// Returns the action and the expected versions of the intent that applies this change to the bucket.
+    /// Returns the under-store action that applies this change to the bucket, and the versions that the action expects
+    /// to find there.
     fn intent(&self, path: &NamespacePath) -> (Action, PriorVersions) {
         let path = path.to_string();
         let (action, source) = match &self.lack {
@@ -181,7 +183,7 @@ impl DeferredTable {
         Some(removed)
     }
 
-    /// Removes the deferred changes below a directory that `is_chosen` selects, and returns them.
+    /// Removes and returns each deferred change below `top` for which `is_chosen` returns true.
     fn take_below(&mut self, top: &str, is_chosen: fn(&Deferred) -> bool) -> Vec<(String, Deferred)> {
         let chosen: Vec<_> =
             self.below(top).filter(|(_, deferred)| is_chosen(deferred)).map(|(path, _)| path).collect();
@@ -225,7 +227,8 @@ impl State {
         self.deferred.get(path)
     }
 
-    /// The deferred changes above, at and below a path. Allocates.
+    /// Returns the deferred changes of `path`, its ancestors and its descendants. Each returned path is newly
+    /// allocated.
     pub fn deferred_around(&self, path: &NamespacePath) -> impl Iterator<Item = (NamespacePath, &Deferred)> + use<'_> {
         let on_the_way = successors((!self.deferred.is_empty()).then(|| path.clone()), NamespacePath::parent);
         let on_the_way =
@@ -259,8 +262,8 @@ impl State {
         self.log_format >= DEFERRED_FORMAT && self.is_bucket(mount)
     }
 
-    /// Whether [`DeferredChange::Begin`] can make this change. If `may_leave_work` is false, the change must also leave
-    /// nothing for the bucket to do later.
+    /// Whether [`DeferredChange::Begin`] can make this change. If `may_leave_work` is false, the change must not add
+    /// work for the bucket. An rmdir that only cancels a deferred mkdir is such a change.
     pub fn can_defer(&self, mount: MountId, action: &Action, versions: &PriorVersions, may_leave_work: bool) -> bool {
         self.plan(mount, action, versions).is_some_and(|plan| may_leave_work || !matches!(plan, Plan::Add(_)))
     }
@@ -314,7 +317,8 @@ impl State {
     }
 
     /// Whether a file must wait for deferred changes before it is persisted. Any file waits for its directory to be
-    /// created, and a success marker also waits for earlier removals.
+    /// created. A `_SUCCESS` file, which marks a job's output as complete, also waits for earlier removals below its
+    /// directory.
     pub(crate) fn waits_for_deferred(&self, path: &NamespacePath, named_ms: u64) -> bool {
         self.deferred.is_at_or_above(path.as_str())
             || path.name() == Some(SUCCESS_MARKER) && self.removal_before(path, named_ms).is_some()
@@ -344,8 +348,8 @@ impl State {
         Ok(Reply::Intent(self.claim(&begun, action, &[path], false)))
     }
 
-    /// Ends an intent that applied a deferred change to the bucket. The rest of the state was already updated when the
-    /// change was deferred.
+    /// Ends an attempt to apply a deferred change to the bucket, and drops the change if the attempt succeeded. The
+    /// rest of the state was already updated when the change was deferred.
     pub(crate) fn end_catch_up(&mut self, intent: &Intent, has_succeeded: bool) {
         let path = intent.action.paths().next().expect("an action has a path");
         self.namespace.link(&parse(path), |links| links.claim = None);
@@ -408,7 +412,7 @@ impl State {
         Ok(())
     }
 
-    /// Completes a newly begun intent as successful, without waiting for the bucket.
+    /// Updates the state as if the bucket had already made the change that was just logged as intent `id`.
     pub(crate) fn end_deferred_intent(&mut self, id: IntentId, now_ms: u64, effects: &mut Vec<Effect>) {
         let mut intent = self.intents.by_id.remove(&id).expect("it has just begun");
         if let Action::Rename { to, .. } = &intent.action
@@ -443,8 +447,9 @@ impl State {
         is_allowed.then_some(plan)
     }
 
-    /// Whether a delete of this path must reach the bucket before it is acknowledged. Otherwise a private file could
-    /// reappear without its permissions, or an old `_SUCCESS` file could sit beside the files of the next job.
+    /// Whether a delete of this path must reach the bucket before it is acknowledged. There are two such cases. If
+    /// permissions restrict reading at or below the path, the objects must not outlive those permissions. And an old
+    /// `_SUCCESS` file, which marks a job's output as complete, must not remain beside the next job's partial output.
     pub fn must_see_removal(&self, path: &NamespacePath) -> bool {
         path.name() == Some(SUCCESS_MARKER) || self.has_private_at_or_below(path)
     }

@@ -1,5 +1,6 @@
-//! Exchanges of two paths. Under-stores cannot swap two names, so an exchange is three renames that replace nothing.
-//! The log knows which of them is next, so that another leader can go on.
+//! Exchanges (swaps) two paths. Under-stores cannot do that in one step, so an exchange is three renames through a
+//! temporary name, called `aside`. None of them overwrites a file. The replicated state records which rename is next,
+//! so that a new leader can continue.
 //!
 //! ```text
 //!  first → aside ──▶ second → first ──▶ aside → second ──▶ done
@@ -21,9 +22,9 @@ const ASIDE_PREFIX: &str = ".citius-exchange-";
 /// A swap of two paths that is in progress. It consists of three renames through a temporary name.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Exchange {
-    /// The id of the exchange, drawn from the same sequence as the ids of intents.
+    /// The id of the exchange. It comes from the counter that also numbers single under-store changes (intents).
     pub id: IntentId,
-    /// The mount of its paths.
+    /// The mount that contains both paths.
     pub mount: MountId,
     /// The paths that change places.
     pub paths: [String; 2],
@@ -43,12 +44,13 @@ enum Step {
     PutBack(Failure),
 }
 
-/// A command for an exchange. A successful rename advances the exchange without any command.
+/// A command that begins an exchange, or reports that one of its renames failed. Success needs no variant here, because
+/// applying a rename's own log entry advances the exchange.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ExchangeChange {
     /// Begins an exchange of these two paths, and returns its id as [`Reply::Intent`].
     Begin([String; 2]),
-    /// Records that the exchange's next rename is refused. Returns [`Reply::Done`].
+    /// Records that the current rename of the exchange has failed. Returns [`Reply::Done`].
     Refuse(IntentId, Failure),
 }
 

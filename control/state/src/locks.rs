@@ -1,6 +1,6 @@
 //! Advisory locks. `citius_wire` describes the protocol.
 //!
-//! Locks are in the log, so a new leader needs no grace period in which holders claim them again.
+//! Locks are replicated through the Raft log, so a new leader needs no grace period in which holders claim them again.
 //!
 //! Invariant: no two holders have locks on one path that exclude each other.
 

@@ -1,9 +1,10 @@
 //! Success markers: files named `_SUCCESS`, by which a job tells readers of the under-store that its output is
 //! complete.
 //!
-//! A marker is persisted only after the queued files in and below its directory that were closed before it got its
-//! name. It never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve
-//! it. Nor does it wait for the uncommitted output of other jobs.
+//! A marker is persisted only after the earlier files in and below its directory that are queued for persisting. A file
+//! is earlier if it was closed before the marker got its name. Later files do not count, so they cannot delay the
+//! marker forever. Markers in parent directories do not count, so two markers cannot wait for each other. The
+//! uncommitted output of other jobs does not count either.
 //!
 //! This module has only queries. The master runs them before it proposes the command that lets a marker reach the
 //! under-store.
@@ -13,7 +14,8 @@ use super::files::WrittenFile;
 use citius_wire::{NamespacePath, SUCCESS_MARKER, UPLOAD_FILE_PREFIX, is_in_staging_directory};
 
 impl State {
-    /// Whether a file is in a job's staging directory, from which the job will rename or delete it. Allocates.
+    /// Whether a file is in a job's staging directory, from which the job will rename or delete it. Allocates memory
+    /// for the file's path.
     pub fn is_uncommitted(&self, file: WrittenFile) -> bool {
         is_in_staging_directory(self.path_of(file).as_str())
     }
@@ -29,8 +31,8 @@ impl State {
         self.namespace.name(file.inode).starts_with(UPLOAD_FILE_PREFIX)
     }
 
-    /// Returns the files that must be persisted before the `_SUCCESS` file at `marker`, which got that path at
-    /// `named_ms`. Allocates.
+    /// Returns the files that must be persisted before the `_SUCCESS` file at `marker`. `named_ms` is the time at which
+    /// that file got its path. Allocates memory for paths.
     pub fn files_before(&self, marker: &NamespacePath, named_ms: u64) -> impl Iterator<Item = WrittenFile> + use<'_> {
         let own = self.namespace.find(marker);
         let mount = self.mount_of(marker).map(|mount| mount.id);
@@ -38,8 +40,8 @@ impl State {
         let directory = marker.parent().filter(|_| self.backlog.files() > 0);
         directory.into_iter().flat_map(|directory| self.files_below(&directory)).filter(move |file| {
             // The close time is estimated as the earlier of the modification time and the time at which the file was
-            // queued for persisting. The queue time is earlier if the file replaced another queued file, and later for
-            // a `must-cache` file.
+            // queued for persisting. Either can come first. A file that replaced another queued file has a queue time
+            // from before it was written. A `must-cache` file is queued only some time after its close.
             let written_ms = if self.source_of(file.key).is_some() { u64::MAX } else { file.modified_ms };
             let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(written_ms));
             Some(file.inode) != own
@@ -62,7 +64,8 @@ impl State {
         self.backlog.get(file.key).map_or(0, |entry| entry.since_ms).max(file.modified_ms)
     }
 
-    /// Requeues a success marker after a rename, so that it waits for all files that were closed before the rename.
+    /// If a file was renamed to the `_SUCCESS` file at `path`, queues it for persisting again. It then waits for all
+    /// files that were closed before the rename.
     pub(super) fn requeue_marker(&mut self, path: &NamespacePath, renamed_ms: u64) {
         if let Some(marker) = self.file_at(path).filter(|file| self.is_marker(*file)) {
             self.backlog.requeue(marker, renamed_ms);

@@ -8,7 +8,8 @@
 //! - Citius does not change a source in the bucket. The removal of the source waits for the copy, and so does a new
 //!   file at the source's path.
 //! - These waits, and those of success markers, never form a cycle. A rename that could create a cycle is not deferred.
-//! - Neither path is private. So no data is exposed if another program removes the source and the old target reappears.
+//! - Neither path has permissions that restrict reading. If another program removes the source, the rename is undone,
+//!   and the object that it overwrote reappears without its permissions. That must not expose private data.
 
 use crate::State;
 use crate::command::{Action, Effect, PriorVersions};
@@ -47,7 +48,7 @@ pub struct MovedObject {
     pub source: Source,
     /// The object's length in bytes.
     pub length: u64,
-    /// The object's time in the bucket, in milliseconds since 1970.
+    /// The object's modification time as the bucket reports it, in milliseconds since 1970.
     pub stored_ms: u64,
 }
 
@@ -105,8 +106,11 @@ impl State {
         !self.sources.by_file.is_empty() && other().is_some_and(|other| other.key != file.key)
     }
 
-    /// Checks a further rename of a file whose earlier rename has not reached the bucket. It is refused if the
-    /// outstanding copies could then wait for each other, or if an overwritten private file could reappear.
+    /// Checks a further rename of a file whose earlier rename has not reached the bucket.
+    ///
+    /// It is refused if another pending rename has yet to copy the object at `to`, because the two copies could wait
+    /// for each other. It is also refused if `to` is private or a `_SUCCESS` file. Such a file must not reappear once
+    /// overwritten, as it would if the copy failed.
     pub(crate) fn check_rename_of_moved(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         let Some(file) = self.file_at(from).filter(|file| self.source_of(file.key).is_some()) else { return Ok(()) };
         let hides_source = self.moved_from(to.as_str()).is_some_and(|other| other.key != file.key);
@@ -170,7 +174,7 @@ impl State {
     }
 
     /// Begins the deferred rename of an object, by creating an unpersisted file that takes its content from the object.
-    /// The file starts out at the object's own path.
+    /// The file is created at the old path, and the caller then renames it.
     fn adopt(&mut self, mount: MountId, object: &MovedObject, now_ms: u64) {
         let MovedObject { key, ref source, length, .. } = *object;
         let path = NamespacePath::parse(&source.path).expect("the move was checked");
@@ -195,8 +199,8 @@ impl State {
         self.backlog.add(file, now_ms);
     }
 
-    /// Undoes a deferred rename whose object cannot be copied. The overwritten version reappears at the new path, and
-    /// the object at the old path if it still exists.
+    /// Undoes a deferred rename whose object cannot be copied. The new path again shows the version that the rename had
+    /// overwritten. The old path again shows the object, if it still exists.
     pub(crate) fn forget_moved(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<(), Failure> {
         let Some((slot, source)) = self.files.find(key).zip(self.source_of(key).cloned()) else { return Ok(()) };
         let file = self.files.get(slot);

@@ -36,8 +36,8 @@ const DEFAULT_ACL: &str = "system.citius.acl.default";
 pub(super) const ACL_NAMES: [&str; 2] = [ACCESS_ACL, DEFAULT_ACL];
 pub(super) const TTL_OWNER: &str = "system.citius.ttl-owner";
 const OPEN_MODE: u32 = 0o777;
-/// The permissions that are enforced for a symbolic link. Its mode shows all bits set, but it is stored as a file, so
-/// anybody with write access could replace it.
+/// The permissions that are enforced for a symbolic link, although `stat` shows 0777. A link is stored as a file that
+/// contains its target, so enforcing 0777 would let anybody change the target.
 const LINK_RIGHTS: u32 = 0o755;
 
 /// Looks up a file's permissions in a local-folder under-store, by mount and path. Returns `None` if they have not been
@@ -254,7 +254,8 @@ impl Rights<'_> {
         (!attributes.is_empty()).then(|| attributes.into())
     }
 
-    /// Adds a path's attributes and true modification time to `info`, which comes from the log or from the under-store.
+    /// Adds a path's attributes to `info`. If Citius has recorded a modification time for this version, that time
+    /// replaces the one in `info`, which in a bucket is only the time of the upload.
     pub fn describe(&self, store_path: &str, info: &mut FileInfo) {
         let mut attributes = self.attributes(info.mount, store_path, info.kind, info.modified_ms);
         let own = self.state.entries.attributes(info.mount, store_path).map(|entry| &entry.attributes);
@@ -321,7 +322,8 @@ impl Rights<'_> {
         self.state.walk(mount.id, last).try_for_each(|(end, found)| check(end, found))
     }
 
-    /// As [`Self::check_rights`], but skips the check for the path or any ancestor if the user owns it.
+    /// As [`Self::check_rights`], but ownership counts as permission: the user needs no rights on a path or an ancestor
+    /// directory that the user owns.
     ///
     /// # Errors
     /// `PermissionDenied`.
@@ -409,8 +411,9 @@ impl State {
         !mount.has_folder_permissions() && self.in_force(mount.id, "").source.is_none()
     }
 
-    /// Returns the permissions that the log gives a path, which equal the last item of [`Self::walk`]. Every open calls
-    /// this, so it searches upwards from the path and usually stops at the parent.
+    /// Returns a path's own or inherited permissions from the replicated state. The result equals the last item of
+    /// [`Self::walk`]. Every open calls this, so for speed it searches upwards from the path, and usually stops at the
+    /// parent.
     pub(super) fn in_force(&self, mount: MountId, store_path: &str) -> InForce<'_> {
         let mut found = InForce::default();
         let mut at = store_path;
@@ -430,8 +433,8 @@ impl State {
         found
     }
 
-    /// Yields the effective permissions of each path from the mount's root down to `store_path`, each with its length
-    /// as a prefix of `store_path`.
+    /// Walks from the mount's root down to `store_path`. Each item is an offset `end` and the effective permissions of
+    /// `store_path[..end]`.
     fn walk<'a>(&'a self, mount: MountId, store_path: &str) -> impl Iterator<Item = (usize, InForce<'a>)> {
         let root = InForce::of(self.entries.attributes(mount, ""));
         let first = (0, root.clone());
@@ -518,8 +521,8 @@ impl State {
         Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
     }
 
-    /// Whether the replicated state has any trace of a directory: its permissions, attributes of a descendant, or an
-    /// unpersisted file or a mount at or below it.
+    /// Whether the replicated state records anything about a directory. That may be its permissions, or the attributes
+    /// of a path below it. It may also be an unpersisted file or a mount point at or below it.
     pub fn has_records_of_directory(&self, path: &NamespacePath) -> bool {
         let Ok(found) = self.resolve(path) else { return false };
         !matches!(found.overlay, super::Overlay::None)
@@ -527,8 +530,8 @@ impl State {
             || self.entries.has_attributes_below(found.mount.id, found.store_path)
     }
 
-    /// Whether the attributes set on exactly this path name an existing user as the owner. They remain if another
-    /// program deletes the file.
+    /// Whether the path's recorded owner is an existing user. An inherited owner does not count. The record remains
+    /// even if another program deletes the file from the under-store.
     pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
         let own = self
             .locate_in_mount(path)

@@ -13,8 +13,8 @@ use citius_wire::{
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Limit for the replaced masters that are remembered across all disaster recoveries. It also limits the remembered
-/// file id prefixes.
+/// The most replaced masters that are remembered across all disaster recoveries. Each recovery also chooses a new
+/// prefix for file ids, and the same limit applies to the list of those prefixes.
 const FORMER_MASTERS_MAX: usize = 32;
 /// The start of 2026. After a disaster recovery, id counters restart at values derived from the seconds since then.
 const ID_ORIGIN_MS: u64 = 1_767_225_600_000;
@@ -27,22 +27,25 @@ const ID_GAP: u64 = 1_000_000;
 pub struct Recovery {
     /// The ids and addresses of the masters from before the recovery, which must never serve again.
     pub former_masters: Vec<(u64, String)>,
-    /// Whether an administrator has finished the recovery. Until then, data that the state does not know is kept.
+    /// Whether an administrator has finished the recovery. Until then, data that seems orphaned is kept, because it may
+    /// be newer than the restored state.
     pub is_finished: bool,
     /// The prefixes for file ids, newest first. Each disaster recovery chooses a new one.
     key_prefixes: Vec<[u8; 4]>,
 }
 
-/// The work in progress that a recovery has ended.
+/// The work that was in progress in the restored state, and that the disaster recovery has cancelled.
 #[derive(Debug, Default)]
 pub struct Abandoned {
     /// The paths of files that were being written.
     pub writes: Vec<NamespacePath>,
-    /// The paths of interrupted deletes, renames and other intents, which may have been carried out fully or in part.
+    /// The paths of interrupted under-store changes, such as deletes and renames. These changes may have been carried
+    /// out fully or in part.
     pub changes: Vec<String>,
     /// The jobs that were cancelled.
     pub jobs: Vec<JobId>,
-    /// The TTLs that the recovery has removed, because they would have deleted their paths.
+    /// The TTLs whose action is to delete their path. The recovery removes them all, so that an outdated TTL deletes
+    /// nothing.
     pub ttls: Vec<TtlInfo>,
 }
 
@@ -52,14 +55,15 @@ impl State {
         self.recovery.as_ref()
     }
 
-    /// Whether a recovery is unfinished. Data that this state does not know must be kept until it is finished.
+    /// Whether a disaster recovery is in progress. Data that seems orphaned must be kept meanwhile, because it may be
+    /// newer than the restored state.
     pub fn is_recovering(&self) -> bool {
         self.recovery.as_ref().is_some_and(|recovery| !recovery.is_finished)
     }
 
-    /// Returns the prefix of new file ids, which comes from the cluster's id until a disaster recovery chooses another.
-    /// A master deletes orphaned data only if its id has a prefix that the master knows, so masters from before the
-    /// recovery leave newer files alone.
+    /// Returns the prefix of new file ids. At first it comes from the cluster's id, and each disaster recovery chooses
+    /// a new one. This protects new files from old masters that are still running: a master deletes an orphaned file
+    /// only if it knows the prefix of the file's id.
     pub fn key_prefix(&self) -> [u8; 4] {
         self.key_prefixes().next().unwrap_or_default()
     }
@@ -74,8 +78,8 @@ impl State {
         self.recovery.iter().flat_map(|recovery| recovery.key_prefixes.iter().copied()).chain(first)
     }
 
-    /// Whether a version of the cluster view is so far ahead that it must come from a recovery which this state does
-    /// not know.
+    /// Whether a disaster recovery has replaced the masters that hold this state. A recovery makes the version of the
+    /// cluster view (the configuration sent to workers) jump. So a `view_version` far ahead of ours reveals one.
     pub fn is_superseded_by(&self, view_version: u64) -> bool {
         view_version.saturating_sub(self.view_version) >= ID_GAP
     }
@@ -95,8 +99,8 @@ impl State {
         self.recovery = Some(Recovery { former_masters, is_finished: false, key_prefixes });
         self.skip_ids(now_ms);
 
-        // The effects are discarded so that workers drop no blocks. A write that is open in this state may have been
-        // completed and acknowledged since.
+        // `effects` collects follow-up actions, such as telling workers to drop an aborted write's blocks. Discard
+        // them: a write that is open in this old state may have been completed and acknowledged since.
         let effects = &mut Vec::new();
         let writes = self.abandon_writes(effects);
         let mut changes: Vec<_> = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
@@ -138,8 +142,9 @@ impl State {
     }
 
     /// Advances the id counters past any value that the lost part of the log may have used, because workers, clients
-    /// and users still know those ids. The new values grow with the clock, faster than ids are used on average, so two
-    /// recoveries from the same state do not collide.
+    /// and users still know those ids. Each counter also gets a minimum that is derived from the wall clock, and rises
+    /// faster than ids are used on average. So a second recovery from the same backup skips the ids issued after the
+    /// first.
     fn skip_ids(&mut self, now_ms: u64) {
         let seconds = now_ms.saturating_sub(ID_ORIGIN_MS) / 1000;
         let skip = |last: u64, per_second: u64| (last + ID_GAP).max(seconds * per_second);
@@ -148,8 +153,9 @@ impl State {
         self.workers.begin_epoch(Epoch(skip(self.ring().epoch.0, 100)));
         self.lineage.last = LineageId(skip(self.lineage.last.0, 100));
         self.jobs.skip_to(JobId(skip(self.job_totals().submitted, 100)));
-        // The cluster view's version advances by at least twice `ID_GAP`. Old masters that keep running thus stay more
-        // than `ID_GAP` behind, which is how they notice that they were replaced.
+        // Advance the version of the cluster view (the configuration sent to workers) by at least twice `ID_GAP`. An
+        // old master knows that it was replaced when it sees a version `ID_GAP` ahead of its own. The second gap is a
+        // margin, because its own version keeps growing.
         self.view_version = skip(self.view_version + ID_GAP, ID_GAP);
     }
 
@@ -160,9 +166,9 @@ impl State {
         Reply::Done
     }
 
-    /// Whether an unpersisted file from a restored backup is probably obsolete, because workers have searched for its
-    /// blocks in vain. Workers drop the blocks when a file is persisted, replaced or deleted, so that probably happened
-    /// after the backup.
+    /// Whether an unpersisted file from a restored backup is probably obsolete. This is assumed if no worker has found
+    /// its blocks. Most likely the file was persisted, replaced or deleted after the backup, and the workers then
+    /// dropped the blocks.
     pub fn is_outdated(&self, file: WrittenFile) -> bool {
         self.is_recovering()
             && !file.key.0.starts_with(&self.key_prefix())
@@ -174,8 +180,8 @@ impl State {
             return Err(Failure::new(Status::Unavailable, format!("file {key} is not outdated, or is being changed")));
         };
         self.check_not_persisting(file.inode)?;
-        // The effects are discarded, so no worker drops the file. A worker that was not searched may have a copy that
-        // this state does not know.
+        // Discard the follow-up actions (the last argument), so that no worker is told to drop the file's blocks. A
+        // worker that missed the search for them may still have a copy.
         self.remove_complete_file(self.files.find(key).expect("it was just found"), &mut Vec::new());
         Ok(Reply::Done)
     }

@@ -5,8 +5,9 @@
 //! renewing its lease.
 //!
 //! Invariants:
-//! - Each reserving write is in the table of files, and is not complete.
-//! - Only a few names are kept at a time, so any lookup other than by path is a linear search.
+//! - Each write that reserves a path is in the table of files, and is not complete.
+//! - Only a few paths are kept at a time. So they are indexed only by path, and other lookups can afford a linear
+//!   search.
 
 use super::State;
 use super::command::{Caller, Create, Effect, Reply};
@@ -20,7 +21,7 @@ use std::collections::BTreeMap;
 pub(super) struct Reservations {
     /// For each write that began with an `O_EXCL` create, the client for which its path is reserved.
     pub(super) writes: BTreeMap<FileKey, ClientId>,
-    /// The paths of `O_EXCL` creates that stay reserved after a failure aborted their writes.
+    /// The paths that are still reserved although a failure has aborted their `O_EXCL` write.
     pub(super) kept: BTreeMap<String, KeptName>,
 }
 
@@ -28,7 +29,7 @@ pub(super) struct Reservations {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 pub(super) struct KeptName {
     write: FileKey,
-    /// The client of the aborted write, which may take the name with any kind of create.
+    /// The client whose write was aborted. It may create the path again, with or without `O_EXCL`.
     client: ClientId,
     holder: ClientId,
     until_ms: u64,
@@ -41,8 +42,9 @@ impl KeptName {
 }
 
 impl Reservations {
-    /// Refuses a path that an aborted `O_EXCL` write has left reserved, unless `claimants` includes the writing client
-    /// or the reservation's holder.
+    /// Refuses a path that an aborted `O_EXCL` write has left reserved for someone else. The path is allowed if
+    /// `claimants` includes the id of the client that wrote it, or the id under which it was reserved. The latter can
+    /// survive a restart of the client.
     pub(super) fn check_not_kept(&self, path: &str, claimants: &[ClientId], now_ms: u64) -> Result<(), Failure> {
         let is_foreign = |name: &KeptName| !claimants.contains(&name.client) && !claimants.contains(&name.holder);
         match self.kept.get(path) {

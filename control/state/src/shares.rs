@@ -18,8 +18,8 @@ use std::borrow::Cow;
 
 /// How many concurrent writes each worker adds to the cluster-wide capacity that users share.
 const WRITES_PER_WORKER_MAX: usize = 16 << 10;
-/// The number of open multipart uploads from which users' fair shares are computed. It is small because beginning an
-/// upload scans all of them.
+/// The capacity for open multipart uploads, of which each user gets a fair share. It is small because beginning an
+/// upload scans all open uploads.
 const UPLOADS_MAX: usize = 16 << 10;
 
 impl State {

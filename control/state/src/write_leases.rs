@@ -18,7 +18,7 @@ use std::iter::successors;
 
 /// The first log [format](crate::LOG_FORMAT) that supports write leases.
 const WRITE_LEASES_FORMAT: u32 = 3;
-/// Limit for the trees of all leases together.
+/// The most directory trees that can be leased at a time, over all clients.
 const TREES_MAX: usize = 1 << 16;
 
 /// A lease that lets a POSIX mount change directory trees without asking the master first.
@@ -78,7 +78,7 @@ impl State {
         self.write_lease_of(lease.id.holder) == Some(lease)
     }
 
-    /// The lease on a tree that contains a normalized path.
+    /// Returns the lease whose directory tree contains `path`. The path must be normalized.
     #[inline]
     pub fn write_lease_over(&self, path: &str) -> Option<WriteLease> {
         let by_top = &self.write_leases.by_top;
@@ -153,8 +153,9 @@ impl State {
         Reply::Done
     }
 
-    /// Refuses another client's change in a leased tree. Such a change was already in flight when the lease was taken,
-    /// and its retry recalls the lease.
+    /// Refuses a change in a tree that is leased to another client. The leader normally recalls the lease first, so
+    /// this happens only if the change was already in flight when the lease was taken. The leader recalls it when the
+    /// client retries.
     pub(crate) fn check_not_leased(&self, change: &Change, caller: Option<Caller>) -> Result<(), Failure> {
         let Some(caller) = caller.filter(|_| !self.write_leases.by_top.is_empty()) else { return Ok(()) };
         let paths: Vec<&str> = match change {

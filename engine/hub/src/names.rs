@@ -39,7 +39,7 @@ pub enum Place {
     Owners(Kind),
     /// The directory of one owner.
     Owner(Kind, String),
-    /// A path in a repository, which is empty for its root.
+    /// A repository and a path in it. The empty path means the repository's root.
     Within(Repository, String),
 }
 

@@ -7,12 +7,12 @@ use crate::hash::{is_hex, is_object_id};
 
 /// The extended attribute that holds the commit id. Every path in a repository has it.
 pub const COMMIT_ATTRIBUTE: &str = "user.hub.commit";
-/// The extended attribute of a `NAME@COMMIT` directory. It names a branch or a tag that the mount has fixed at this
-/// commit.
+/// An extended attribute of the directory `NAME@COMMIT`, which holds a repository at one commit. Its value is a branch
+/// or tag for which the mount serves that commit.
 pub const BRANCH_ATTRIBUTE: &str = "user.hub.branch";
 const OID_ATTRIBUTE: &str = "user.hub.oid";
 const SHA256_ATTRIBUTE: &str = "user.hub.sha256";
-/// The length of a pointer file of Git LFS, without the digits of the size.
+/// The length of a Git LFS pointer file, not counting the number in its `size` line.
 const POINTER_BYTES: usize = 125;
 
 /// An entry in the answer to `/api/models/ID/tree/REVISION`.

@@ -54,7 +54,7 @@ pub struct Link {
 impl Link {
     /// Starts a keeper as a child process. `command` must run a program that calls [`run_child`](crate::run_child). The
     /// child gets no credentials from the environment and no signals from the terminal. It inherits no unrelated
-    /// descriptors either, because the reader of an inherited pipe would wait for it to exit.
+    /// descriptors either. If it inherited a pipe, the pipe's reader would not see EOF until the keeper exits.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -66,8 +66,8 @@ impl Link {
         let open =
             std::fs::read_dir("/proc/self/fd")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
         let inherited: Vec<RawFd> = open.filter(|descriptor| *descriptor > libc::STDERR_FILENO).collect();
-        // SAFETY: the closure only makes system calls that are safe after a fork. They do nothing to a closed
-        // descriptor.
+        // SAFETY: the closure only makes system calls that are safe after a fork. If a descriptor in `inherited` has
+        // been closed, `fcntl` fails harmlessly.
         unsafe {
             command.pre_exec(move || {
                 for descriptor in &inherited {
@@ -81,11 +81,12 @@ impl Link {
         Self::new(format, Some(child.id()), move |queue| forward_to_child(queue, &channel, child))
     }
 
-    /// Attaches to the separately started keeper process whose socket is in `home`, even if that keeper starts only
-    /// later. Returns duplicates of the descriptors that the keeper holds. This call blocks.
+    /// Connects to a separately started keeper process, whose socket is in `home`. Returns duplicates of the
+    /// descriptors that it holds. If no keeper is running yet, returns no descriptors and connects later in the
+    /// background. This call blocks.
     ///
     /// # Errors
-    /// If a keeper is there but does not answer, as when it has another owner.
+    /// If a keeper is there but does not answer, for example because it is serving another process.
     pub fn connect(home: &Path, format: Format) -> io::Result<(Self, Descriptors)> {
         let mut keeper = Standalone { home: home.to_owned(), channel: None, holds: BTreeMap::new() };
         let taken = keeper.connect(Some(format))?;
@@ -158,8 +159,8 @@ struct Standalone {
 }
 
 impl Standalone {
-    /// Connects to the keeper, and returns its descriptors of the wanted format. The keeper is told to release all
-    /// other descriptors, and to hold this owner's.
+    /// Connects to the keeper, and returns the descriptors that were stored with the format version `wanted`. Tells the
+    /// keeper to close the rest, and sends it this process's descriptors.
     fn connect(&mut self, wanted: Option<Format>) -> io::Result<Descriptors> {
         let channel = match Channel::connect(&self.home) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
@@ -217,8 +218,8 @@ fn is_closed(keeper: &Channel) -> bool {
     poll(&mut [PollFd::new(&keeper.0, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
 }
 
-/// Receives all of a keeper's descriptors. Returns those of the wanted format, and a release request for each of the
-/// others.
+/// Receives all descriptors that the keeper process holds. Returns those that were stored with the format version
+/// `wanted`, and the requests that tell the keeper to close the rest.
 fn receive_all(keeper: &Channel, wanted: Option<Format>) -> io::Result<(Descriptors, Vec<Message>)> {
     let mut taken = Descriptors::new();
     let mut releases = Vec::new();

@@ -20,8 +20,9 @@ const STAT_BLOCK_BYTES: u64 = 512;
 /// Runs a keeper as a child of its *owner*, the process whose file descriptors it keeps open across a restart. Standard
 /// input is a socket to the owner.
 ///
-/// Once the owner has exited, returns at once if the kept files hold no data, and otherwise when a new owner has taken
-/// them over or `timeout` has passed. Also returns when the keeper's socket is removed from the directory `home`.
+/// After the owner exits, the keeper waits up to `timeout` for a new owner, hands the descriptors over, and returns. It
+/// does not wait if the kept files hold no data. Also returns when the keeper's socket is removed from the directory
+/// `home`.
 ///
 /// # Errors
 /// If standard input is not a socket to an owner, the listening socket cannot be created, or the handover fails.

@@ -26,7 +26,8 @@ const CALLS_MAX: usize = 256;
 /// operation has ended.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The size limit for the encoded `record` of a batched `PublishIntent`, which describes a write that is about to
-/// become visible in the under-store. Operations with a larger one are sent alone, so that a batch fits a frame header.
+/// become visible in the under-store. An operation with a larger record is sent alone, because a whole batch must fit
+/// within the size limit of one frame header.
 const RECORD_BYTES_MAX: usize = 8 << 10;
 
 /// The outcome of an attempt to send an operation in a shared batch.
@@ -82,9 +83,11 @@ fn can_join(batch: &Batch, serial: Serial, operation: &Operation) -> bool {
     count < CALLS_MAX && serial.0 == batch.first.0 + count as u64 && batch.operations.first().is_some_and(is_alike)
 }
 
-/// The directory by which an operation is grouped into batches: changes of one kind in one directory take about equally
-/// long. It is empty for operations that only write to the log. Returns `None` for operations that are not batched:
-/// changes of whole trees may take long, and reads have no lock or log write to share.
+/// Returns the key by which operations are grouped into batches. It is the parent directory, because changes of one
+/// kind in one directory take about equally long. The key is empty for operations that only write to the Raft log.
+///
+/// Returns `None` for operations that are not batched. A change of a whole tree could delay the rest of its batch. A
+/// read would gain nothing, because it has no lock or log write to share.
 fn scope(operation: &Operation) -> Option<&str> {
     match operation {
         Operation::Create { path, .. }

@@ -36,8 +36,9 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// the replies to its own requests, in any order. No method has a time limit: see
 /// [`Deadline::limit`](crate::Deadline::limit).
 ///
-/// Dropping a channel cancels its requests: their replies are discarded. The peer may still execute them, or may hang,
-/// so the connection then takes no new channels, and is closed with its last channel.
+/// Dropping a channel cancels its requests: their replies are discarded. The peer may still be executing the cancelled
+/// requests, or may be stuck on one. To keep new callers from waiting behind them, the connection then takes no new
+/// channels, and is closed when its last channel is dropped.
 pub struct Channel {
     connection: Arc<Connection>,
     number: ChannelNumber,
@@ -366,8 +367,9 @@ fn successful(reply: Option<&Reply>, kind: Kind) -> Result<Head<'_>, Fault> {
     Ok(head)
 }
 
-/// Length of prelude and header in the reply to a read of `payload` bytes: an offset, a pointer to the checksums and
-/// their count, and 4 bytes for each sector. This is only a hint; replies with other lengths are received as well.
+/// The number of bytes that precede the data in the reply to a read of `payload` bytes: the frame's fixed-size prelude,
+/// an offset, a pointer to the checksums and their count, and 4 bytes for each sector. This is only a hint; replies
+/// with other lengths are received as well.
 fn read_reply_head_bytes(payload: usize) -> usize {
     PRELUDE_BYTES + (16 + payload.div_ceil(SECTOR_BYTES) * 4).next_multiple_of(HEADER_ALIGN)
 }

@@ -1,4 +1,5 @@
-//! One socket, shared by any number of channels. The upper half of a request id is the number of its channel.
+//! One socket, shared by any number of *channels*. A channel is one caller's stream of requests and replies. The upper
+//! half of a request id is the number of its channel.
 //!
 //! ```text
 //! channels ──queue──► outgoing ──flush──► socket ──► head ──► the inbox of its channel
@@ -7,9 +8,9 @@
 //!                                                       └──► else the inbox
 //! ```
 //!
-//! A connection has no background task. A single channel is woken when bytes arrive, and reads them itself. If several
-//! channels wait, the thread that sees the socket become readable moves the replies to their inboxes, and wakes only
-//! the channels that got a reply.
+//! A connection has no background task. If only one channel waits, it is woken when bytes arrive, and reads them
+//! itself. If several wait, the thread that sees the socket become readable moves each reply to its channel's queue
+//! (the *inbox*), and wakes only the channels that got a reply.
 //!
 //! Invariants:
 //! - A channel that is not being polled blocks no other channel, unless it is in the middle of sending a payload. Any
@@ -33,7 +34,8 @@ use std::task::Wake;
 
 /// Bytes requested from the socket at a time while replies are small, so that one system call receives many.
 const RECEIVE_BYTES: usize = 64 << 10;
-/// A connection takes no new channels after this many, well before their numbers run out.
+/// The most channels that a connection opens in its lifetime. This keeps the 32-bit channel numbers far from
+/// overflowing.
 const CHANNELS_MAX: u32 = 1 << 31;
 
 /// The number of a channel on its connection. No channel has 0, which a server uses for failures of the whole
@@ -240,7 +242,8 @@ impl Connection {
         Poll::Ready(Ok(count))
     }
 
-    /// Moves replies into their inboxes until no channel waits, or the socket has no more.
+    /// Reads replies from the socket, and queues each for its channel. Stops when no channel waits or no more bytes
+    /// have arrived.
     fn sort_replies(&self, state: &mut State) {
         while !self.waiting.lock().is_empty() {
             match state.poll_frame(&self.on_readable, usize::MAX) {
@@ -313,7 +316,8 @@ impl State {
                 self.arriving = (channel, prelude.payload_len as usize);
                 return Poll::Ready(Ok(()));
             }
-            // If the head is longer than expected, as in a failure reply, stop limiting how much is received.
+            // Read only up to the expected end of the head, so that the payload stays in the socket. If the head turns
+            // out to be longer, as in a failure reply, read without that limit.
             let wanted =
                 head_bytes.checked_sub(self.frames.buffered()).filter(|missing| *missing > 0).unwrap_or(usize::MAX);
             let spare = self.frames.spare();

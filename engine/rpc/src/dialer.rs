@@ -45,13 +45,13 @@ pub struct Dialer {
     pub authorities: Option<Vec<u8>>,
     /// Time limit of one attempt to connect, including authentication.
     pub connect_timeout: Duration,
-    /// The number of connections to one peer at which further calls share them instead of opening more. At least 1.
+    /// The most connections to open to one peer. Once that many exist, further calls share them. At least 1.
     /// Connections for writes and listings do not count.
     pub connections_max: usize,
     /// Whether the calls of all threads share one connection to the leader. Extra connections stay open only while that
     /// connection has many calls.
     pub shares_leader_connection: bool,
-    /// Which connections must use TLS. The default is the mode of the process.
+    /// Which connections must use TLS. The default is the process-wide setting, `TlsMode::of_process`.
     pub tls: TlsMode,
     pub(crate) connects: AtomicU64,
 }

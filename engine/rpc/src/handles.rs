@@ -2,22 +2,24 @@
 //! has returned a numeric handle for each.
 //!
 //! A worker reuses the number of a detached handle for the next file. So a handle is never detached while a channel
-//! still uses it: that channel would read the wrong file, and the checksums would not reveal the mistake.
+//! (one caller's share of the connection) still uses it: that channel would read the wrong file, and the checksums
+//! would not reveal the mistake.
 
 use citius_wire::{FileKey, Handle};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-/// The number of handles on one connection at which unused handles start to be detached.
+/// With this many file handles on one connection, the client starts to close (detach) the unused ones.
 const HANDLES_MAX: usize = 1024;
 
-/// A file, and whether it is attached for writing.
+/// A file, and whether its handle is for writing.
 pub(crate) type HandleKey = (FileKey, bool);
 
 #[derive(Default)]
 pub(crate) struct Handles {
     by_file: HashMap<HandleKey, Weak<Handle>>,
-    /// All attached handles, oldest first. This includes forgotten and replaced handles, which must still be detached.
+    /// All handles that are open on the worker, oldest first. This includes those that are no longer in `by_file`,
+    /// because the worker must still be told to close them.
     attached: VecDeque<(HandleKey, Arc<Handle>)>,
 }
 
@@ -33,7 +35,8 @@ impl Handles {
         handle
     }
 
-    /// Removes the oldest handle that no channel holds, if there are too many. The caller must detach it.
+    /// If there are too many handles, removes and returns the oldest unused one. The caller must tell the worker to
+    /// close (detach) it.
     pub(crate) fn evict(&mut self) -> Option<Handle> {
         if self.attached.len() < HANDLES_MAX {
             return None;

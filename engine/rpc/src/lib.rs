@@ -3,7 +3,7 @@
 //! ```text
 //! Masters ──► Peer ──checkout──► Channel ─┐
 //! Peers   ──► Peer ──checkout──► Channel ─┼─► Connection ──► Socket ──► Runtime: System │ Tokio │ a simulator
-//!  who         pool               one caller's requests      one socket
+//!  servers     pool               one caller's requests      one socket
 //! ```
 //!
 //! A call is a future, and dropping it cancels the call. A connection has no background task: a caller that waits for a

@@ -33,7 +33,7 @@ pub struct Masters {
     pub(crate) open_batch: OpenBatch,
 }
 
-/// The latest check whether another master has replaced an unresponsive leader.
+/// The result of the latest check for a new leader, made because the known leader did not respond.
 struct Probe {
     silent: Arc<Peer>,
     ended: Instant,
@@ -67,7 +67,8 @@ impl Masters {
         self.known.lock().addresses().to_vec()
     }
 
-    /// Makes each search for the leader also try the masters that `other` knows by then. Only the first call counts.
+    /// Shares the master addresses of `other`, including those that it learns later. A search for the leader then tries
+    /// them too. Further calls of this method have no effect.
     pub fn fall_back_on(&self, other: &Self) {
         self.fallback.get_or_init(|| Arc::clone(&other.known));
     }
@@ -107,7 +108,7 @@ impl Masters {
         *leader = Peer::leader(&self.dialer, leader.name().to_owned(), &self.known);
     }
 
-    /// Returns a channel to the leader. If the last known leader gives none, tries each other master once.
+    /// Returns a channel to the leader. If connecting to the last known leader fails, tries each other master once.
     ///
     /// # Errors
     /// The most informative of the errors from all masters; `NotLeader` if only followers answer.
@@ -147,7 +148,8 @@ impl Masters {
     }
 
     /// Sends the queued requests, and waits for the leader's next reply. While no reply comes, asks the other masters
-    /// whether there is a new leader: one that has lost power or its network does not close its connections.
+    /// whether there is a new leader. This is needed because a leader that has lost power or its network does not close
+    /// its connections.
     ///
     /// # Errors
     /// `Broken` if there is a new leader; otherwise as [`Channel::receive`](crate::Channel::receive).
@@ -217,7 +219,8 @@ impl Masters {
                 // Keep the most informative fault: a failure reply replaces any earlier fault except `NotLeader`, which
                 // proves that the cluster is up.
                 Err(answer @ Fault::Failed(_)) if fault.status() != Status::NotLeader => fault = answer,
-                // Prefer a timeout to a refusal: the master may only be slow, so a retry is worthwhile.
+                // Report a timeout rather than a refused connection: the master that timed out may only be slow, so a
+                // retry is worthwhile.
                 Err(silence @ Fault::TimedOut(_)) if matches!(fault, Fault::Refused(_)) => fault = silence,
                 Err(_) => {}
             }

@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The maximum number of channels that share a connection while more connections could be opened. A master stops
-/// reading from a connection when twice as many requests are waiting.
+/// The maximum number of channels that share a connection while more connections could be opened. It is half the number
+/// of waiting requests at which a master stops reading from a connection.
 const SHARERS_MAX: usize = 32;
 
 /// The kind of traffic on a channel, which decides whether it shares a connection with other channels.
@@ -62,14 +62,15 @@ struct Pool {
     last_id: u64,
 }
 
-/// A connection, or the shared future that is still making it. Any of its users can poll that future.
+/// A shared future that opens a connection and then keeps the result. Any user of the connection can poll it.
 type Connecting = Shared<BoxFuture<'static, Result<Arc<Connection>, Fault>>>;
 
 struct Entry {
     id: u64,
     connection: Connecting,
     users: usize,
-    /// The kind of traffic on the connection. The channel that takes a new or idle connection sets this and `thread`.
+    /// The kind of traffic on the connection. Both `usage` and `thread` are set when a channel takes a new or idle
+    /// connection.
     usage: Usage,
     thread: usize,
 }
@@ -252,7 +253,7 @@ impl Drop for Seat {
     }
 }
 
-/// Closes surplus idle connections. Keeps one only if no busy connection has plenty of room for further calls.
+/// Closes all idle connections but one. Closes that one too if a busy connection has plenty of room for further calls.
 fn close_spare(entries: &mut Vec<Entry>) {
     let has_room = |entry: &&Entry| entry.users == 0 || entry.usage == Usage::Small && entry.users < SHARERS_MAX / 2;
     let busiest = entries.iter().filter(|entry| entry.is_usable()).filter(has_room).max_by_key(|entry| entry.users);

@@ -12,7 +12,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
-/// Address of a shard or a master.
+/// The address of a master, or of a shard (one event-loop thread of a worker).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Address {
     /// `HOST:PORT`.
@@ -73,8 +73,8 @@ impl dyn Runtime {
     }
 }
 
-/// A connected stream of bytes. Dropping it closes it. For each direction, only the waker of the latest call must be
-/// woken.
+/// A connected stream of bytes. Dropping it closes it. An implementation needs to remember only the latest waker for
+/// sending, and the latest for receiving.
 pub trait Socket: Send {
     /// Receives at least one byte, or none if the peer has closed the stream. `buffer` is not empty.
     fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>>;

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 /// How long a thread busy-polls before it sleeps. A worker or an application on the same machine takes about this long
 /// to handle a small file.
 const SPIN_TIMEOUT: Duration = Duration::from_micros(80);
-/// The cap on the credit for spinning. A successful spin earns one credit, and a failed spin costs two. So spinning
-/// stops if waits are long, or if the other side needs this core.
+/// The upper limit of `Spin::credit`, a score of how well spinning has worked lately. A successful spin adds 1, a
+/// failed one subtracts 2, and spinning stops at 0. That happens if waits are long, or if the awaited thread needs this
+/// core.
 const CREDIT_MAX: u8 = 8;
-/// When the credit is used up, the thread still spins once in this many waits, to see whether spinning pays again.
+/// A thread that has given up spinning still tries it once in this many waits, to see whether it helps again.
 const WAITS_PER_PROBE: u8 = 64;
 
 /// Tracks whether spinning shortens the waits of one thread.

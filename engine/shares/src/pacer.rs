@@ -1,11 +1,11 @@
 //! Throttles a user who floods a server with requests, so that other users still get CPU time.
 //!
-//! A queue serves each user in proportion to the requests in flight, so a program that sends one at a time gets almost
-//! nothing beside one that sends hundreds. Therefore the server measures the time that its threads spend on each user.
-//! While another user is active who has far fewer requests in flight, the requests of the heavy user are spaced out so
-//! that they take only a part of the threads. Time in which a request waits, as for an under-store, costs nothing.
+//! With a plain queue, a program that sends one request at a time gets almost no service next to one that sends
+//! hundreds. Therefore the server measures the time that its threads spend on each user. If one user has far more
+//! requests in flight than another, that user's requests are delayed until they take only a fraction of the threads'
+//! time. Time spent waiting, such as for an under-store, is not counted.
 //!
-//! Budget: requests of superusers have no overhead. Others take a lock twice, and read the clock twice for each poll.
+//! Requests of superusers have no overhead. Others take a lock twice, and read the clock twice for each poll.
 
 use citius_wire::Account;
 use parking_lot::Mutex;

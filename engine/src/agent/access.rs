@@ -273,8 +273,8 @@ impl SharedWorkerState {
             if folder.id().await.ok() != Some(own) {
                 return Err(Failure::new(Status::Unavailable, format!("{} was just replaced: try again", store.uri())));
             }
-            // Both sides see an empty read-only directory. That does not prove that it is the same one, so record no
-            // proof. It is no fault either, since nothing can be read or written.
+            // This worker and the master both see an empty read-only directory. These could be different directories,
+            // so do not record a match. Do not report a problem either, since nothing can be read or written.
             if is_empty && master.is_some() {
                 return Ok(None);
             }

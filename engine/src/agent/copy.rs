@@ -5,7 +5,8 @@
 //!  heartbeat: "there is a backlog" --+--> CopyReport --> orders --> one batch of jobs at a time
 //!  the batch has ended --------------+
 //! ```
-//! A report that is lost does no harm: the master orders the same files again, and their blocks are only verified.
+//! A report that is lost does no harm: the master orders the same files again, and this worker verifies the blocks that
+//! it already has instead of copying them again.
 
 use super::SharedWorkerState;
 use super::master::unexpected_workers_outcome;
@@ -20,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Files that are copied at the same time.
+/// The maximum number of files that are copied at the same time.
 const COPIES_MAX: usize = 8;
 /// Time limit for a report to the master. If it fails, the next heartbeat triggers another report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);

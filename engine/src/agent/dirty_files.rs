@@ -7,10 +7,10 @@
 use citius_wire::{DIRTY_FILES_MAX, FileKey};
 use std::time::Duration;
 
-/// How long a file may be dirty here before the master is asked whether it still exists.
+/// How long this worker holds an unpersisted (dirty) file before it asks the master whether the file still exists.
 const DIRTY_AGE_MIN: Duration = Duration::from_secs(60);
-/// The number of dirty files that one heartbeat reports during a full inventory. It is small enough that the master's
-/// reply can order all of them dropped.
+/// The number of dirty files that one heartbeat reports during a full inventory. The master's reply lists the files to
+/// drop, and must have room for all of them.
 const INVENTORY_PAGE_FILES: usize = 4_000;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

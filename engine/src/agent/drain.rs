@@ -4,7 +4,8 @@
 //!  leave the ring --> wait while files are copied or persisted --> sync the journal --> leave --> name what is left
 //!                     until the time limit                         no time limit
 //! ```
-//! The worker serves its blocks, persists files and sends heartbeats until it leaves.
+//! Leaving the ring only means that no new blocks are placed on the worker. It still serves its blocks, persists files
+//! and sends heartbeats until it leaves the cluster. Finally it logs the files that it could not save.
 
 use super::SharedWorkerState;
 use super::master::unexpected_workers_outcome;
@@ -29,8 +30,9 @@ const FAILING_TIMEOUT: Duration = Duration::from_secs(3);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SharedWorkerState {
-    /// Waits until the files that only this worker has are saved elsewhere, saving them is stuck, or `limit` completes.
-    /// If `limit` is `None`, skips this wait. Then syncs the journal, leaves the cluster, and logs the unsaved files.
+    /// Waits until the files that only this worker has are saved elsewhere. The wait ends early if saving them is
+    /// stuck, or if the future `limit` completes. If `limit` is `None`, skips this wait. Then syncs the journal, leaves
+    /// the cluster, and logs the unsaved files.
     pub(crate) async fn drain(&self, limit: Option<impl Future<Output = ()>>) {
         let mut last = None;
         if let Some(limit) = limit {
@@ -140,8 +142,8 @@ fn is_over(WorkerStatus { state, holdings, writes, .. }: &WorkerStatus, waited: 
     let is_stuck = holdings.memory_only_files + holdings.copying_files == 0
         && holdings.failure.is_some()
         && waited.without_progress >= FAILING_TIMEOUT;
-    // Keep waiting unless the master lists this worker as draining. One that was declared dead registers again with its
-    // next heartbeat, and can then still save its files.
+    // Keep waiting unless the master lists this worker as draining. If the master has declared it dead instead, the
+    // worker registers again with its next heartbeat, and can then still save its files.
     *state == WorkerState::Draining
         && (holdings.files == 0 || is_stuck)
         && (*writes == 0 || waited.in_total >= OPEN_WRITES_TIMEOUT)

@@ -3,8 +3,8 @@
 //! Only a few batches run at a time in each under-store, and each batch takes the files that have queued up meanwhile.
 //! A single file is not delayed.
 //!
-//! A batch may keep its permit (a [`Turn`]) during the later steps of its writes. More files join the next batch
-//! meanwhile, so the later steps are batched too.
+//! A write has several steps. A batch may keep its permit to run (a [`Turn`]) from one step to the next. New files
+//! queue up meanwhile and form a larger batch, which then also goes through the steps together.
 
 use citius_wire::{Failure, MountId, Status};
 use std::collections::{HashMap, VecDeque};

@@ -28,10 +28,10 @@ pub(crate) struct HeldBlock {
 }
 
 impl SharedWorkerState {
-    /// Offers each block to its next owner. A block that is not taken is skipped, which costs a fetch from the
-    /// under-store later.
+    /// Offers each block to the worker that owns it once this worker has left. If a transfer fails, the block is
+    /// skipped, and must be fetched from the under-store later.
     pub(crate) async fn hand_on(&self, blocks: Vec<HeldBlock>) {
-        // Refresh first, because the ring that excludes this worker may not have arrived yet.
+        // Fetch the current hash ring first. The local copy may still list this worker as the owner of the blocks.
         drop(self.refresh().await);
         let left_behind = &AtomicU64::new(0);
         let hand_on = |held: HeldBlock| async move {

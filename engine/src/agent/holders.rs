@@ -25,8 +25,8 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// For this long after its start, a worker tries to fetch missing blocks from their former owners. Later they have
 /// probably evicted the blocks, and asking them would only delay the fetch from the under-store.
 const FORMER_OWNER_PERIOD: Duration = Duration::from_secs(3600);
-/// After a worker has failed to answer a probe for a block that it may once have owned, it gets no such probes for this
-/// long, or until the view of the cluster changes.
+/// How long an unresponsive worker is skipped in the search for a block's former owners. A change in the view of the
+/// cluster ends this period early.
 const SILENCE_PERIOD: Duration = Duration::from_secs(60);
 /// The maximum number of possible former owners that are asked for a block. After a cluster has doubled in size, this
 /// misses the real former owner for one block in 2^8.
@@ -39,7 +39,7 @@ const ACTING_OWNERS_MAX: usize = 3;
 const SAMPLE_BYTES: u64 = 64 << 10;
 const DEPARTURES_MAX: usize = 64;
 
-/// A worker that may have a block, and the way to read from it.
+/// A worker that may have a block: the address of its shard, and the `ReadMode` for requests to it.
 #[derive(Clone)]
 pub(crate) struct Holder {
     peer: ShardAddress,
@@ -148,7 +148,8 @@ impl SharedWorkerState {
         self.absences.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks `holders` concurrently for the sector before offset `end`, and returns the first worker that has it cached.
+    /// Asks `holders` concurrently for the 4 KiB sector that contains byte `end - 1`, and returns the first worker that
+    /// has it cached.
     pub(crate) async fn first_with_sector(
         self: &Arc<Self>,
         holders: Vec<Holder>,

@@ -9,8 +9,8 @@
 //! The master can clean up after a worker that crashes at any step: the id of a multipart upload is in the master's
 //! log, and the name of a temporary file is derived from the id of the publication.
 //!
-//! Budget: two entries in the master's log, plus two fsyncs in a local-folder under-store. Concurrent publications
-//! share the log writes and the fsyncs.
+//! Cost: each file takes two entries in the master's log, plus two fsyncs in a local-folder under-store. Concurrent
+//! publications share the log writes and the fsyncs.
 
 use super::SharedWorkerState;
 use super::group_commit::{GroupCommit, Turn};
@@ -94,7 +94,8 @@ pub(super) struct Publication<'a> {
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
     is_upload_logged: bool,
     metadata: Metadata,
-    /// The group-commit permit of the batch that wrote the temporary file. It is held until the file is published.
+    /// Small files are written in batches that share their fsyncs. This is the permit of this file's batch, which is
+    /// held until the file is published.
     turn: Turn,
 }
 
@@ -133,7 +134,8 @@ impl<'a> Publication<'a> {
         Ok(&mut self.staged.insert(staged).1)
     }
 
-    /// Accepts the metadata that the writer has received from the master. It is ignored if bytes are already staged.
+    /// Accepts the object's metadata from the writing client, which saves asking the master for it. It is ignored if
+    /// bytes have already been written to the under-store.
     pub(super) fn offer_metadata(&mut self, metadata: Option<Properties>) {
         if let (Metadata::Unknown, Some(metadata)) = (&self.metadata, metadata) {
             self.metadata = Metadata::Given(metadata);
@@ -215,8 +217,8 @@ impl<'a> Publication<'a> {
         let sealed = self.begin_with_metadata(false).await?.seal().await;
         let record = sealed.map_err(|error| self.store_error(WRITING, &error))?;
         self.log_upload().await?;
-        // Besides adjusting the path, this checks that the directory of a local-folder under-store is still the one
-        // that the master sees.
+        // This makes the record's path relative to the mount. For a local-folder under-store, it also checks again that
+        // this worker and the master see the same folder.
         let record = self.relative_to_mount(record).await?;
         self.turn.gather().await;
         Ok(record)
@@ -397,8 +399,9 @@ impl<'a> Publication<'a> {
     }
 }
 
-/// Predicts the attribute change that the master will ask for when a file is closed. Applying it in advance saves a
-/// request. Symbolic links and owners are left out, because only the master can allow them.
+/// Predicts which attributes the master will tell this worker to set on a closed file. Setting them in advance saves a
+/// request. The prediction never changes the owner or group, or turns the file into a symbolic link, because those need
+/// the master's approval.
 fn likely_change(closing: &Attributes, kept: KeptAttributes) -> Option<AttributeChange> {
     let attributes = Attributes { owner: None, group: None, ..closing.clone() };
     (kept == KeptAttributes::AllButOwners && closing.mode != Some(SYMLINK_MODE) && !attributes.is_empty())

@@ -35,8 +35,8 @@ pub trait Shards: Send + Sync {
     fn counters(&self) -> BoxFuture<'_, Counters>;
     /// The files that have been dirty for longer than `age`.
     fn dirty_files(&self, age: Duration) -> BoxFuture<'_, Vec<FileKey>>;
-    /// The `must-cache` (memory-only) files that have blocks on this worker. Each has the path that it had when
-    /// written.
+    /// The paths of the `must-cache` (memory-only) files that have blocks on this worker. The paths do not reflect
+    /// renames since the files were written.
     fn memory_only_files(&self) -> BoxFuture<'_, Vec<String>>;
 }
 

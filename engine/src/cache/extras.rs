@@ -1,7 +1,7 @@
 //! Extra copies: blocks that another worker owns, and that this one keeps for readers.
 //!
-//! Extra copies are evicted first, count towards no pin or quota, and never move to a device. So they do not reduce the
-//! size of the data set that the cluster can hold.
+//! Extra copies are evicted first, count towards no pin or quota, and never move from memory to a disk tier. So they do
+//! not reduce the size of the data set that the cluster can hold.
 
 use super::Cache;
 use super::event::{EntryId, FilePath};

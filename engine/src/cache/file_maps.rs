@@ -1,19 +1,20 @@
 //! Limits the memory of *file maps*: files that a mount serves by FUSE passthrough, or that a program maps as a whole.
 //!
-//! No client gives such memory back before it closes the file. So the limit is checked before the memory is handed out,
-//! and a client that is refused reads the file in another way.
+//! The worker cannot reclaim such memory until the client closes the file. So the limit is checked before the memory is
+//! handed out, and a client that is refused reads the file in another way.
 
 use super::Cache;
 use super::entries::{Class, Entry, Location};
 use citius_wire::FileKey;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 
-/// Files that clients map as a whole must leave `1 / WRITER_PART` of the memory to writers, up to [`WRITER_BYTES_MAX`].
-/// Pinned files leave less, because they can be unpinned for a waiting writer, whereas a mapping cannot be revoked.
+/// Whole-file mappings may not use all memory: `1 / WRITER_PART` of it, up to [`WRITER_BYTES_MAX`], is reserved for
+/// writers. The limit on pinned files reserves less, because a file can be unpinned when a writer needs the memory. A
+/// mapping cannot be revoked.
 const WRITER_PART: u64 = 2;
 
-/// The cap on the memory reserved for writers. It is two blocks, because an upload can hold the end of one block until
-/// it has got enough of the next.
+/// The cap on the memory reserved for writers. It is two blocks, because an upload to the under-store may keep one
+/// block in memory while it waits for bytes of the next block.
 const WRITER_BYTES_MAX: u64 = 2 * BLOCK_BYTES_DEFAULT as u64;
 
 impl Cache {

@@ -13,7 +13,7 @@ pub(super) const REUSED_IDLE_TIMEOUT_MS: u64 = 600_000;
 
 impl Cache {
     /// Whether the block was chosen for eviction because it seems idle. A client may still be reading it through
-    /// `mmap`, which only the block's shard can detect.
+    /// `mmap`, which only the worker thread (shard) that owns the block can detect.
     pub(crate) fn is_taken_for_idle(&self, id: EntryId) -> bool {
         self.entries.get(id).is_some_and(|entry| entry.is_taken_for_idle)
     }

@@ -18,7 +18,7 @@ impl Cache {
         self.entries.pin_state()
     }
 
-    /// Returns the refusal to report if a block of a pinned file is unpinned because of the pin limit.
+    /// Returns the refusal to report if this block should be pinned, but the limit on pinned bytes prevents that.
     pub(crate) fn pin_refusal(&self, id: EntryId) -> Option<Refusal> {
         let limit_bytes = self.pinned_bytes_max();
         self.entries.get(id)?.is_over_pin_limit.then_some(Refusal::PinLimit { limit_bytes })
@@ -53,14 +53,14 @@ impl Cache {
         totals.of(Class::Kept) + pinned_bytes
     }
 
-    /// Returns the size of a cache quota that applies to `file`, if the unevictable `must-cache` files under that quota
-    /// would exceed it after growing by `more_bytes`.
+    /// Checks whether `more_bytes` fit into the cache quotas that cover `file`. Only `must-cache` files count, because
+    /// they cannot be evicted. If a quota would be exceeded, returns its limit in bytes.
     pub(crate) fn quota_full_of_kept(&self, file: &FilePath, more_bytes: u64) -> Option<u64> {
         self.entries.rules().quota_full_of_kept(file, more_bytes)
     }
 
-    /// The memory that pins may take. If the memory is smaller than four blocks, the part reserved for writers grows to
-    /// fit a waiting writer's block.
+    /// The memory that pinned blocks may take. The rest is reserved for writers: one block or a quarter of the memory,
+    /// whichever is less. That reserve grows if waiting writers need more to continue.
     fn pinned_bytes_max(&self) -> u64 {
         let capacity = self.budget.capacity_bytes;
         let block = u64::from(BLOCK_BYTES_DEFAULT);

@@ -8,11 +8,11 @@ use super::entries::{Class, Totals};
 use super::event::{EntryId, Key};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 
-/// Scratch files leave other blocks at least `1 / OTHERS_PART` of the room that pinned and unevictable files leave in
-/// each tier.
+/// In each tier, at least `1 / OTHERS_PART` of the available space is reserved for blocks of non-scratch files. The
+/// available space is the capacity minus pinned and unevictable files.
 const OTHERS_PART: u64 = 4;
-/// Eviction keeps `1 / HEADROOM_PART` of the room for scratch files free, so that writers need not wait for an
-/// eviction.
+/// Eviction starts when scratch files come within `1 / HEADROOM_PART` of their space limit, so that writers need not
+/// wait for it.
 const HEADROOM_PART: u64 = 16;
 
 /// The usage and the limit of scratch files, summed over all tiers of a worker.
@@ -36,7 +36,7 @@ impl ScratchRoom {
     /// unpersisted files leave.
     fn with(self, capacity_bytes: u64, totals: &Totals) -> Self {
         let room = capacity_bytes.saturating_sub(totals.of(Class::Kept) + totals.pinned_by_rules());
-        // Even in a small tier, a writer must be able to finish its block.
+        // Even in a small tier, leave room to write one whole block of another file, up to half of the capacity.
         let left_to_others = (room / OTHERS_PART).max(u64::from(BLOCK_BYTES_DEFAULT).min(capacity_bytes / 2));
         Self {
             used_bytes: self.used_bytes + totals.scratch_bytes,

@@ -13,8 +13,8 @@ use super::writers::{STALL_MS, TURN_MS};
 pub(super) const WAIT_MS_MAX: u64 = 2_000;
 /// How long nothing is spilled after the disk has refused a block.
 const FAILURE_PAUSE_MS: u64 = 60_000;
-/// The blocks of stalled writers are spilled to disk while partly written blocks take more than `1 / UNFINISHED_PART`
-/// of the available memory, so that readers still get some.
+/// Partly written blocks should take at most `1 / UNFINISHED_PART` of the available memory, so that some is left for
+/// readers. Above that, the blocks of stalled writers are moved to disk.
 const UNFINISHED_PART: u64 = 2;
 
 #[derive(Default)]
@@ -49,8 +49,8 @@ impl Cache {
         }
     }
 
-    /// Chooses a queued request whose block should be spilled, because the request has waited too long or the writers
-    /// are deadlocked.
+    /// Chooses a queued request for memory whose writer should continue its block on disk instead. That happens if the
+    /// request has waited too long, or if the writers are deadlocked over memory.
     pub(super) fn request_to_spill(&self) -> Option<Ticket> {
         if self.writers.queued.is_empty() || !self.can_spill() {
             return None;

@@ -4,7 +4,7 @@
 //! Task priorities alone would not be enough, because a read request that is still in its socket is in no task queue.
 //! Also, io_uring copies bytes from the page cache during submission, outside any task.
 //!
-//! Budget: a cached read waits for at most two rounds, which is 1 MiB of such work.
+//! As a result, a cached read waits for at most two rounds, which is 1 MiB of such work.
 
 use super::Executor;
 use std::cell::Cell;

@@ -1,8 +1,10 @@
-//! Runs the tasks of a shard in two task queues of glommio, which shares the core between them by their run time.
+//! Runs the tasks of a shard on the glommio runtime, in one queue for reads and one for background work. glommio
+//! divides the core's CPU time between the two queues.
 //!
 //! glommio's own io_urings stay idle, because version 0.9 takes four system calls and two timers to sleep once.
-//! Instead, the event loop is a task that sleeps in the shard's I/O queue, with one call. As a result glommio does not
-//! notice wake-ups from other threads, so its wakers must stay on this thread.
+//! Instead, the event loop is a task that sleeps in the shard's I/O queue, with one call. Since the thread never sleeps
+//! inside glommio, glommio cannot wake it on behalf of another thread. So glommio's wakers must be used only on this
+//! thread.
 
 use super::{Queue, panic_message};
 use futures::FutureExt;
@@ -19,8 +21,8 @@ use std::time::Duration;
 const BACKGROUND_SHARES: usize = 250;
 /// Entries of each of glommio's io_urings.
 const RING_ENTRIES: usize = 16;
-/// The locked memory that each shard needs. With a lower limit, glommio could use up the memory that a later shard
-/// needs for its own io_uring.
+/// The locked memory that each shard needs. If `ulimit -l` allowed less than this per shard, glommio could use up the
+/// memory that a later shard needs for its own io_uring.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
 /// An interval so long that glommio's preemption timer never fires; tasks yield by themselves. If the timer fired just
 /// after a poll for I/O, glommio 0.9 would go to sleep although tasks are ready.
@@ -80,8 +82,8 @@ impl TaskQueues {
         let task = poll_fn(move |context| {
             state.wakers.borrow_mut()[number].get_or_insert_with(|| context.waker().clone());
             if is_background {
-                // Polling this yield once does not suspend the task, but makes glommio choose between its task queues
-                // again afterwards, so that reads can run next.
+                // Poll glommio's yield future once instead of awaiting it. This task keeps running, but afterwards
+                // glommio chooses a task queue again, so reads can run next.
                 glommio::executor().yield_task_queue_now().now_or_never();
             }
             run().map(|()| {
@@ -104,8 +106,8 @@ impl TaskQueues {
         self.0.wakers.borrow().iter().flatten().for_each(Waker::wake_by_ref);
     }
 
-    /// Yields to the ready reads, and to background tasks within their CPU share. If no task has run after that,
-    /// background tasks may exceed their share.
+    /// Lets other tasks run: reads that are ready, and background tasks that are within their CPU share. If `has_run`
+    /// reports that none ran, the core is idle, so background tasks get to run even beyond their share.
     pub(super) fn turn<HasRun: Fn() -> bool>(&self, has_run: HasRun) -> impl Future<Output = ()> + use<HasRun> {
         let background = Some(self.0.background).filter(|_| self.0.background_tasks.get() > 0);
         async move {

@@ -12,13 +12,13 @@ use std::time::Duration;
 pub enum IoEngine {
     /// io_uring, which submits all operations of an event-loop turn with one system call.
     IoUring,
-    /// epoll for sockets, and threads for disks and memory. It needs no locked memory, and every seccomp profile allows
-    /// it.
+    /// Uses epoll for sockets, and thread pools for blocking calls such as disk I/O and memory allocation. This engine
+    /// needs no locked memory, and every seccomp profile allows it.
     Epoll,
 }
 
 impl IoEngine {
-    /// Checks that this process may have an io_uring.
+    /// Checks that the kernel lets this process create an io_uring.
     ///
     /// # Errors
     /// The error of the kernel, with its cause.

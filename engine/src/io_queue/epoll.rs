@@ -3,8 +3,8 @@
 //! Invariant: a descriptor is armed only while a request waits for it, and that request keeps it open. So a reused
 //! descriptor number never gets an event of the file that had the number before.
 //!
-//! Budget: one `epoll_ctl` for each wait on a socket, and one `epoll_wait` for each iteration of the event loop. A
-//! blocking call costs two thread wake-ups.
+//! Each wait on a socket costs one `epoll_ctl`, and each iteration of the event loop costs one `epoll_wait`. A blocking
+//! call costs two thread wake-ups.
 
 #![allow(unsafe_code)]
 
@@ -24,8 +24,8 @@ use tokio::runtime::{Builder, Runtime};
 
 /// The maximum number of threads for the disk calls of one shard. They start on demand.
 const DISK_THREADS_MAX: usize = 32;
-/// The maximum number of threads for memory calls. They are separate, so that a hung disk cannot block memory
-/// allocation.
+/// The maximum number of threads for the calls that allocate and free memory: `fallocate`, `madvise` and `close`. They
+/// have their own pool, so that a hung disk cannot block memory allocation.
 const MEMORY_THREADS_MAX: usize = 4;
 /// Idle threads never exit, because a process that has reached its thread limit could not start them again.
 const THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
@@ -98,7 +98,8 @@ impl Epoll {
                     let is_for_disk = matches!(call, Call::Read { .. } | Call::Write { .. } | Call::Fsync(_));
                     let threads = if is_for_disk { &self.disk_threads } else { &self.memory_threads };
                     let results = Arc::clone(&self.results);
-                    // SAFETY: the caller of `push` keeps memory and descriptor until it has taken this result.
+                    // SAFETY: the caller of `push` keeps the buffer valid and the descriptor open until it has taken
+                    // this result.
                     threads.run(move || results.add((slot, unsafe { execute(call) })));
                 }
             }
@@ -113,8 +114,8 @@ impl Epoll {
         if std::mem::replace(&mut watch.armed, wanted) == wanted {
             return;
         }
-        // SAFETY: a request for this descriptor is waiting, or has just been cancelled, and its completion has not been
-        // taken.
+        // SAFETY: the caller of `push` keeps a descriptor open until it has taken the request's completion. A request
+        // for this descriptor is waiting or has just been cancelled, so that has not happened yet.
         let fd = unsafe { BorrowedFd::borrow_raw(raw) };
         // The event bits of poll(2) and epoll are the same, so they need no conversion.
         let data = EventData::new_u64(raw as u64);
@@ -254,7 +255,7 @@ impl Drop for Threads {
 /// As [`Driver::push`].
 unsafe fn execute(call: Call) -> i32 {
     loop {
-        // SAFETY: the caller keeps the memory and the descriptor.
+        // SAFETY: the caller keeps the buffer valid and the descriptor open during the call.
         let result = unsafe {
             match call {
                 Call::Read { fd, into, len, offset } => {

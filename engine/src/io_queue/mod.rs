@@ -1,4 +1,5 @@
-//! The I/O queue of a shard, for disks, page allocation and sockets. The shard also sleeps in it.
+//! The I/O queue of a shard, for disks, page allocation and sockets. An idle shard blocks on this queue until an
+//! operation completes.
 //!
 //! - `driver` defines the interface of a driver, and [`IoEngine`], which selects one.
 //! - `uring` and `epoll` are the two drivers.
@@ -306,7 +307,8 @@ impl IoHandle {
 
     fn poll_op(&self, slot: u32, waker: &Waker) -> Option<i32> {
         let polled = self.core.slots.borrow_mut().poll(slot, waker);
-        // If a waker was replaced, it is dropped here, when the slot table is no longer borrowed.
+        // If the poll replaced an older waker, drop it only now that the slot table is no longer borrowed. Dropping a
+        // waker can run code that uses the table.
         polled.ok()
     }
 

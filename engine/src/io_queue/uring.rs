@@ -1,8 +1,8 @@
 //! The driver for io_uring.
 //!
-//! `COOP_TASKRUN` lets the kernel deliver completions when the thread next enters it, without an interrupt.
-//! `TASKRUN_FLAG` shows `reap` from user space whether completions are waiting for that. `DEFER_TASKRUN` is not used,
-//! because it would add a system call to every reap between two sleeps.
+//! With `COOP_TASKRUN`, the kernel does not interrupt the thread to deliver completions, but waits until the thread
+//! next enters the kernel. With `TASKRUN_FLAG`, it sets a flag while such completions are pending, so `reap` makes a
+//! system call only then. `DEFER_TASKRUN` is not used, because a busy thread would need a system call for every `reap`.
 
 #![allow(unsafe_code)]
 
@@ -15,10 +15,10 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-/// The size of the completion queue, as a multiple of the submission queue's. Many operations wait for a long time, so
-/// more are in flight than are queued.
+/// The size of the completion queue, as a multiple of the submission queue's. It is larger because operations leave the
+/// submission queue when submitted, but many stay in flight for long and may complete together.
 const CQ_ENTRIES_PER_SQ: u32 = 4;
-/// Attempts to submit a full queue before an operation is refused.
+/// How many times submitting a full queue is tried before a new operation is refused.
 const SUBMIT_ATTEMPTS_MAX: usize = 16;
 /// The `user_data` of cancellation requests, whose own completions are ignored.
 const USER_DATA_IGNORED: u64 = u64::MAX;
@@ -45,7 +45,7 @@ impl Uring {
         if self.uring.submission().is_full() {
             self.submit()?;
         }
-        // SAFETY: the caller keeps the entry's memory and descriptor.
+        // SAFETY: the caller keeps the entry's memory and file descriptor valid until the operation completes.
         unsafe { self.uring.submission().push(entry) }.map_err(io::Error::other)
     }
 
@@ -78,8 +78,9 @@ impl Driver for Uring {
 
     fn cancel(&mut self, slot: u32) {
         let entry = opcode::AsyncCancel::new(slot.into()).build().user_data(USER_DATA_IGNORED);
-        // SAFETY: a cancellation refers to no memory and no descriptor. If it is refused, the request ends later, when
-        // its peer acts.
+        // SAFETY: a cancellation refers to no memory and no descriptor.
+        // The error is ignored. Without the cancellation, the operation just ends later, when the other end of its
+        // connection acts.
         let _ = unsafe { self.push_entry(&entry) };
     }
 

@@ -43,7 +43,8 @@ struct Unsynced {
 /// The next step after an attempt to append a block.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum AppendEnd {
-    /// The block's memory may be freed: either the block is synced, or the client's write of the file will fail.
+    /// The block's memory may be freed. Either the block is on the disk, or the append failed before it was
+    /// acknowledged and the client will get the error.
     Release,
     /// The block must be removed, because its file was persisted or deleted meanwhile.
     Unlink,

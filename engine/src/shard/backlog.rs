@@ -44,8 +44,9 @@ impl Shard {
     /// Handles [`Patch`]: journals a new version of an unpersisted file's block from the old block and a set of
     /// changes.
     ///
-    /// The old block cannot be torn by a crash. No worker restarts within one epoch (version) of the ring, so this
-    /// process has written or verified the block.
+    /// There is no need to check whether a crash left the old block half written. Both file versions must have the same
+    /// ring epoch (membership version), and a worker's restart changes the epoch. So this same process has written or
+    /// verified the old block.
     ///
     /// # Errors
     /// `InvalidArgument` if the two versions are not stored on the same workers, or the changes do not fit; otherwise
@@ -89,8 +90,8 @@ impl Shard {
         self.fetch_on_agent(offset, into, read).await
     }
 
-    /// Fills a buffer by calling `read` for each of its pages, on the agent's threads instead of the shard's. Returns
-    /// the buffer with its checksums.
+    /// Fills a buffer by calling `read` for each of its pages, on the worker's tokio threads instead of this event-loop
+    /// thread. Returns the buffer with its checksums.
     pub(super) async fn fetch_on_agent<Read: Future<Output = Result<Bytes, Failure>> + Send>(
         &self,
         offset: u64,

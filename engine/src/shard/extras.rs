@@ -1,5 +1,9 @@
 //! Replicates popular blocks. This shard caches *extra copies* of blocks that other workers own, and helps other
-//! workers to copy the blocks that it owns. The diagram shows the requests that a reader tries, from top to bottom.
+//! workers to copy the blocks that it owns.
+//!
+//! A reader first asks the worker on its own host for a copy (`IfCopied`). If there is none, it asks the block's owner
+//! (`Cache`). If the block is popular, the owner redirects the reader to a worker that must make a copy (`Copy`). To
+//! make a copy, a worker asks the owner which worker to fetch the block from (`FindSource`).
 //!
 //! ```text
 //!  reader ──IfCopied──▶ its host's worker ──FindSource──▶ owner ──▶ under-store
@@ -25,8 +29,9 @@ use std::rc::Rc;
 const SPREADING_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
 /// The maximum number of other workers' blocks for which this shard counts misses.
 const MISSED_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
-/// Another worker's block is copied to this worker at the first read after the bytes of its cache misses have added up
-/// to `1 / MISSED_PART` of its length, if there is room. For a file that is read whole, that is the second read.
+/// Decides when this worker copies a block that another worker owns. It adds up the bytes of the reads of that block
+/// that miss its cache. Once they reach `1 / MISSED_PART` of the block's length, the next read makes the copy, if there
+/// is room. So a block that is read in one request is copied at its second read.
 const MISSED_PART: u32 = 4;
 
 /// The state for replicating popular blocks. For recently requested blocks, tracks which workers have copies, how much

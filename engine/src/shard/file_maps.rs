@@ -1,5 +1,5 @@
-//! Limits the memory of files that clients map as a whole or read by FUSE passthrough. Such files cannot be evicted,
-//! and must leave memory for writers.
+//! Limits the cache memory taken by files that clients map as a whole or read by FUSE passthrough. Such files cannot be
+//! evicted, so without a limit they could fill the cache and block all writes.
 //!
 //! The kernel does not report when a client closes such a file. So the file's blocks stay counted until the limit is
 //! reached. Only then do the shards ask the kernel which blocks are still in use, with one system call for each block.
@@ -9,13 +9,15 @@ use citius_wire::{Failure, Status};
 use tokio::sync::oneshot;
 
 impl Shard {
-    /// Checks that the files that clients map as a whole, including this one, leave enough memory for writers.
+    /// Checks that a client may map this whole file. Mapped files cannot be evicted, so enough other memory must remain
+    /// for writes.
     ///
     /// # Errors
     /// `NoSpace`.
     pub(super) async fn check_file_map_limit(&self, file: &AttachedFile) -> Result<(), Failure> {
         let fits = || self.cache.shared.ask(|cache| cache.can_keep_file_map(file.claims.file));
-        // The limit does not apply to a file that cannot be fetched again, because such a file is never evicted anyway.
+        // A file that cannot be fetched again is never evicted anyway. Mapping it ties up no further memory, so the
+        // limit does not apply.
         if !file.has_source() || fits() {
             return Ok(());
         }

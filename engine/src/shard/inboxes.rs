@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// Time limit for a shard's reply to the agent.
+/// How long the worker's background tasks wait for a shard's reply.
 const SHARD_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The inboxes of all shards, by number.

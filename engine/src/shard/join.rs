@@ -4,17 +4,19 @@
 //!  the joining shard:   Find ──▶ Lend ──▶ for each block: reserve, copy, verify, Move ──▶ seal
 //!  an open:             Find ──▶ Open ──▶ Mark
 //! ```
-//! The shard of each block answers these five steps. Other threads copy and verify.
+//! `Find`, `Lend`, `Move`, `Open` and `Mark` are requests to the shard that has a block; see `JoinStep`. Other threads
+//! copy and verify.
 //!
-//! Budget: a join copies the file once, and needs room for one more block. No open waits for it. An open costs two
-//! messages for each block.
+//! A join copies the file once, and needs room for one more block. No open waits for it. An open costs two messages for
+//! each block.
 //!
-//! A joined file is evicted as a whole, and copies of other workers' blocks (extra copies) are evicted first. So if a
-//! file has extra copies, only they give up their old memory. The blocks that this worker owns also keep their separate
-//! memory, so that they survive the eviction of the joined file.
+//! Some of a file's blocks may be *extra copies* of blocks that other workers own. The cache evicts those first, and
+//! evicting one block of a joined file evicts the whole memfd. The blocks that this worker owns should survive that. So
+//! in such a file they are copied into the memfd, but keep their old memory too.
 //!
-//! Rejected: fetching into one memfd from the start. It could not be sealed before the last block has arrived, so no
-//! client could map the others, and files that are never passed through would lose eviction by blocks.
+//! Files are not fetched into one memfd from the start, for two reasons. Clients may only map a sealed memfd, so they
+//! would have to wait for the last block. And files that never use passthrough could no longer be evicted block by
+//! block.
 
 use super::map::no_descriptor;
 use super::memory::failure_of;
@@ -90,12 +92,12 @@ pub(crate) struct FoundBlock {
     is_extra: bool,
 }
 
-/// The blocks of a fully cached file that should use its whole-file memfd as their memory.
+/// The blocks of a fully cached file that are to be moved into one memfd for the whole file, or are there already.
 struct Parts {
     indexes: Vec<u32>,
     are_extras: bool,
     are_joined: bool,
-    /// Whether a client may still map the whole file, in which case moving the blocks would not free their old memory.
+    /// Whether a client might still have the whole file mapped. Moving the blocks would then not free their old memory.
     may_be_held: bool,
     /// The number of blocks that are still in an earlier whole-file memfd. That memfd is freed only when all of them
     /// have moved out.
@@ -114,8 +116,8 @@ impl Shard {
         let layout = Layout::of(&file.claims);
         let parts = self.find_parts(layout).await?;
         if !parts.are_joined {
-            // Skip the check for memory while some file is being joined (moved into one memfd). That takes extra memory
-            // only briefly, and it may be this very file.
+            // Do not check for free memory while any file is being moved into one memfd. A move briefly takes extra
+            // memory, so the check could fail needlessly. The file being moved may even be this one.
             if self.file_being_joined().is_none() {
                 self.check_joinable(layout, &parts)?;
             }
@@ -130,8 +132,9 @@ impl Shard {
         Ok(descriptor)
     }
 
-    /// Marks a file as mapped by a client, and then checks the memory limit for such files. This order makes concurrent
-    /// opens count each other. The caller already has a descriptor, so no shard mistakes the file for closed.
+    /// Marks a file as mapped by a client, and then checks the limit on the memory of all mapped files. Marking comes
+    /// first so that concurrent opens see each other's usage. The caller must already hold a descriptor of the memfd.
+    /// Otherwise a shard could find that nobody has the file open, and clear the mark.
     async fn mark_as_file_map(&self, file: &AttachedFile) -> Result<(), Failure> {
         let layout = Layout::of(&file.claims);
         let changes = self.ask_shards(layout, |reply| JoinStep::Mark(true, reply)).await?;
@@ -156,7 +159,7 @@ impl Shard {
     }
 
     /// Moves a file's blocks into one memfd, unless that is done already. With `Room::Spare`, skips a file that a
-    /// client may still map. After a failure, the blocks that have moved go on serving reads.
+    /// client might still have mapped. After a failure, the blocks that have moved go on serving reads.
     pub(super) async fn join(&self, file: Layout, mut room: Room) -> Result<(), Failure> {
         let parts = self.find_parts(file).await?;
         if parts.are_joined || parts.may_be_held && matches!(room, Room::Spare) {
@@ -179,9 +182,10 @@ impl Shard {
                 .await?;
             if parts.indexes.binary_search(&index).is_ok() {
                 let step = |reply| JoinStep::Move(Arc::clone(owner.file()), range, copied, reply);
-                // Moving a block frees its old memory, but other requests may take that memory. So the next block may
-                // evict any block to make up for it. If a client still maps the old memory, nothing was freed, and the
-                // next block may use only free or idle memory.
+                // Decide how to find memory for the next block. This move normally frees one block's worth of memory,
+                // but other requests may take it first. The next reservation may then evict any block to get that
+                // amount back. If a client still maps the old memory, nothing was freed, so the reservation may take
+                // only free memory or that of idle blocks.
                 room = if self.ask_shard(file, index, step).await? { Room::Spare } else { Room::OfAnyBlock };
             }
         }
@@ -207,8 +211,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Reserves memory for moving a block into a whole-file memfd. It reserves as a read does, not as a preload: a
-    /// preload would wait for the eviction of blocks that the caller itself has borrowed.
+    /// Reserves memory for moving a block into a whole-file memfd. It avoids `Purpose::Load`, which could wait for the
+    /// eviction of blocks that the caller itself has borrowed and will not release meanwhile.
     async fn reserve_for_join(&self, pages: usize, room: Room, attempts_max: usize) -> Result<(), Failure> {
         let purpose = match room {
             Room::Spare => Purpose::Speculation(None),
@@ -223,8 +227,8 @@ impl Shard {
         }
     }
 
-    /// Runs `work` on a blocking thread of the agent. A thread started by the shard would be pinned to the shard's
-    /// core.
+    /// Runs `work` in the blocking thread pool of the worker's tokio runtime. A thread started by the shard would be
+    /// pinned to the shard's core.
     async fn on_other_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -320,9 +324,9 @@ impl Shard {
         self.return_pages();
         let _ = reply.send(is_mapped);
         part.file().until_ended().await;
-        // Register the moved block with the keeper process, so that it survives a worker restart. A block that was not
-        // registered before may qualify now: it may have been persisted meanwhile, or have moved out of an unfinished
-        // memfd.
+        // Register the moved block with the keeper process, so that it survives a worker restart. Do so even if it was
+        // not registered before, provided that it is clean and current. It may have been dirty back then, or in an
+        // unsealed memfd, which the keeper does not take.
         let is_current = self.cache.shared.ask(|cache| cache.version_at(&hold.file)) == Some(hold.block.get().file);
         if was_kept || is_current && !hold.is_dirty() {
             self.keep(hold.block.get());

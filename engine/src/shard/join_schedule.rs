@@ -4,7 +4,7 @@
 //! - A large file that is cached by an explicit load is joined before the load returns.
 //! - A large file that is cached by reads or a `cache-through` write is joined when such traffic pauses, if there is
 //!   room.
-//! - Any other fully cached file is joined after a FUSE mount has next asked for its memfd.
+//! - Any other fully cached file is joined on demand, when a FUSE mount asks for its memfd.
 //!
 //! A join costs a copy, and the file can no longer be evicted block by block. So a worker joins nothing until a FUSE
 //! mount on its host has asked for joined files.
@@ -106,8 +106,8 @@ impl Shard {
         self.executor.spawn(async move { this.join_in_turn(file, Room::OfAnyBlock).await });
     }
 
-    /// Queues a file to be moved into one memfd once no more blocks are entering the cache. Files below
-    /// `JOINED_BYTES_MIN` are skipped.
+    /// Queues a file to be moved into one memfd. The move starts when blocks stop entering the cache for a moment.
+    /// Files below `JOINED_BYTES_MIN` are skipped.
     pub(super) fn join_in_a_pause(self: &Rc<Self>, file: Layout) {
         if file.length < JOINED_BYTES_MIN {
             return;

@@ -18,7 +18,7 @@ impl Charges {
         self.0.borrow_mut().remove(&file);
     }
 
-    /// Reduces the bytes that a block counts against its user's memory limit to the block's final length.
+    /// Once a block's final length is known, releases any excess that was charged to its user's memory limit.
     pub(super) fn settle(&self, block: BlockId, length: u32) {
         if let Some(permit) = self.0.borrow_mut().get_mut(&block.file).and_then(|blocks| blocks.get_mut(&block.index)) {
             permit.shrink_to(length.into());

@@ -1,8 +1,8 @@
 //! Fetches blocks from other workers: from a block's former owner, or to make an *extra copy*, a local replica of a
 //! block that another worker owns.
 //!
-//! Budget of an extra copy: one request to the owner, and for each piece three round trips to the source and one copy
-//! in memory. The under-store gets a request only if no worker delivers.
+//! An extra copy costs one request to the owner. The block is then transferred in pieces, and each piece costs three
+//! round trips to the source and one copy in memory. The under-store gets a request only if no worker delivers.
 
 use super::fetch::{FetchTask, Fetched, Fill, pieces};
 use super::{AttachedFile, BlockRange, Shard, add};
@@ -34,9 +34,9 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(2);
 const SLOWNESS_MAX: f64 = 8.0;
 
 impl Shard {
-    /// Finds a former owner of the block that still caches at least the end of `range`. Returns `None` if there is
-    /// none. Also returns `None` for a local-folder under-store, which is read directly unless a draining worker hands
-    /// the block over.
+    /// Finds a former owner of the block from which to fetch `range`. Only the end of the range is probed. Returns
+    /// `None` if no former owner has that cached. Also returns `None` for a local-folder under-store, which is read
+    /// directly unless a draining worker hands the block over.
     pub(super) async fn former_owner(&self, file: &AttachedFile, range: Range<u64>) -> Option<Holder> {
         if !file.is_handed_on() && self.view().store(file.claims.mount).is_ok_and(|store| store.local().is_some()) {
             return None;
@@ -73,8 +73,8 @@ impl Shard {
         fetched.ok().inspect(|_| add(&self.counters.moved_bytes, length))
     }
 
-    /// Starts to copy the missing parts of a block from another worker. The parts are marked as in flight first, so
-    /// that workers that are sent here to copy the same block wait for them instead of missing.
+    /// Starts to copy the missing parts of a block from another worker. The parts are marked as in flight first. If a
+    /// third worker asks this one for those parts meanwhile, it then waits for them instead of getting a cache miss.
     pub(super) fn start_copy(self: &Rc<Self>, task: FetchTask, wanted: &BlockRange) {
         let whole = BlockRange { range: 0..wanted.block_length, ..*wanted };
         if self.indexed(task.hold.id).is_none() {
@@ -100,8 +100,8 @@ impl Shard {
         if left.is_empty() {
             return;
         }
-        // Fetch the rest from the under-store, in larger requests. The new fetches start before any waiting reader runs
-        // again.
+        // Cancel the remaining pieces, and fetch them from the under-store in larger requests. There is no `await` in
+        // between, so a waiting reader that wakes up finds the new fetches already in flight.
         for fetch in left {
             self.blocks.borrow_mut().fail_fetch(fetch);
             self.in_flight.finish(whole.block, Ok(()));

@@ -79,8 +79,9 @@ impl Shard {
     }
 }
 
-/// Replaces a `VersionChanged` error with `fault`, the reason why this worker cannot use the under-store. If the worker
-/// sees the wrong directory at the under-store's path, every file merely seems to have changed.
+/// Replaces a `VersionChanged` error with `fault`, the reason why this worker cannot use the under-store. The original
+/// error would mislead: if this host has the wrong directory at the under-store's path, files fail the version check
+/// although they have not changed.
 pub(super) fn explain(failure: Failure, fault: String) -> Failure {
     if failure.status == Status::VersionChanged { Failure::new(Status::UnderStore, fault) } else { failure }
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// An extra heartbeat is sent after this many bytes were written to scratch files, or sooner if the worker has little
-/// memory.
+/// memory. This lets the master evict files before the memory is full.
 const HEARTBEAT_BYTES_MAX: u64 = 32 << 20;
 /// How long a writer waits for scratch files to be evicted, which is delayed while they are open. The next constant is
 /// how often it checks.
@@ -50,7 +50,8 @@ impl Shard {
     }
 
     /// Runs `attempt`. If it fails with `NoSpace` while this worker holds scratch files, waits until the master has
-    /// evicted those beyond their limit and tries again, up to `ATTEMPTS_MAX` attempts in all.
+    /// evicted enough of them to meet this worker's limit for scratch data. Then tries again, up to `ATTEMPTS_MAX`
+    /// attempts in all.
     pub(super) async fn retry_after_evictions<T>(
         &self,
         attempt: impl AsyncFn() -> Result<T, Failure>,

@@ -1,4 +1,5 @@
-//! Moves unfinished blocks to files on the worker's disk, and back into memory when they are sealed.
+//! Moves unfinished blocks to files on the worker's disk, and back into memory when their writer completes (seals)
+//! them. The cache decides which blocks to move.
 //!
 //! ```text
 //! in memory --the cache says so--> in a file --Write--> appended --Seal--> read back, verified, in the index
@@ -130,8 +131,8 @@ impl Shard {
         Ok(file)
     }
 
-    /// Creates a spill file with the bytes written so far, or an empty file if `content` is `None`. A failure is
-    /// reported to the cache.
+    /// Creates a spill file with the bytes written so far, or an empty file if `content` is `None`. On failure, tells
+    /// the cache that the block was not moved to disk, and returns `None`.
     async fn write_spill_file(&self, writer: WriterId, content: Option<(&Memory, usize)>) -> Option<Arc<SpillFile>> {
         let worker_state = self.worker_state().ok()?;
         let path = worker_state.spill_dir.join(self.cache.shared.next_number().to_string());

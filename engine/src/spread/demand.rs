@@ -6,8 +6,9 @@
 
 use citius_wire::ClientId;
 
-/// In each period of `HALF_LIFE_MS`, a block's owner serves this many first readers itself. Their reads do not
-/// count towards replicating the block, because sending a copy costs the owner as much as serving one reader.
+/// The number of readers that a block's owner serves itself, in each period of `HALF_LIFE_MS`, before it redirects any.
+/// Their reads do not count as demand for replicas. With so few readers a replica saves little, because sending it
+/// costs as much as serving one reader.
 const FIRST_READERS_MAX: usize = 3;
 const BYTES_PER_COPY: u64 = 16 << 20;
 /// The half-life with which the count of served bytes decays.

@@ -1,4 +1,5 @@
-//! The tree along which workers copy one block. Each passes pieces on while later ones still arrive.
+//! Arranges the workers that copy one block into a tree. A block is sent in pieces, and each worker forwards the first
+//! pieces while it still receives later ones. Every hop adds latency, so the depth is limited.
 //!
 //! ```text
 //!  owner ──▶ 1 ──▶ 2 ──▶ … ──▶ 16        first a chain, in which each link carries the block once
@@ -13,8 +14,8 @@ use citius_wire::{WORKERS_MAX, WorkerId};
 
 /// The maximum length of a chain of workers in which each copies a block from the one before.
 const DEPTH_MAX: u16 = 16;
-/// A worker that has failed to copy a block from this many others is sent to the block's owner. The remaining copies
-/// were probably evicted too.
+/// After a worker has failed to copy a block from this many peers, it is told to fetch from the block's owner. Those
+/// peers have probably evicted the block, and so have the rest.
 const FAILURES_MAX: usize = 3;
 
 /// The workers that have or are copying one block: its owner, and then the others in the order in which they asked.

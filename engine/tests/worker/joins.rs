@@ -91,8 +91,9 @@ fn files_that_were_cached_before_a_mount_are_ready_for_its_first_open() {
     peer.ask(&MapFile { handle }).unwrap();
 }
 
-/// Regression test: the worker mistook a FUSE mount's mapping of one block for an earlier mapping of the whole file. So
-/// it never merged ("joined") the blocks into the single memfd that FUSE passthrough needs.
+/// Regression test: a file was mapped as a whole and then released, while a FUSE mount kept one block mapped. The
+/// worker concluded that the whole file was still mapped. So it never merged ("joined") the blocks into the single
+/// memfd that FUSE passthrough needs.
 #[test]
 fn a_file_that_was_mapped_as_a_whole_is_joined_at_its_next_open() {
     let cluster = Cluster::start();
@@ -105,8 +106,8 @@ fn a_file_that_was_mapped_as_a_whole_is_joined_at_its_next_open() {
     drop(file_map);
     peer.ask(&JoinFiles {}).unwrap();
     assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NotFound);
-    // `NoSpace` is allowed here. Until it is unmapped, the block's old memory counts against the limit on mapped files,
-    // which keeps memory free for writers.
+    // `NoSpace` is allowed here. `of_mount` still holds the memory that the block had before the join, and that memory
+    // counts against the limit on mapped files.
     assert!(matches!(open_when_joined(&mut peer, handle), Ok(()) | Err(Status::NoSpace)));
     drop(of_mount);
     wait_until("the file is passed through", || peer.ask(&MapFile { handle }).is_ok());
@@ -185,7 +186,8 @@ fn a_joined_file_is_evicted_as_a_whole_and_gives_all_pages_back() {
         fetch(peer, handle, MEMORY_BYTES as usize / 2)
     };
     let older = cache_half(&mut peer, "older");
-    // Touch one block of the joined (single-memfd) file. With per-block eviction, that block would now outlive `older`.
+    // Read one block of `joined`, so that it was used more recently than `older`. It must still be evicted, because the
+    // blocks of a joined file share one memfd and are evicted together.
     peer.read(joined, 0, 4096).unwrap();
     let newer = cache_half(&mut peer, "newer");
     assert_eq!([joined, older, newer].map(|handle| peer.ask(&Resident { handle }).unwrap().blocks.len()), [0, 2, 2]);

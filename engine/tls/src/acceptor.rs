@@ -26,7 +26,7 @@ pub const HTTPS_REQUIRED: &str =
 /// Performs the server side of TLS on new connections. Holds the certificates and the policy for requiring TLS.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
-    /// Which connections must use TLS. The default is the mode of the process.
+    /// Which connections must use TLS. The default is the process-wide setting, `TlsMode::of_process`.
     pub mode: TlsMode,
     /// An administrator's certificate, which HTTP uses instead of the cluster's certificates.
     pub files: Option<Arc<CertificateFiles>>,

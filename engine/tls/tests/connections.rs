@@ -78,7 +78,8 @@ async fn a_connection_has_tls_if_either_side_insists() {
     }
 }
 
-/// Without TLS, a program at the address of a dead server could relay the handshake, and take over the connection.
+/// A program at the address of a dead server could relay the handshake to a real server, and then take over the
+/// connection. Such a relay works without TLS, and must be refused with TLS.
 #[tokio::test]
 async fn a_relay_that_decrypts_is_refused() {
     let real = server(TlsMode::Off).await;

@@ -16,8 +16,8 @@ pub struct FolderId {
     pub inode: u64,
 }
 
-/// Evidence that a worker and the master see the same directory as a local-folder under-store. The worker describes an
-/// entry, and the master looks for that entry in its own directory.
+/// Evidence that the path of a local-folder under-store leads to the same directory on a worker and on the master. The
+/// worker describes an entry, and the master looks for that entry in its own directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum FolderSample {
     /// An entry of the directory. If the directory is writable, the entry is newly created with a random name.
@@ -42,7 +42,8 @@ pub struct FolderComparison {
     pub mount: MountId,
     /// The id of the under-store's root directory on the worker's machine.
     pub folder: FolderId,
-    /// A master's directory id that an earlier comparison has matched with `folder`.
+    /// The directory's id on the master's machine, if an earlier request has proved that it is the same directory as
+    /// `folder`. If the master still sees this id, no new proof is needed.
     pub same_as: Option<FolderId>,
     /// An entry of the worker's directory, for the master to look for in its own. It is sent in a second request, if
     /// comparing the ids was inconclusive.

@@ -7,10 +7,10 @@
 //!  header with Flags::ADDED: | length u32 | table: rkyv archive of a vector of entries | zeros | archive of the message |
 //! ```
 //!
-//! An entry has the number of its field, and its occurrence: a field of `FileInfo` occurs once for each entry of a
-//! listing. Writer and reader count alike, because rkyv visits a message in the same order in both directions. A
-//! default value has no entry, and a message without entries has no table. So it has the bytes, and the cost, that it
-//! had before the field.
+//! Each table entry names its field by a number that is unique in the protocol. A field can occur many times in a
+//! message: a listing has one `FileInfo` per file. So the entry also says which occurrence it belongs to. Writer and
+//! reader count occurrences alike, because rkyv serializes and deserializes in the same order. A default value gets no
+//! entry, and a message without entries gets no table. Such a message is encoded exactly as before the field was added.
 
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -20,7 +20,7 @@ use rkyv::ser::{Positional, Writer};
 use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
 use rkyv::{Archive, Archived, Deserialize, Place, Serialize};
 
-/// The error type of rkyv without a trace, so that validating hostile bytes allocates nothing.
+/// The rkyv error type that carries no details, so that rejecting malicious input allocates no memory.
 pub(crate) type ArchiveError = rancor::Failure;
 pub(crate) type Serializer<'a> = HighSerializer<Serialized, ArenaHandle<'a>, ArchiveError>;
 pub(crate) type Deserializer<'a> = Strategy<TableReader<'a>, ArchiveError>;
@@ -30,7 +30,8 @@ pub trait ToArchive: for<'a> Serialize<Serializer<'a>> {}
 
 impl<T> ToArchive for T where T: for<'a> Serialize<Serializer<'a>> {}
 
-/// A type that can be validated and read from such an archive. rkyv's derive macros provide this.
+/// A type that can be validated and read from an rkyv archive, together with its `Added` fields. rkyv's derive macros
+/// provide this.
 pub trait FromArchive:
     Archive<Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>> + for<'a> Deserialize<Self, Deserializer<'a>>>
     + Sized
@@ -53,7 +54,8 @@ impl<T> FromArchive for T where
 #[derive(Debug)]
 pub struct Added<const NUMBER: u16>;
 
-/// Whether a stored archive begins with a table of added fields. The layout must be stored together with the archive.
+/// Whether a serialized value (an rkyv archive) is preceded by a table with the values of its `Added` fields. The
+/// reader needs to know this, so store it together with the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
     /// There is no table, because all added fields have their default values. Earlier releases can read the archive.
@@ -88,11 +90,13 @@ pub fn read_archive<T: FromArchive>(bytes: &[u8], layout: Layout) -> Option<T> {
 struct Entry {
     number: u16,
     occurrence: u32,
-    /// The archive of the field's value. It always begins with a table, so that the value can have added fields too.
+    /// The serialized value of the field. It always begins with its own table of `Added` fields, because the value's
+    /// type can have such fields too.
     value: Vec<u8>,
 }
 
-/// How often each added field has occurred in a message so far.
+/// For each `Added` field, counts how many times it has occurred in the message so far. A field of a list's element
+/// type occurs once per element.
 #[derive(Default)]
 struct Occurrences(Vec<(u16, u32)>);
 
@@ -159,7 +163,7 @@ impl<E> Writer<E> for Serialized {
 /// Reads the values of `Added` fields from the table that precedes a message, while the message is deserialized.
 #[derive(Default)]
 pub struct TableReader<'a> {
-    /// The table's entries, sorted by number and occurrence.
+    /// The table's entries, sorted by field number, and then by the order in which they occur in the message.
     entries: &'a [ArchivedEntry],
     occurrences: Occurrences,
 }

@@ -1,4 +1,6 @@
-//! The handshake that opens every connection: both sides prove that they have the token, and neither sends it.
+//! The handshake that opens every connection: both sides prove that they have the same secret token, and neither sends
+//! it. A server accepts both the *cluster's token*, which administrators and workers use, and the less privileged
+//! *client token*.
 //!
 //! ```text
 //! client                                          server
@@ -8,7 +10,7 @@
 //!                                        <-   Admission{server's MAC, Welcome} + payload, or a failure
 //! ```
 //!
-//! Each MAC is a BLAKE3 hash of the client's token and the bytes of hello and challenge. Therefore:
+//! Each MAC is a BLAKE3 hash of the token that the client uses and the bytes of hello and challenge. Therefore:
 //!
 //! - a recorded MAC is of no use, because each side has put a new nonce into it;
 //! - a MAC cannot be reflected, because client and server hash with different contexts;
@@ -73,7 +75,8 @@ pub struct Credentials {
     pub token: Token,
     /// The client that connects.
     pub client: ClientId,
-    /// The user who runs the client, in at most [`USER_BYTES_MAX`]; empty for workers and masters. It is not verified.
+    /// The name of the user who runs the client, at most [`USER_BYTES_MAX`] bytes long. It is empty for workers and
+    /// masters, and is not verified.
     pub user: String,
     /// The service to connect to.
     pub target: Target,
@@ -159,7 +162,7 @@ impl Request for Proof {
 /// The identity of a server.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Welcome {
-    /// The worker; 0 for a master.
+    /// The server's worker id, or 0 if the server is a master.
     pub worker: WorkerId,
     /// The version of the hash ring that the server knows. A master that is not the leader sends 0.
     pub epoch: Epoch,

@@ -29,8 +29,8 @@ pub struct InterfaceTraffic {
     pub read_bytes: u64,
     /// Bytes of files received from programs.
     pub written_bytes: u64,
-    /// The part of `read_bytes` that no worker has counted, because it was read again from an already mapped block or
-    /// from a cache in front of the server.
+    /// The part of `read_bytes` that was served without asking a worker, and so is missing from the workers' counters.
+    /// It came from an already mapped block, or from a cache in front of the server.
     #[rkyv(with = Added<18>)]
     pub reread_bytes: u64,
     /// An S3 endpoint's limit on concurrent mutating requests, and how many each user is running now.

@@ -3,7 +3,9 @@
 //! A *lease* lets a client cache the entries of one directory, for seconds or minutes. The client polls the master for
 //! *recalls*, which invalidate cached directories. Once it has applied a poll's recalls, its *session* is live until
 //! [`SESSION_TERM`] after that poll was sent. The cache may be used only while the session is live. So an unresponsive
-//! client delays a change by at most [`SESSION_TIMEOUT`], and an idle client can stop polling and keep its cache.
+//! client delays a change by at most [`SESSION_TIMEOUT`].
+//!
+//! An idle client can stop polling without discarding its cache. It must poll again before it uses the cache.
 
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};

@@ -49,7 +49,8 @@ pub struct LockedFile {
     pub holder: ClientId,
     /// The number by which that client identifies the file.
     pub number: u64,
-    /// The path of the file. The master uses it only for the first lock, and then follows renames and deletes itself.
+    /// The path of the file. The master reads it only when the first lock is taken. After that, the master tracks
+    /// whether the file is renamed or deleted.
     pub path: String,
 }
 

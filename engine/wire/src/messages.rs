@@ -1,8 +1,8 @@
 //! The types that can be the header of a frame.
 //!
-//! Each type implements the traits of this file by itself, so that this crate compiles its serializer and its
-//! deserializer once. A blanket implementation would be generic, and every crate that sends a batch would compile the
-//! code for all operations again.
+//! Each type has its own, non-generic implementation of these traits, so its serializer and deserializer are compiled
+//! only once, in this crate. A blanket implementation would be generic, and every crate that sends a batch would
+//! compile the code for all operations again.
 
 use crate::*;
 

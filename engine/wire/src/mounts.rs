@@ -26,8 +26,9 @@ pub struct MountInfo {
     pub read_only: bool,
     /// The sync interval; see [`crate::Operation::MountAdd`].
     pub sync_interval_ms: i64,
-    /// The requests of all workers and masters to its under-store, since each of them started. It is boxed to keep
-    /// [`crate::Outcome`] small: every result of a batch takes as much memory as the largest variant.
+    /// Counts the requests that all workers and masters have sent to this mount's under-store, since each process
+    /// started. It is boxed to keep [`crate::Outcome`] small: every result of a batch takes as much memory as the
+    /// largest variant.
     pub traffic: Box<MountTraffic>,
     /// The number of paths whose attributes only the masters keep. These attributes are lost when the mount is removed.
     #[rkyv(with = Added<20>)]

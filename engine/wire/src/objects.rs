@@ -10,8 +10,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The name prefix of files that belong to unfinished uploads. S3 listings hide these files.
 pub const UPLOAD_FILE_PREFIX: &str = ".citius-upload-";
-/// The length of the file name of a multipart upload's part after `UPLOAD_FILE_PREFIX`: two ids and a dash. It tells
-/// parts from clients' temporary files, which have the same prefix.
+/// The file of a multipart upload part is named `UPLOAD_FILE_PREFIX`, followed by two ids joined by a dash. This is the
+/// length after the prefix. Clients' temporary files have the same prefix, but names of another length.
 const PART_IDS_BYTES: usize = 65;
 /// The property that marks a directory as created implicitly, as the parent of an S3 key. Only such directories are
 /// removed automatically when they become empty.
@@ -27,8 +27,8 @@ pub const UPLOADS_LISTED_MAX: usize = 256;
 
 /// Whether a file name belongs to a part of a multipart upload. The master shows such files only to S3 endpoints.
 pub fn is_part_name(name: &str) -> bool {
-    // Only the length tells a part from a client's temporary file. Parts cannot get a prefix of their own, because
-    // under-stores already hold the parts of unfinished uploads under these names.
+    // Clients' temporary files have the same prefix, so only the length of the name identifies a part. Parts cannot get
+    // a prefix of their own, because under-stores already hold the parts of unfinished uploads under these names.
     name.strip_prefix(UPLOAD_FILE_PREFIX).is_some_and(|ids| ids.len() == PART_IDS_BYTES)
 }
 
@@ -78,7 +78,7 @@ pub enum ObjectOperation {
 /// Says when to read an object's tags, which costs an extra request to the store.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TagLookup {
-    /// Tags are read only if the store reports that the object has some. Not every store reports that.
+    /// Tags are read only if the store reports a nonzero tag count for the object. Some stores report no count.
     IfCounted,
     /// Tags are always read.
     Always,
@@ -150,7 +150,7 @@ pub struct WriteTerms {
     /// The properties of the new version.
     pub properties: Properties,
     /// The multipart upload that this write completes, and a digest of the chosen parts. If the upload is not open,
-    /// setting the terms fails with `Aborted`.
+    /// applying these `WriteTerms` to the write fails with `Aborted`.
     pub completes: Option<(UploadId, [u8; 16])>,
     /// The attributes that the file gets together with its content. If the file's permissions are changed during the
     /// write, that change takes precedence.
@@ -164,14 +164,14 @@ pub struct WriteTerms {
     /// has become read-only since the open.
     #[rkyv(with = Added<25>)]
     pub is_open: bool,
-    /// Whether the write is speculative: it forwards the parts of the multipart upload in `completes` before the S3
-    /// client has completed that upload. It stays speculative until these `WriteTerms` are replaced. Until then, a
-    /// conflicting change or an abort of the upload cancels it. In a bucket, a superuser may begin such a write before
-    /// its parent directory exists.
+    /// Whether the write was started early, before the S3 client completed the multipart upload in `completes`. Such a
+    /// write is cancelled by a conflicting change, or by an abort of the upload. It becomes a normal write when these
+    /// `WriteTerms` are replaced. In a bucket, a superuser may begin such a write before its parent directory exists.
     #[rkyv(with = Added<47>)]
     pub is_tentative: bool,
     /// The permissions of the access-restricted files from which this write copies bytes. The new file gets a mode that
-    /// denies access to the same users. The create fails with `PermissionDenied` if the user cannot set that mode.
+    /// keeps out the users who cannot access those files. The create fails with `PermissionDenied` if the caller cannot
+    /// set that mode.
     #[rkyv(with = Added<55>)]
     pub sources: Vec<Permissions>,
 }
@@ -196,11 +196,12 @@ pub struct Upload {
     pub properties: Properties,
     /// When the upload began, in milliseconds since 1970.
     pub began_ms: u64,
-    /// When the upload last changed, on the masters' replicated expiry clock, which is not the time of day.
+    /// When the upload last changed, on the Raft log's own clock. That clock measures elapsed time for timeouts, and
+    /// does not give the time of day.
     pub changed_ms: u64,
     /// Whether the upload is open, completed or aborted.
     pub phase: UploadPhase,
-    /// The permissions of the private files from which parts were copied; see [`WriteTerms::sources`].
+    /// The permissions of the access-restricted files from which parts were copied; see [`WriteTerms::sources`].
     #[rkyv(with = Added<56>)]
     pub sources: Vec<Permissions>,
 }

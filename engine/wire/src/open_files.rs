@@ -5,8 +5,9 @@ use crate::ids::ClientId;
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// How long other clients' opens wait for a file's last bytes after a FUSE mount has [announced its
-/// close](crate::Operation::AnnounceClose). Repeating the announcement extends the wait.
+/// How long other clients' opens of a file are delayed after a FUSE mount has
+/// [announced](crate::Operation::AnnounceClose) that a program closed it. This gives the mount time to publish the last
+/// writes. Repeating the announcement extends the delay.
 pub const CLOSE_NOTICE: Duration = Duration::from_secs(2);
 
 /// Creates a file that must not exist, as `O_EXCL` does, and reserves its name.
@@ -21,6 +22,7 @@ pub struct ReservedCreate {
     pub path: String,
     /// The write type, which says whether the file is in the cache, the under-store or both when `close` returns.
     pub write_type: WriteType,
-    /// The client that owns the reservation, and so may retry the create. It may keep this id across restarts.
+    /// The client for which the file's name is reserved, and which may therefore retry the create. It may keep this id
+    /// across restarts.
     pub holder: ClientId,
 }

@@ -1,4 +1,4 @@
-//! Tells the token handshake whether its connection runs over TLS.
+//! Describes whether a connection uses TLS. The authentication handshake needs to know that.
 
 use crate::status::{Failure, Status};
 use core::fmt;
@@ -14,11 +14,11 @@ pub struct ChannelBinding(pub [u8; 32]);
 /// The protection of a connection that a server has accepted.
 #[derive(Clone, Copy, Debug)]
 pub enum Protection {
-    /// The connection runs inside the TLS session with this binding.
+    /// The connection uses TLS. The value is a secret that identifies the TLS session.
     Tls(ChannelBinding),
-    /// The connection is plain, and the server allows that.
+    /// The connection does not use TLS, and the server allows that.
     Plain,
-    /// The connection is plain, but the server requires TLS.
+    /// The connection does not use TLS, but the server requires it.
     Missing,
 }
 
@@ -33,7 +33,7 @@ impl Protection {
 }
 
 impl Failure {
-    /// Whether a server has refused a hello because its connection lacks TLS.
+    /// Whether this failure means that the server refused the connection for not using TLS.
     pub fn is_tls_required(&self) -> bool {
         self.message == TLS_REQUIRED
     }

@@ -38,7 +38,7 @@ pub struct ClusterInfo {
     pub mounts: Vec<MountInfo>,
     /// Problems that an operator should know about, as sentences. Advice follows the last semicolon.
     pub warnings: Vec<String>,
-    /// The traffic of each interface.
+    /// The traffic of each interface through which clients use the cluster, such as the S3 API.
     #[rkyv(with = Added<4>)]
     pub interfaces: Vec<InterfaceTraffic>,
 }

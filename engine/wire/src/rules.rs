@@ -86,7 +86,7 @@ const fn internal<'a>(action: &'static str) -> Rule<'a> {
 }
 
 impl Operation {
-    /// Whether the operation needs more rights than the client token can have.
+    /// Whether only administrators or servers may request the operation.
     pub fn is_administrative(&self) -> bool {
         !matches!(self.rule().callers, Callers::Users(role) if role < Administrator)
     }
@@ -96,7 +96,8 @@ impl Operation {
         match self {
             Self::Stat { path } => query("stat", Reader).on(path),
             Self::Open { path, .. } | Self::OpenIfCached(path) => query("open", Reader).on(path).needs(READ),
-            // This request names no path. Permissions are checked once the master has found the moved file's new path.
+            // This reopens a file that was renamed while it was open. The client does not know the new path, so
+            // permissions are checked later, once the master has found it.
             Self::OpenMoved(_) => query("open-moved", Reader),
             Self::Lease { path, .. } => query("lease", Reader).on(path),
             Self::UpdateHolds(_) => query("update-holds", Reader),
@@ -263,8 +264,8 @@ fn of_access(operation: &AccessOperation) -> Rule<'_> {
         AccessOperation::SetUser(_) => change("user-set", Administrator),
         AccessOperation::RemoveUser(_) => change("user-rm", Administrator),
         AccessOperation::Tokens(_) => query("tokens", Monitor),
-        // Servers may issue tokens too. A worker that runs a user's command requests a token for each run, on behalf of
-        // that user.
+        // Servers may request tokens too. Each time a worker executes a command for a user, it requests a token on
+        // behalf of that user.
         AccessOperation::IssueToken { .. } => {
             Rule { callers: Callers::ServersOrAdministrators, ..change("token-add", Administrator) }
         }

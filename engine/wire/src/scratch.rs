@@ -12,8 +12,8 @@ pub const SCRATCH_URI: &str = "scratch:";
 pub const SCRATCH_SIZE_OPTION: &str = "size";
 /// How long a hold (a lease that protects an open scratch file from eviction) lasts after a renewal.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a newly opened scratch file is protected from eviction if the client never renews its hold. This is short,
-/// because a program that exits right after a read does not release the hold.
+/// How long a newly opened scratch file is protected from eviction if the client never renews that protection. This is
+/// short, because a program that exits right after a read never reports the close.
 pub const NEW_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client's update on a hold, the lease that protects an open scratch file from eviction. It is idempotent.

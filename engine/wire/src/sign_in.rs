@@ -30,7 +30,8 @@ pub enum SignIn {
     /// Reports a credential that a server has rejected. The leader logs and delays the refusal like any other failed
     /// sign-in.
     Rejected,
-    /// The number of rejected credentials that a server has had no time to report. The audit log counts them as lost.
+    /// The number of credentials that a server has rejected without reporting each one. The audit log adds this to its
+    /// count of lost records.
     Unreported(u64),
 }
 
@@ -41,8 +42,8 @@ pub struct SignedIn {
     pub token: Secret,
     /// The remaining lifetime of the token.
     pub lifetime_ms: u64,
-    /// `HOST:PORT` of the masters, with commas between them. The process that has called the leader fills this field
-    /// in.
+    /// `HOST:PORT` of the masters, with commas between them. This is filled in by the process that receives the reply,
+    /// not by the leader.
     pub masters: String,
 }
 

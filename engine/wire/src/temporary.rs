@@ -4,7 +4,7 @@
 /// The suffixes of temporary names. Many programs use `.tmp`, huggingface_hub uses `.incomplete`, and rclone and
 /// browsers use `.partial`.
 const SUFFIXES: [&str; 3] = [".tmp", ".incomplete", ".partial"];
-/// The name suffix of the directories in which Orbax collects a checkpoint.
+/// The suffix of the temporary directories to which Orbax, the checkpoint library of JAX, writes.
 const DIRECTORY_SUFFIX: &str = "-tmp";
 /// The name prefixes of git's temporary object and pack files.
 const GIT_PREFIXES: [&str; 3] = ["tmp_obj_", "tmp_pack_", "tmp_idx_"];

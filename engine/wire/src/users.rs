@@ -179,12 +179,12 @@ pub enum AccessOperation {
     Permissions(String),
     /// Changes the ACLs of a path.
     ChangeAcl(String, AclChange),
-    /// Returns the [`AccessOutcome::Usage`] of one user, or of the largest users of each limit. Only administrators see
-    /// other users' usage.
+    /// Returns the [`AccessOutcome::Usage`] of the named user. Without a name, it lists for each limit the users who
+    /// use the most of it. Only administrators see other users' usage.
     Usage(Option<String>),
     /// Checks that these users and groups exist before they get rights on a path, and fails with `NotFound` otherwise.
-    /// Numeric ids always pass. So does any name if the cluster has no users, or if the path takes its permissions from
-    /// a local-folder under-store.
+    /// Numeric ids are not checked. Nothing is checked if the cluster has no users, or if the path takes its
+    /// permissions from a local-folder under-store.
     CheckNames(String, Vec<AclTag>),
 }
 

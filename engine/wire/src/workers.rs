@@ -54,7 +54,7 @@ pub enum WorkersOutcome {
 /// A worker, with the unpersisted files that depend on it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WorkerStatus {
-    /// The worker's id, addresses and last incarnation.
+    /// The worker's id, addresses and last incarnation (the id of one run of its process).
     pub member: Member,
     /// Whether the worker runs and takes new blocks.
     pub state: WorkerState,
@@ -69,9 +69,9 @@ pub struct WorkerStatus {
 /// The membership state of a worker.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkerState {
-    /// The worker is in the ring.
+    /// The worker is in the hash ring, so blocks are assigned to it.
     Live,
-    /// The worker runs, but has left the ring.
+    /// The worker still runs, but has left the hash ring that assigns blocks to workers.
     Draining,
     /// The worker has stopped, or misses its heartbeats.
     Down,
@@ -109,7 +109,7 @@ pub struct Holdings {
 pub struct Holders {
     /// Says where the file's blocks are stored. This changes when the file is re-replicated to other workers.
     pub origin: Origin,
-    /// The holders that are running, with their current addresses.
+    /// The running workers that hold the block, with their current addresses.
     pub running: Vec<Member>,
     /// The holders that are down, but may return with the block in their journals.
     pub down: Vec<WorkerId>,
@@ -120,7 +120,7 @@ pub struct Holders {
 pub struct CopyReport {
     /// The worker.
     pub worker: WorkerId,
-    /// The worker's incarnation.
+    /// Identifies the current run of the worker's process.
     pub incarnation: Incarnation,
     /// The state of the worker's journal.
     pub journal: JournalUsage,
@@ -145,8 +145,8 @@ pub struct CopyOrders {
 /// its on-disk journal, and verifies and syncs them.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CopyJob {
-    /// The capability claims that identify the file to copy, and allow reading it.
+    /// Identifies the file to copy and allows reading it. These are the fields of a capability (a signed permission).
     pub source: Claims,
-    /// The epoch of the ring that places the blocks.
+    /// The version of the hash ring that decides which workers get the copies.
     pub epoch: Epoch,
 }

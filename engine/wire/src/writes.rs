@@ -16,13 +16,13 @@ pub struct Created {
     pub file: FileKey,
     /// The hash that decides which workers get the file's blocks.
     pub place: Place,
-    /// The epoch of the ring that places the file's blocks.
+    /// The version of the hash ring that assigns the file's blocks to workers.
     pub epoch: Epoch,
     /// Block size in bytes.
     pub block_bytes: u32,
     /// The write type, which says whether the file is in the cache, the under-store or both when `close` returns.
     pub write_type: WriteType,
-    /// The capability to show to workers.
+    /// The signed permission to write this file, which the client presents to workers.
     pub capability: Vec<u8>,
     /// Milliseconds from now until the writer lease ends, unless it is renewed.
     pub lease_ms: u32,
@@ -41,7 +41,8 @@ pub struct Created {
     /// [`Stage::copied`](crate::Stage::copied).
     #[rkyv(with = Added<46>)]
     pub copies_within: Option<MountId>,
-    /// Whether the masters treat the write as [tentative](crate::WriteTerms::is_tentative). Earlier releases do not.
+    /// Whether the masters have accepted the write as [tentative](crate::WriteTerms::is_tentative), so that a
+    /// conflicting change cancels it. Masters of earlier releases never do.
     #[rkyv(with = Added<49>)]
     pub is_tentative: bool,
 }
@@ -99,7 +100,7 @@ impl Closing {
 /// The file attributes from a client's [`Closing`], in the form in which the worker forwards them to the master.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WriterAttributes {
-    /// The user in the writer's capability, who must be allowed to set the attributes.
+    /// The user to whom the master granted the write. This user must be allowed to set the attributes.
     pub user: String,
     /// Attributes to set in addition to those in the write's `WriteTerms`.
     pub attributes: Attributes,

@@ -41,7 +41,8 @@ mod newer {
     }
 }
 
-/// A release that adds a field whose type has an added field itself.
+/// A third release, in which `Added` fields are nested: the new field `deleted` holds rows, and each row has the added
+/// field `id`.
 mod newest {
     use super::*;
 

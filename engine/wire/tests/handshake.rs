@@ -1,6 +1,7 @@
 //! The handshake between honest peers, and against peers that lack the token.
 //!
-//! The hello once contained the token, so any program that listened on the port of a dead master received it.
+//! In an earlier version, the client's first message contained the token, so any program that listened on the port of a
+//! dead master received it.
 
 #![allow(clippy::unwrap_used)]
 
@@ -107,8 +108,9 @@ fn a_reflected_proof_is_refused() {
     assert_eq!(finish_client(&mut client, &reflected).unwrap_err().status, Status::Unauthenticated);
 }
 
-/// An attacker who has only the client token must not be able to pose as the server to an administrator. Both recorded
-/// handshakes use the same nonces, so the second one's final reply is the best forgery that such an attacker can make.
+/// An attacker who has only the client token must not be able to pose as the server to an administrator. The test
+/// records a handshake with each token, using the same nonces. It then gives the administrator the final reply that was
+/// made with the client token, which is the attacker's best forgery.
 #[test]
 fn the_client_token_cannot_answer_an_administrator() {
     let Recording { mut client, frames, .. } = record(TOKEN, &TOKEN);

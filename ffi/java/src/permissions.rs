@@ -107,7 +107,7 @@ pub fn initial_mode<'local>(
 ) -> i32 {
     call(env, &class, |env| {
         let parent = permissions_above(&*handles::get::<Client>(client)?, &path.try_to_string(env)?)?;
-        // Any user will do here, because the default mode does not depend on the user.
+        // Compute the mode that the master would assign. It does not depend on the user, so pass a dummy user.
         let given = parent.of_new_entry(&User::new("", UserRole::Writer), is_directory);
         let mode = match parent.default.0.is_empty() {
             true => given.flags | masked.cast_unsigned(),

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "citius-drafts-";
 
-/// A locked drafts folder. The last process to drop its lock removes the folder.
+/// A locked folder in which a mount saves its unpublished file changes (drafts). The last process to drop its lock
+/// removes the folder.
 pub(crate) struct DraftsDir {
     path: PathBuf,
     lock: File,

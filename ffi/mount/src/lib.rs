@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  programs ─▶ kernel ─▶ /dev/fuse ─▶ server ─▶ Vfs ─▶ cluster
-//!                           └─ the supervisor holds it and the saved nodes, and starts the next server when one ends
+//!                           └─ the supervisor holds /dev/fuse and the inode table, and restarts the server
 //! ```
 //!
 //! - `tree/` has the [`Vfs`], which implements inodes, handles, directories and locks without depending on the kernel.

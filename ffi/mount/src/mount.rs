@@ -36,8 +36,8 @@ pub struct MountOptions {
 /// Determines which permissions the programs on a mount have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Callers {
-    /// Programs act as the cluster user that the mount is logged in as. File modes are also checked against their local
-    /// user.
+    /// Programs act as the cluster user that the mount is logged in as. In addition, file modes are checked against the
+    /// local user who runs the program.
     #[default]
     Accounts,
     /// Each local account except root has the permissions of the cluster user with the same name.
@@ -66,8 +66,8 @@ pub struct Session {
     pub device: OwnedFd,
     /// A memfd with the table of inodes and file handles that the kernel knows, which outlives each server process.
     pub nodes: OwnedFd,
-    /// The [`device_number`] of the mount, used to find a process's descriptors for it in `/proc`. Without it, closing
-    /// a duplicated descriptor looks like the last close, and publishes the file.
+    /// The [`device_number`] of the mount. It shows which of a process's descriptors in `/proc` belong to this mount.
+    /// If it is `None`, closing a duplicated descriptor looks like the last close, and publishes the file.
     pub number: Option<String>,
 }
 

@@ -35,12 +35,14 @@ const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 const CRASH_SIGNALS: [Signal; 6] = [Signal::ABORT, Signal::BUS, Signal::FPE, Signal::ILL, Signal::SEGV, Signal::SYS];
 /// The exit code of a Rust program whose main thread has panicked.
 const PANIC_CODE: i32 = 101;
-/// A marker file that exists while a server may have unsent write-back changes. The supervisor takes an empty drafts
-/// folder to mean that nothing is left to send, but some changes, such as deletes, have no draft file.
+/// A marker file that exists while a server may have unsent write-back changes. It is in the folder where the server
+/// saves unsent file contents. The supervisor assumes that all changes were sent if that folder is empty. Without the
+/// marker, it would miss changes that have no content, such as deletes.
 const QUEUE_MARKER: &str = "queue";
 /// A newly installed program that crashes within this time after its start is considered broken.
 const START_DURATION: Duration = Duration::from_secs(10);
-/// How often the supervisor checks for a server that has died but cannot exit. No signal reports that state.
+/// How often the supervisor checks for a server that was killed, but cannot exit because a thread is blocked in the
+/// kernel. No signal reports that state.
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The program that a server runs.
@@ -52,8 +54,8 @@ enum Program {
     Installed,
 }
 
-/// Owns a mount and its FUSE server process. Dropping it unmounts and kills the server, which loses any unpublished
-/// changes.
+/// Owns a mount and its FUSE server process. Dropping it unmounts the file system and kills the server. Changes that
+/// were not yet committed to the cluster are then lost.
 pub struct Supervisor {
     dir: PathBuf,
     /// The device number, which distinguishes this mount from a later one at the same directory.
@@ -71,8 +73,8 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Mounts at a canonical path, and starts `command` as the FUSE server. The command must run this executable and
-    /// call [`serve_supervised`]; file system calls block until then. Unpublished changes are saved in a new folder in
-    /// `spool_dir`.
+    /// call [`serve_supervised`]. Calls on the mounted file system block until the server has done so. Unpublished
+    /// changes are saved in a new folder in `spool_dir`.
     ///
     /// # Errors
     /// If mounting or starting the server fails.
@@ -163,8 +165,8 @@ impl Supervisor {
         if self.drafts.is_empty() && status.code().is_some_and(|code| code != 0) {
             return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
         }
-        // If unpublished changes are left, the server has crashed or was being replaced. Run another server until the
-        // last file is closed.
+        // A server that stops normally leaves no unsent changes. If some are left, it has crashed or has exited for an
+        // upgrade. Run another server until the last file is closed.
         if self.drafts.is_empty() { Ok(()) } else { self.run().await }
     }
 
@@ -223,9 +225,9 @@ fn spawn(program: &OsStr, template: &Command, [device, nodes]: [&OwnedFd; 2], dr
     command.process_group(0).spawn()
 }
 
-/// Serves the mount in a process that a [`Supervisor`] has started. Needs tokio. After SIGTERM it returns once no
-/// drafts are left, and after SIGHUP once all drafts are saved for the next server. The runtime must then shut down
-/// without waiting for its blocking threads.
+/// Serves the mount in a process that a [`Supervisor`] has started. Needs tokio. After SIGTERM it returns once no file
+/// has uncommitted changes. After SIGHUP it returns once all such changes are saved for the next server. The runtime
+/// must then shut down without waiting for its blocking threads.
 ///
 /// # Errors
 /// As [`Server::new`] and [`Server::run`].

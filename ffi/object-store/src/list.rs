@@ -117,8 +117,8 @@ fn may_contain_later(directory: &Path, offset: &Path) -> bool {
 
 /// Returns a name that the listing of `directory` can start after without missing any object that follows `offset`.
 ///
-/// The name in `offset` itself will not do: the directory `a` comes before the name `a.b`, but its object `a/x` comes
-/// after it.
+/// Starting after the name in `offset` could miss objects. With the offset `a.b`, it would skip the directory `a`,
+/// although the object `a/x` sorts after `a.b`.
 fn last_skipped_name<'a>(directory: &Path, offset: &'a Path) -> &'a str {
     let offset: &str = offset.as_ref();
     let rest = if directory.is_root() { Some(offset) } else { offset.strip_prefix(&format!("{directory}/")) };

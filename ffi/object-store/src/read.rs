@@ -61,8 +61,8 @@ impl CitiusStore {
         loop {
             let file = self.client.open(&path).await.map_err(|error| of_source(error, location))?;
             match read(file).await {
-                // A `Precondition` error from Citius means that the file was replaced, so retry. If the caller's own
-                // condition (such as `if_match`) failed, `source` has another type.
+                // If `source` is a Citius error, the file was replaced during the read, so retry. Any other
+                // `Precondition` error means that the caller's own condition (such as `if_match`) failed.
                 Err(object_store::Error::Precondition { source, .. })
                     if source.is::<Error>() && versions < VERSIONS_MAX =>
                 {

@@ -110,8 +110,8 @@ impl MultipartUpload for Upload {
     async fn abort(&mut self) -> Result<()> {
         let first = self.parts.0.lock().drain(..).next();
         let Some(writer) = self.writer.take() else { return Ok(()) };
-        // Drive the first part while waiting for the lock. It may hold the lock, and its caller may never poll it
-        // again.
+        // Poll the first part's future while waiting for the writer's lock. That future may hold the lock, and would
+        // never release it if nobody else polls it.
         let drive_first = async {
             OptionFuture::from(first).await;
             future::pending().await
@@ -134,8 +134,8 @@ impl PartQueue {
     /// Writes the parts up to and including `last`.
     async fn write_through(&self, last: &Append) -> Result<(), Error> {
         loop {
-            // Read the queue before checking whether `last` has finished. If the queue was empty and `last` is
-            // unfinished, the upload must then have been aborted.
+            // Read the queue before checking whether `last` has finished. In the other order, another task could finish
+            // and dequeue `last` in between, and the empty queue would be mistaken for an aborted upload.
             let first = self.0.lock().front().cloned();
             if let Some(result) = last.peek() {
                 return result.clone();

@@ -116,7 +116,8 @@ impl Calls {
     fn read(&self, path: String, start: Option<i64>, end: Option<i64>) -> PyResult<u64> {
         self.start(|client| async move {
             let read = match read_slice(&client, &path, start, end).await {
-                // The file was replaced. Retry once, because the second open makes the master check the under-store.
+                // The file was replaced during the read. Retry once: the new open makes the master check the
+                // under-store, and so finds the current version.
                 Err(error) if error.status() == Status::VersionChanged => read_slice(&client, &path, start, end).await,
                 read => read,
             };

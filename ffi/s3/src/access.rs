@@ -34,8 +34,8 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 const FETCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The prefix of the access key id for a user's token. The token's id follows it.
 const USER_KEY_PREFIX: &str = "CU";
-/// The maximum number of concurrent reports of failed authentications. Each report counts against the master's limit on
-/// unauthenticated connections.
+/// The maximum number of failed authentications that are being reported to the master at once. Each report counts
+/// against the master's limit on unauthenticated connections.
 const REPORTS_MAX: usize = 2;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,8 +116,8 @@ struct Shared {
     unreported: AtomicU64,
 }
 
-/// A guard that counts a failed authentication as unreported when it is dropped. This covers a client that cancels the
-/// report by hanging up.
+/// A guard that is held while a failed authentication is reported to the master. Dropping it counts the failure as
+/// unreported. So the failure is counted even if the S3 client hangs up, which cancels the report.
 struct Unreported<'a>(&'a AtomicU64);
 
 impl Drop for Unreported<'_> {

@@ -5,8 +5,9 @@
 //! number of *turns*, and gets it only if its user may still write.
 //!
 //! Each caller has its own client, because the master learns the user and the address in the handshake of a connection.
-//! The HTTP API and a shared mount keep clients for the same reason, but the three cannot use one cache: the API's
-//! clients are blocking, this cache also holds each user's role, and a mount must not evict a user who has open files.
+//! The HTTP API and multi-user FUSE mounts cache clients for the same reason. They cannot share this implementation:
+//! the HTTP API uses blocking clients, the S3 endpoint also caches each user's role, and a mount must not evict a user
+//! who has open files.
 
 use crate::access::token_id;
 use crate::error::{Result, refusal};
@@ -22,8 +23,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// The most cluster clients that are kept connected. There is one per access key, or one per source address for a
-/// user's key.
+/// The most cluster clients that are kept connected. There is one per access key. A key that is derived from a user's
+/// token has one per source address.
 const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
 /// At most `1 / STRANGERS_PART` of the allowed connections may be unauthenticated.
 const STRANGERS_PART: usize = 3;
@@ -156,7 +157,8 @@ impl Callers {
         path: impl FnOnce() -> String,
     ) -> Result<Permit> {
         if user.role < UserRole::Writer {
-            // Send a request that the master refuses for this role, so that the attempt appears in the audit log.
+            // This user's role does not allow writes. Ask the master anyway, so that it records the refused attempt in
+            // the audit log.
             let refused = client.check_names(&path(), Vec::new()).await.err();
             if refused.is_some() {
                 return Err(refusal!(

@@ -22,7 +22,8 @@ macro_rules! refusal {
 pub(crate) use refusal;
 
 impl Error {
-    /// Builds an error whose code s3s does not know, or maps to another HTTP status.
+    /// Builds an error with an explicit code and HTTP status. Use it if the `s3s` crate lacks the code, or would choose
+    /// a different status for it.
     pub(crate) fn with_code(status: StatusCode, code: &'static str, message: &'static str) -> Self {
         let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
         error.set_status_code(status);

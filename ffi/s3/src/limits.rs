@@ -1,5 +1,5 @@
 //! The resource limits and timeouts of the S3 endpoint. Each connection has a little memory outside the shared budgets,
-//! so no client can keep others from reading.
+//! so downloads still work when another client has used up those budgets.
 
 use core::time::Duration;
 
@@ -32,6 +32,7 @@ pub(crate) const SMALL_PIECE_BYTES: usize = 32 << 10;
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a client may stop reading a response before it is disconnected.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// After this time, a slow copy, bulk delete or multipart completion starts sending whitespace, and a slow recursive
-/// listing ends its page early. pyarrow gives up after 3 s of silence.
+/// How long a slow request may leave its client without data; pyarrow gives up after 3 s. After this time, a copy, bulk
+/// delete or multipart completion sends whitespace to keep the client waiting, and a recursive listing ends its page
+/// early.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);

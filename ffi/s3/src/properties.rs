@@ -13,7 +13,8 @@ pub(crate) const USER_PREFIX: &str = "x-amz-meta-";
 pub(crate) const CORS: &str = "cors";
 /// The property that marks a directory as created explicitly, by a PUT of a key that ends with a slash.
 pub(crate) const MARKER: &str = "marker";
-/// The default content type. It is not stored, so the objects of most data tools take no room in the masters' log.
+/// The default content type. It is never stored as a property. Most data tools set no other metadata, so the masters
+/// need to store no properties for their objects.
 pub(crate) const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 
 /// S3's limits on user metadata and tags.

@@ -1,10 +1,10 @@
 //! A TCP socket that sends mapped blocks without a copy, as `sendfile` does for files.
 //!
-//! With `vmsplice`, the socket refers to the pages themselves until the client has read them. That is safe only for the
-//! sealed memory of a [`View`], which is never written again. hyper passes plain slices, so views are recognized by
-//! their addresses.
+//! With `vmsplice`, the socket refers to the pages themselves until the client has read them. That is safe only for
+//! memory that is never written again, such as that of a [`View`]. The HTTP library (hyper) hands the socket plain byte
+//! slices, so the socket recognizes views by their addresses.
 //!
-//! Budget: two system calls for each MiB, and a new pipe whenever a socket is full.
+//! Sending costs two system calls for each MiB, and a new pipe whenever a socket's buffer is full.
 #![allow(unsafe_code)]
 
 use bytes::Bytes;

@@ -46,7 +46,7 @@ pub(super) fn check(history: &History, calm_until_us: u64) -> Result<(), Violati
 }
 
 /// Checks mutual exclusion: no two lock holders saw the same counter value, and no two exclusive creates of one file
-/// succeeded. A cluster fault may cost a program its lock or new file, but that program must then get an error.
+/// succeeded. A program may lose its lock or its new file in a cluster fault, but it must then get an error.
 fn check_positions(additions: &[Addition<'_>], calm_until_us: u64) -> Result<(), Violation> {
     let is_holder = |addition: &&Addition<'_>| {
         addition.position.is_some()
@@ -96,8 +96,9 @@ fn check_completeness(read: &Read<'_>, additions: &[Addition<'_>], reads: &[Read
     missed.map_or(Ok(()), |call| Err(Violation::between(kind, read.call, call)))
 }
 
-/// Checks that pausing or replacing a FUSE server only makes programs wait. Before `calm_until_us`, when the faults of
-/// the cluster begin, no system call may fail, and no exclusive create may be refused unless another has succeeded.
+/// Checks that pausing or replacing a FUSE server only makes programs wait. Until `calm_until_us`, the cluster itself
+/// has no faults. In that period no system call may fail, and an exclusive create may be refused only if another one
+/// has succeeded.
 fn check_failures(history: &History, additions: &[Addition<'_>], calm_until_us: u64) -> Result<(), Violation> {
     let mut system_calls = history.calls.iter().filter(|call| matches!(call.operation, Operation::SystemCall(_)));
     let has_no_winner = additions.is_empty() && system_calls.clone().all(|call| call.ended_us < calm_until_us);
@@ -118,7 +119,7 @@ mod tests {
     use super::*;
     use crate::history::Outcome::{Done, Entries, Exists, Hung, Saw};
 
-    /// The time at which faults begin to hit the cluster in these tests. Earlier faults hit only FUSE servers.
+    /// In these tests, faults before this time hit only FUSE servers. Later faults can also hit masters and workers.
     const STORM: u64 = 100;
 
     fn call(time: Range<u64>, operation: Operation, outcome: Outcome) -> Call {

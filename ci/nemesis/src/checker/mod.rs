@@ -50,8 +50,8 @@ impl Violation {
     }
 }
 
-/// Checks a history, and returns the first violation found. `calm_until_us` is when the first fault hit the cluster;
-/// earlier faults hit only FUSE servers.
+/// Checks a history, and returns the first violation found. Before the time `calm_until_us`, faults were injected only
+/// into FUSE servers, and not into the cluster.
 pub(crate) fn check(history: &History, calm_until_us: u64) -> Result<(), Violation> {
     check_contents(history)?;
     if history.calls.iter().any(|call| matches!(call.operation, Operation::SystemCall(_))) {
@@ -103,9 +103,9 @@ pub(crate) fn may_be_lost(history: &History, id: ContentId) -> bool {
     })
 }
 
-/// Checks that the under-store has all other files by the time it has `_SUCCESS`. The workload reads the under-store
-/// during a run only in directories whose files were all acknowledged before `_SUCCESS` was created, and are not
-/// changed again.
+/// Checks that the under-store has all other files by the time it has `_SUCCESS`. Any file that is missing after that
+/// is a violation. This is because, during a run, the workload reads only those under-store directories whose files
+/// were all acknowledged before `_SUCCESS` and never change again.
 fn check_order(history: &History) -> Result<(), Violation> {
     let store_reads = history.calls.iter().filter_map(|call| match (call.operation, &call.outcome) {
         (Operation::StoreRead(name), Outcome::Saw(seen)) => Some((call, name, *seen != Seen::Absent)),

@@ -16,8 +16,8 @@ pub(super) type Files = [Option<ContentId>; NAMES.len()];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct State {
     pub(super) files: Files,
-    /// For each name, the call index of the unfinished rename by copy that has it as source or target. Such a rename
-    /// has made its copy, but not yet deleted its source.
+    /// For each name, the rename that has locked it as its source or target, as an index into the history's calls. Such
+    /// a rename has made its copy, but not yet deleted its source.
     locks: [Option<usize>; NAMES.len()],
 }
 

@@ -12,8 +12,8 @@ use super::http::{Reply, Request};
 use super::network::Host;
 
 pub(super) const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7703);
-/// The time limit of a request. It exceeds the endpoint's own limits, because an answer tells the checker more than an
-/// unknown outcome.
+/// The time limit of a request. It exceeds the endpoint's own timeouts, so that the endpoint answers first. If the
+/// client gave up first, the history checker would learn nothing about the outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 const KEY_ID: &str = "CKNEMESIS";
 const SECRET: &str = "secret";

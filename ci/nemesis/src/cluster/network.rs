@@ -15,9 +15,10 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::execute;
 
-/// The initial TCP retransmission timeout towards the store. It doubles with each attempt, so a dropped request is
-/// resent after 36 s and 72 s. With the default of 200 ms it would arrive after 51 s, too early to test a late request:
-/// a busy master may still have the file's path locked.
+/// The initial TCP retransmission timeout towards the store. It is chosen so that a dropped request arrives after the
+/// master has unlocked the file's path. The timeout doubles with each attempt, so the seventh retransmission comes
+/// after 36 s and the eighth after 72 s. With the default of 200 ms the eighth would come after 51 s, when a busy
+/// master may still hold the lock.
 const STORE_RTO_MIN_MS: u32 = 280;
 
 pub(crate) const MASTERS: [Host; 3] = [Host::new("m1", 11), Host::new("m2", 12), Host::new("m3", 13)];

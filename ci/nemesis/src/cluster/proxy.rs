@@ -47,7 +47,7 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Forwards connections to `server`, on the host of the calling thread.
+    /// Forwards connections to `server`, from the network namespace of the calling thread.
     pub(super) fn serve(self: &Arc<Self>, listener: &TcpListener, server: SocketAddr) {
         for client in listener.incoming().flatten() {
             let proxy = Arc::clone(self);

@@ -259,8 +259,8 @@ impl<'a> Injector<'a> {
         Ok(format!("{percent}% from {one} to {other}"))
     }
 
-    /// Drops a worker's packets to the S3 server for 40 to 46 s, so that Citius gives up its uploads. TCP then
-    /// retransmits the abandoned requests at about 72 s, and they reach the store late.
+    /// Drops a worker's packets to the S3 server for 40 to 46 s, so that Citius gives up its uploads. TCP keeps
+    /// retransmitting the abandoned requests with growing pauses, so they reach the store late, after about 72 s.
     fn hold_up_uploads(&mut self) -> Result<String> {
         let worker = self.random.pick(&WORKERS);
         let is_total = self.random.percent(25);

@@ -37,10 +37,11 @@ pub(crate) enum Kind {
     MountKilled,
 }
 
-/// A sequence of faults. Each fault begins when the processes hit by the previous one have recovered. Faults of
-/// different tracks overlap.
+/// A track is a sequence of faults. Each fault begins when the processes hit by the previous one have recovered. Faults
+/// of different tracks overlap.
 ///
-/// All faults of workers share one track, because an `async-through` file survives only the failure of one machine.
+/// All faults of workers share one track, so that they never overlap: an `async-through` file survives only the failure
+/// of one machine.
 pub(super) struct Track {
     /// The kinds of fault on this track, each with its weight in the random choice.
     pub(super) kinds: &'static [(usize, Kind)],

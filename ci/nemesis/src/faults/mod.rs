@@ -46,8 +46,8 @@ pub(crate) struct Fault {
 #[derive(Default)]
 pub(crate) struct Faults {
     interfaces: Vec<Interface>,
-    /// While this is set, faults hit only FUSE servers. Those must merely delay programs, so every error is a
-    /// violation.
+    /// While this is set, faults hit only FUSE servers. Such faults may delay a program's calls but must not fail them,
+    /// so every error counts as a violation.
     is_calm: AtomicBool,
     pub(crate) cues: Cues,
     pub(crate) ended: Mutex<Vec<Fault>>,

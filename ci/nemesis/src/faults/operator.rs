@@ -12,8 +12,8 @@ use crate::checker::{Kind, Violation};
 use crate::cluster::{Cluster, Host, MASTERS, wait_until};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A master that lags by fewer log entries counts as caught up. The lag is rarely zero, because clients keep adding
-/// entries.
+/// A master that lags by fewer than this many log entries counts as caught up. The lag is rarely zero, because clients
+/// keep adding entries.
 const LAG_ENTRIES_MAX: u64 = 50;
 
 pub(super) struct Operator<'a> {

@@ -61,8 +61,9 @@ pub(crate) fn audit(cluster: &Cluster, directories: &[Directory]) -> Result<()> 
     })
 }
 
-/// Reads the list that programs have written: first through a mount, which lets SQLite roll back a failed transaction,
-/// and then in the under-store. SQLite and git cannot read a bucket, so they skip the second read there.
+/// Reads the append-only list to which the test programs have added entries: first through a mount, which lets SQLite
+/// roll back a failed transaction, and then in the under-store. SQLite and git cannot read a bucket, so they skip the
+/// second read there.
 fn audit_list(session: Session<'_>, format: Format) -> Result<()> {
     let stores = &session.cluster.stores;
     let path = &session.directory.path;
@@ -141,8 +142,8 @@ fn audit_names(session: &Session<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Whether a file from a Rust client has lost its modification time, or is public although it was written as private. A
-/// public file may turn out private, because a failed write can leave its stricter mode behind.
+/// Whether a file that a Rust client wrote has lost the modification time or the mode that it was written with. The
+/// mode 0600 is always accepted, because a failed write can leave its stricter mode behind.
 fn lacks_attributes(session: &Session<'_>, history: &History, entry: &FileInfo) -> bool {
     let Seen::File(id) = session.identify(entry) else { return false };
     let has_written = |call: &Call| matches!(call.operation, Operation::Write { content, .. } if content == id);

@@ -10,11 +10,12 @@ use crate::random::Random;
 
 /// The maximum number of writes in one directory. A file's length modulo this number is the id of its content.
 pub(super) const CONTENTS_MAX: usize = 128;
-/// The smallest block size, with which files of a few MiB are spread over several workers.
+/// The smallest allowed block size. It makes even files of a few MiB span several workers.
 pub(super) const BLOCK_BYTES: usize = 2 << 20;
 const POOL_BYTES: usize = 16 << 20;
 
-/// Each content is a slice of these bytes, because copying and comparing are fast also in a debug build.
+/// Random bytes that are generated once. Each file's content is a slice of them, because generating new bytes for every
+/// file would be slow in a debug build.
 static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut pool = vec![0; POOL_BYTES];
     Random::new(0).fill(&mut pool);

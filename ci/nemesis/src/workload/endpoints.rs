@@ -135,8 +135,8 @@ fn send(client: &Session<'_>, method: &str, name: Name, request: S3Request<'_>) 
     S3Request { method, path: &client.directory.path_of(name), ..request }.send(client.host)
 }
 
-/// Classifies the reply to a change. A change certainly has no effect if no endpoint listens, or if an endpoint with a
-/// wrong clock rejects the signature.
+/// Classifies a modifying request as done, refused or unknown. Only two failures prove that it had no effect: a refused
+/// connection, and a 403, which an endpoint with a wrong clock returns when it rejects the signature.
 fn outcome_of(reply: &Result<Reply>) -> Outcome {
     let is_unheard = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     match reply {

@@ -36,8 +36,8 @@ use crate::interface::Interface;
 use crate::random::Random;
 use crate::record::Counts;
 
-/// The time limit of most calls. It outlasts a fault and the locks that the fault leaves, because an answer tells the
-/// checker more than an unknown outcome.
+/// The time limit of most calls. It is long enough for a fault to end and for leftover locks to expire. Timeouts should
+/// be rare, because the consistency checker cannot tell whether a timed-out call took effect.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before each scenario is this, plus [`PAUSE_PER_LATENCY`] times the time that the leader took for a call.
@@ -132,8 +132,8 @@ impl<'a> Workload<'a> {
         })
     }
 
-    /// Returns the latest time after which a write has been persisted to every under-store and through every interface.
-    /// The cluster has recovered from any fault that ended before this time.
+    /// Takes the start time of the last persisted write for each under-store and each interface, and returns the
+    /// earliest. All of them have worked since then, so the cluster has recovered from any fault that ended earlier.
     pub(crate) fn last_served(&self) -> Duration {
         let of_interfaces = self.interfaces.iter().map(|interface| &self.written_through_us[*interface as usize]);
         let times_us = self.written_us.iter().chain(of_interfaces).map(|time| time.load(Ordering::Relaxed));

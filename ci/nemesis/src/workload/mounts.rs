@@ -15,13 +15,13 @@ use crate::interface::Interface::Mounts;
 use crate::process::{Answer, Failure, LockKind, LockMode, OpenMode};
 use crate::random::Random;
 
-/// The exclusive upper limit for the lines that a program appends, with one `write` each, before it makes them visible
-/// to other hosts.
+/// A program appends fewer than this many lines before it makes them visible to other hosts. Each line is one `write`
+/// call.
 const BURST_MAX: usize = 100;
-/// How often a program tries to create a lock file that another program holds.
+/// The most times that a program tries to create a lock file that another program holds.
 const ATTEMPTS_MAX: usize = 500;
-/// How long a program keeps its new file open after it has triggered a fault, so that the mount's next server inherits
-/// the file.
+/// How long a program keeps its new file open after it has triggered a fault. If the fault restarts the FUSE server,
+/// the new server then has to take over an open file.
 const HOLD_TIME: Duration = Duration::from_millis(1200);
 /// How long a write-back FUSE server is paused. Only some pauses outlast its write lease, which is its right to change
 /// a directory tree without asking the master.
@@ -118,8 +118,8 @@ fn increment(program: &mut Program<'_>, kind: LockKind, moment: Option<Moment>) 
 /// Tests that taking a lock refreshes stale data. One host opens the counter file from cached metadata, and locks it
 /// just after another host has changed it.
 fn handover([first, second, _]: Sessions<'_>) {
-    // Create the file with the Rust client. The test needs the FUSE mount to cache this directory's metadata, which a
-    // mount may not do just after changing the directory itself.
+    // Create the file with the Rust client, not through the FUSE mount. The test needs the mount to cache this
+    // directory's metadata, and a mount that has just changed the directory might not cache it.
     let path = format!("{}/{FILE}", first.directory.path);
     let created = first.client.create(&path, CreateOptions { parents: true, ..CreateOptions::default() });
     if created.and_then(|writer| writer.close()).is_err() {

@@ -1,5 +1,5 @@
-//! Scenarios in which up to three Rust clients share one directory. One makes random calls; the others target specific
-//! races.
+//! Scenarios in which up to three Rust clients share one directory. One scenario makes random calls; the others target
+//! specific races.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -54,14 +54,15 @@ const REWRITE: Scenario = Scenario { name: "rewrite", interface: Clients, run: r
 const SUPERSEDE: Scenario = Scenario { name: "supersede", interface: Clients, run: supersede };
 const AWAIT_SUCCESS: Scenario = Scenario { name: "success", interface: Clients, run: success };
 
-/// Returns the scenario that a fault has requested with `cue`, and the under-store to run it in.
+/// Returns the scenario for a cue, and the under-store to run it in. A cue is the fault injector's request for a
+/// workload that suits its current fault.
 pub(super) fn cued(cue: Cue) -> (Mount, Scenario) {
     match cue {
         Cue::Supersede => (Mount::Bucket, SUPERSEDE),
         Cue::Success => (Mount::Bucket, AWAIT_SUCCESS),
         Cue::Rewrite => (Mount::Bucket, REWRITE),
-        // This scenario needs clients to cache metadata. They do so for `CachedFolder` and for the bucket, and the
-        // former is faster.
+        // This scenario needs clients to cache metadata. That works in `CachedFolder` and in the bucket, and
+        // `CachedFolder` is faster.
         Cue::Handover => (Mount::CachedFolder, HANDOVER),
         Cue::LockFile => (Mount::CachedFolder, LOCK_FILE),
     }
@@ -237,7 +238,7 @@ fn any_write(random: &mut Random, overwrite: bool) -> Write {
     Write { write_type, overwrite, size }
 }
 
-/// Runs a client in a thread on its host.
+/// Runs `work` on a new thread, in the network namespace of the session's host.
 fn spawn<'scope, 'a: 'scope>(
     scope: &'scope Scope<'scope, '_>,
     session: Session<'a>,

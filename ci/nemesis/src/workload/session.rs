@@ -15,8 +15,8 @@ use crate::history::{Call, History, NAMES, Name, Operation, Outcome, Seen};
 use crate::interface::Interface;
 use crate::random::Random;
 
-/// A directory in which a few clients work briefly. It is then left alone, so that the final audit reveals the effects
-/// of late requests.
+/// A directory in which a few clients work briefly. It is then left alone. So if a delayed request changes it later,
+/// nothing overwrites that change, and the check at the end of the run sees it.
 pub(crate) struct Directory {
     pub(super) path: String,
     pub(super) mount: Mount,

@@ -40,7 +40,8 @@ impl Claims {
             1 => any_host().mkdir(&path).await.map(|()| self.win(&path, None)),
             _ => self.create(&path).await,
         };
-        // A failed call may still have taken the name, so a loser sometimes advances to the next name too.
+        // Move on to the next name. After `EEXIST`, that is normally left to the program that created the name. But a
+        // call can create it and still fail, so sometimes move on after `EEXIST` too.
         if result != Err(Errno::EXIST) || chance(10) {
             self.round.fetch_max(round + 1, Ordering::Relaxed);
         }

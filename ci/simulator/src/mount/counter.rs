@@ -43,8 +43,8 @@ impl Counter {
         Ok(())
     }
 
-    /// Increments the counter under the lock. If the new value is acknowledged only when the file is closed, returns
-    /// the increment's index in `turns`.
+    /// Increments the counter under the lock. Sometimes it leaves the unlocking to the file's close. It then returns
+    /// the increment's index in `turns`, so that the caller can mark it as acknowledged after the close.
     async fn count(&self, file: &Descriptor) -> Result<Option<usize>> {
         let Some(turn) = self.take_turn(file).await? else { return Ok(None) };
         let read = file.read().await?;

@@ -76,7 +76,8 @@ pub(crate) async fn run() {
     run_under_faults(&workloads, is_calm).await;
     wait_for(|| (0..HOSTS).all(|host| kernel(host).is_idle()).then_some(())).await;
     for host in 0..HOSTS {
-        // Repeat the sync until it succeeds. If a buffered change had to be rolled back, one sync fails to report that.
+        // Repeat the sync until it succeeds. If a buffered change had to be rolled back, the next sync returns an
+        // error.
         while kernel(host).sync_directory().await.is_err() {}
     }
     wait_until_quiet().await;

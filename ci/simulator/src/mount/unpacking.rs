@@ -1,9 +1,9 @@
 //! Each host creates, renames and deletes a series of files, mostly in its own directory tree. Occasionally it reads
 //! the other host's tree, or tries to create the name that the other host has just used.
 //!
-//! With write-back, no closed file may be lost or replace another, and the other host must never see a file without the
-//! files that were closed before it. While both hosts are responsive, each sees all of the other's files, and only one
-//! of them gets a contested name.
+//! With write-back, no closed file may be lost or replace another, and files must appear in the order of their closes:
+//! a host that sees one file must see all earlier ones. While both hosts are responsive, each sees all of the other's
+//! files, and if both create the same name, only one succeeds.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -72,8 +72,8 @@ impl Bucket {
         Ok(object)
     }
 
-    /// Copies an object. A failed condition is reported as a conflict, because an earlier attempt of this request may
-    /// have written the target.
+    /// Copies an object. If the target does not meet `condition`, the error is always a conflict. It does not say who
+    /// wrote the target, which may have been an earlier attempt of this same request.
     pub(super) fn copy(&mut self, from: &str, version: &str, to: &str, condition: &Condition) -> Result<Object> {
         let source = self.get(from, Some(version))?;
         self.put(to, source.content, source.file_id, condition).map_err(|_| conflict(to))

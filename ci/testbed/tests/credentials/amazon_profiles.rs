@@ -1,4 +1,5 @@
-//! Profiles of AWS that get their keys through SSO, `credential_process` or `source_profile`, on SeaweedFS.
+//! Tests AWS profiles that get their keys through SSO, `credential_process` or `source_profile`. SeaweedFS is the S3
+//! server.
 
 use std::{
     env, fs,

@@ -3,7 +3,8 @@
 pub(crate) use citius_client::parse_size;
 use std::time::Duration;
 
-/// Parses the size of the file that `bench` writes and reads. The throughput of a smaller file cannot be measured.
+/// Parses the size of the file that `bench` writes and reads. It must be at least 1 MiB, so that the throughput can be
+/// measured.
 pub(super) fn parse_bench_size(text: &str) -> Result<u64, String> {
     match parse_size(text)? {
         bytes if bytes >= 1 << 20 => Ok(bytes),

@@ -1,4 +1,4 @@
-//! `citius s3`: the variables for S3 clients, and access keys.
+//! `citius s3`: prints the environment variables that S3 clients need, and manages access keys.
 
 use crate::args::{GlobalArgs, KeyCommand, S3Command};
 use crate::error::CliError;
@@ -74,7 +74,7 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -
         ("AWS_REGION", citius_s3::REGION),
         ("AWS_DEFAULT_REGION", citius_s3::REGION),
     ];
-    // The crate object_store, and so polars, Delta and Lance, refuse plain HTTP without this variable.
+    // The `object_store` crate refuses plain HTTP without this variable. Polars, Delta and Lance use that crate.
     variables.extend(url.starts_with("http:").then_some(("AWS_ALLOW_HTTP", "true")));
     if url.starts_with("https:") && !global.quiet && !global.json {
         eprint_line!("unless the endpoint has its own certificate, set AWS_CA_BUNDLE to a file from `citius tls ca`");

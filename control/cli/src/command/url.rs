@@ -13,7 +13,8 @@ use std::net::{SocketAddr, ToSocketAddrs};
 pub(super) const SCHEME: &str = "citius://";
 
 /// Strips the `HOST:PORT` addresses from a command's URL arguments, and returns them. The first address becomes the
-/// master to connect to, unless `global` already names one or another path refers to the default cluster.
+/// master to connect to, unless `global` already names one or some argument (`/PATH` or `citius:///PATH`) refers to the
+/// default cluster.
 pub(super) fn take_addresses(command: &mut Command, global: &mut GlobalArgs) -> Result<Vec<String>, CliError> {
     // `cp` and `mv` keep the scheme, because it tells them that a path is not local.
     let prefix = if matches!(command, Command::Cp(_) | Command::Mv(_)) { SCHEME } else { "" };
@@ -76,8 +77,8 @@ fn split(text: &str) -> Result<Option<(&str, &str)>, CliError> {
     }
 }
 
-/// Returns the arguments of a command that may be URLs. Other path arguments reject URLs, because they must start with
-/// a slash.
+/// Returns those arguments of a command that accept URLs. All other path arguments must start with a slash, so a URL is
+/// rejected there.
 fn paths_of(command: &mut Command) -> &mut [String] {
     use std::slice::from_mut;
     match command {

@@ -13,8 +13,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
     if global.act_for.is_some() {
         return Err(CliError::usage("the driver acts for each pod, so it cannot be used with --act-for"));
     }
-    // The socket's name must end with `@localhost`. The kubelet sends the escaped path as the authority of its
-    // requests, and hyper accepts escapes only before an @.
+    // The socket's name must end with `@localhost`. The kubelet sends the percent-encoded socket path as the HTTP/2
+    // `:authority` header. hyper accepts percent-encoding there only in the user part, before an `@`.
     if args.socket.parent().is_some_and(|dir| dir.ends_with("plugins_registry"))
         && !args.socket.to_string_lossy().ends_with("@localhost")
     {

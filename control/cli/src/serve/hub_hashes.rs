@@ -1,7 +1,7 @@
 //! Compares the large files of the Hugging Face Hub with their hashes, once the cluster has cached them completely.
 //!
-//! The Hub has no hash for a range, and several workers fetch the ranges of such a file. So the worker with the first
-//! block reads the whole file as an ordinary client, and drops it from the cache if it is wrong.
+//! The Hub only has a hash of the whole file, but each worker fetches only some of the file's blocks. So the worker
+//! with the first block reads the whole file as an ordinary client, and drops it from the cache if it is wrong.
 
 use citius_client::raw::wire::{MountId, MountInfo};
 use citius_client::{Client, Config, Endpoint, Error, File, FileKey, ReadType};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// How often the local worker's cache is polled for files to verify. Polling needs no network request.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause between checks of an incompletely cached file doubles up to this limit.
+/// The longest pause between two checks of a file that is not fully cached yet. The pause doubles after each check.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(120);
 const PIECE_BYTES: usize = 1 << 20;
 
@@ -82,7 +82,8 @@ fn check(client: &Client, mounts: &[MountInfo], mount: MountId, store_path: &str
     let file = client.open_with(&path, ReadType::NoCache)?;
     let entry =
         TreeEntry::with_attributes(EntryType::File, path.clone(), file.len(), &client.extended_attributes(&path)?);
-    // The version is checked again, because an update may have moved the branch since the open.
+    // Check that the path still has the version that was opened. If the repository was updated to a newer commit
+    // meanwhile, the hash may belong to another version.
     if client.cached([&path].into_iter())?.files == 0 || client.stat(&path)?.version != file.info().version {
         return Ok(false);
     }

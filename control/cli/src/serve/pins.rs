@@ -127,7 +127,8 @@ impl Rounds {
     }
 
     /// Loads the missing blocks of these files. It continues after a failure, unless the other files would fail too. It
-    /// stops when the cluster view changes, because the files may have been unpinned.
+    /// also stops when the master sends a new cluster view: the view lists the pins, so these files may no longer be
+    /// pinned.
     fn load(&mut self, client: &Client, view: Option<u64>, files: Vec<(String, FileKey)>) -> Result<(), Error> {
         let threads = files.len().min(THREADS_MAX);
         let is_in_vain = AtomicBool::new(false);

@@ -35,8 +35,8 @@ impl Access {
             .try_for_each(|(path, wanted)| self.leader.check_rights(user, path, wanted))
     }
 
-    /// Checks the permissions that an operation needs, apart from the user's role. For a change, the paths must be
-    /// locked. The right to create a name is checked later, by [`Self::claim_name`].
+    /// Checks the file permissions that an operation needs. The user's cluster-wide role is checked elsewhere. For a
+    /// change, the paths must be locked. The right to create a name is checked later, by [`Self::claim_name`].
     pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
         Parts::of(principal).check(operation)?;
         if self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote() {
@@ -84,7 +84,8 @@ impl Access {
             let user = state.user_of(account).filter(|user| user.role >= UserRole::Writer);
             let user =
                 user.ok_or_else(|| denied(format!("the user who has begun to write {path} may no longer write")))?;
-            // With `permissions=folder`, the kernel checks the permissions when the file is published.
+            // With `permissions=folder`, the server writes to the local file system as this user, so the kernel checks
+            // the permissions.
             if self.leader.needs_folders(state, path.as_str()) {
                 return Ok(());
             }
@@ -95,9 +96,11 @@ impl Access {
         })
     }
 
-    /// Keeps a copy as private as its source files. Removes the [sources](WriteTerms::sources) from the write's
-    /// settings (`terms`), and adds permissions that exclude the same users. For a new file, `claim_name` must have run
-    /// first. In a cluster without users, a replaced file keeps its mode, as with cp(1).
+    /// Restricts the permissions of a copy, so that users who cannot read its source files cannot read the copy either.
+    /// The permissions of those files are taken out of `terms.sources`, and the result goes into `terms.attributes`.
+    ///
+    /// For a new file, `claim_name` must have run first. If no users were added to the cluster, an overwritten file
+    /// keeps its mode, as with cp(1).
     pub(crate) fn close_copy(
         &self,
         user: &User,
@@ -177,8 +180,8 @@ impl Access {
                 self.check_rename(user, &one, &other).await?;
                 self.check_rename(user, &other, &one).await
             }
-            // Only the owner may hard-link a file, because the new link's owner could change the file through it. Other
-            // users get `Unsupported`, so that they copy instead.
+            // Only the owner may hard-link a file. Anyone else would own the new path, and could change the file
+            // through it. Such users get `Unsupported`, so that they copy instead.
             Operation::Link(from, to) => self.leader.rights(|rights| {
                 rights.check_rights(user, &parse(to)?.parent().unwrap_or_else(NamespacePath::root), WRITE | SEARCH)?;
                 rights
@@ -278,8 +281,8 @@ impl Access {
         })
     }
 
-    /// Checks that a user may set the attributes sent with a file's close. Any writer may set times. A write that has
-    /// already ended passes here, because the Raft state machine rejects it later.
+    /// Checks that a user may set the attributes sent with a file's close. Any writer may set times. If the write has
+    /// already ended, no check is needed: the Raft state machine will reject the close anyway.
     pub(crate) fn check_attributes_of_write(
         &self,
         user: &str,
@@ -298,8 +301,8 @@ impl Access {
         })
     }
 
-    /// Returns the user as whom an operation changes a local-folder under-store with `permissions=folder`. `None` means
-    /// that it runs with the server's full rights.
+    /// Returns the user to impersonate when an operation changes a local file system that is mounted with
+    /// `permissions=folder`. `None` means that the operation runs with the server's full rights.
     pub(crate) fn user_to_act_for(&self, principal: &Principal, operation: &Operation) -> Option<String> {
         match operation {
             Operation::Job(job) if let JobOperation::DeleteExpired(path) = &**job => {
@@ -336,8 +339,8 @@ impl Access {
         }
     }
 
-    /// Checks that a user can reach the paths of a job and may set its TTL, so that the errors of a submission do not
-    /// reveal which paths exist. The job's tasks check each file later.
+    /// Checks that a user can reach the paths of a job, and may set the TTL that the job requests. Without this check,
+    /// the errors of a submission could reveal which private paths exist. The job's tasks check each file later.
     fn check_job_paths(&self, user: &User, spec: &JobSpec) -> Result<(), Failure> {
         if spec.ttl.is_some_and(|ttl| ttl.action == TtlAction::Delete) {
             return Err(denied(
@@ -453,8 +456,8 @@ fn check_attributes(rights: Rights<'_>, user: &User, path: &NamespacePath, chang
     check_owners(user, path, change, rights.permissions(path, false)?.group.as_deref())
 }
 
-/// Refuses to change the group while replacing a file in a mount with `permissions=folder`. New content there inherits
-/// the old file's group, so the wrong group could read it.
+/// Refuses a write that both overwrites a file and changes its group, in a mount with `permissions=folder`. The new
+/// content would inherit the old group, whose members could then read it.
 fn check_group_of_replacement(
     rights: Rights<'_>,
     user: &User,

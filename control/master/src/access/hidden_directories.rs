@@ -4,8 +4,8 @@
 //!
 //! Unlike other escaped names, this one is a second path to the same objects, and it disappears when the object `a` is
 //! deleted. Two rules follow:
-//! - The escaped path is refused while the replicated state has permissions for the unescaped paths, because it would
-//!   bypass them.
+//! - Access through `a→` is refused while the masters store permissions for the unescaped paths, such as `a/x`.
+//!   Otherwise the escaped path would bypass those permissions.
 //! - Files below the escaped name can only be read, deleted and moved out. A new file would become unreachable when the
 //!   escaped name disappears.
 
@@ -15,7 +15,7 @@ use citius_wire::{Callers, Failure, JobOperation, NamespacePath, ObjectOperation
 use super::Access;
 use crate::callers::{ESCAPE, denied, hiding_name};
 
-/// The use that an operation makes of a path.
+/// Whether an operation writes to a path, or only reads or removes it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PathUse {
     ReadOrRemove,
@@ -23,7 +23,8 @@ pub(super) enum PathUse {
 }
 
 impl PathUse {
-    /// Returns how an operation uses its first path, or how a job uses its sources. All other paths count as written.
+    /// Returns whether an operation writes to its first path, or only reads or removes it. For a job, the answer
+    /// applies to its source paths. Any other path, such as a rename's target, always counts as written.
     fn of(operation: &Operation) -> Self {
         let is_written = match operation {
             Operation::Delete { .. } | Operation::Rename { .. } | Operation::Persist { .. } => false,
@@ -73,9 +74,9 @@ impl Access {
         Ok(())
     }
 
-    /// If `directory` is an escaped name (it ends with a tab), returns the path without the tab: the path of the object
-    /// that would hide the directory. Returns `None` for other names, and in stores whose names may really contain
-    /// tabs.
+    /// If a bucket has both an object `a` and a directory `a/`, Citius shows the directory as `a` followed by a tab.
+    /// Given such a directory, returns the path of the object. Returns `None` for other names, and in stores whose
+    /// names may really contain tabs.
     fn hiding_object(&self, directory: &NamespacePath) -> Result<Option<NamespacePath>, Failure> {
         if directory.name().and_then(hiding_name).is_none() {
             return Ok(None);

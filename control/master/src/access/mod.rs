@@ -4,8 +4,8 @@
 //!  hello ─▶ Peer ─ for each request ─▶ Principal ─▶ role ─▶ rights on its paths ─▶ execute ─▶ conceal what belongs to others
 //! ```
 //!
-//! Budget: a superuser's request costs one scan of the path. For other users it costs one lookup for each directory in
-//! the path, and a log entry for each new name.
+//! Cost: checking a superuser's request takes one scan of the path. For other users it takes one lookup for each
+//! directory in the path, and a log entry for each new name.
 //!
 //! | file | content |
 //! |---|---|

@@ -71,8 +71,8 @@ impl Access {
         while let Some(directory) = entry.parent().filter(|directory| *directory != new.mounted.path) {
             if self.leader.state(|state| state.has_user_as_owner(&directory)) {
                 let checked = self.resolver.check_parent(&entry, None, batch_cache).await;
-                // A missing directory keeps permissions that were logged only recently. They are logged before the
-                // directory is created, so its creation may still be in progress.
+                // Do not clear permissions that were recorded only recently, even if the directory is missing. They are
+                // recorded before a directory is created, so its creation may still be in progress.
                 if self.recent_claims.contains(&directory, self.leader.now_ms())
                     || !checked.is_err_and(|failure| failure.status == Status::NotFound)
                 {
@@ -108,8 +108,9 @@ impl Access {
         }
         let directory = top.parent().unwrap_or_else(NamespacePath::root);
         self.leader.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
-        // The cache may be stale, and another program may have created a file at this path. If logging the user as the
-        // owner would grant new read access, first ask the under-store whether the path is really missing.
+        // The cache may have missed a file that another program created at this path. Recording the user as the owner
+        // would let them read that file. So unless they could read it anyway, ask the under-store whether the path is
+        // really missing.
         let is_secret = self.leader.rights(|rights| rights.check_rights(user, path, READ)).is_err();
         if is_secret && self.leader.state(|state| state.deferred_at(path.as_str()).is_some()) {
             self.leader.state(|state| state.check_caught_up(path))?;
@@ -142,8 +143,8 @@ impl Access {
             if kind == EntryKind::Directory || !names.is_empty() {
                 self.recent_claims.record(&name, self.leader.now_ms());
             }
-            // With the mount option `permissions=folder`, a parent directory is created as the user and the local file
-            // system keeps its permissions, so they need not be logged.
+            // With the mount option `permissions=folder`, new parent directories need no log entry. They are created
+            // under the user's OS identity, and the local file system stores their permissions.
             if names.is_empty() || mounted.folder_permissions.is_none() {
                 commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
             }
@@ -214,7 +215,7 @@ impl Access {
     }
 
     /// Copies the inherited permissions onto a path that is about to be renamed, so that it keeps them. This costs a
-    /// stat and a log entry, unless both directories pass on the same permissions.
+    /// stat and a log entry. It is skipped if the path would inherit the same permissions from its new parent.
     pub(crate) async fn keep_permissions(
         &self,
         user: &User,

@@ -62,8 +62,8 @@ impl Files {
         written
     }
 
-    /// Rotates the shared audit file if it is full. The bytes that each user may add to that file are reset at each
-    /// rotation, or after `BUDGET_INTERVAL` without one.
+    /// Rotates the shared audit file if it is full. Each user has a byte quota in that file. The quotas are reset at
+    /// each rotation, and at least once per `BUDGET_INTERVAL`.
     pub(super) fn tend(&mut self) -> io::Result<()> {
         let is_full = self.shared.metadata()?.len() >= FILE_BYTES_MAX;
         if is_full || self.budgets_since.elapsed() >= BUDGET_INTERVAL {

@@ -105,8 +105,9 @@ impl AuditLog {
         field(&mut head, "interface", Some(peer.login.interface.as_str()).filter(|name| !name.is_empty()));
         let source = match principal {
             None => Source::Limited(ANONYMOUS.to_owned()),
-            // Superusers are exempt from the per-user limit on audit output. An S3 endpoint acting as itself is not
-            // exempt, because it writes the multipart upload parts of all users.
+            // Superusers are exempt from the per-user limit on audit output. The limit does apply to an S3 endpoint's
+            // own requests (those without an access key). It writes all users' multipart upload parts that way, so any
+            // user could flood the log through it.
             Some(principal)
                 if principal.user.is_superuser() && (!principal.is_s3_endpoint() || peer.login.key_name.is_some()) =>
             {
@@ -138,8 +139,8 @@ impl AuditDraft<'_> {
         self
     }
 
-    /// Marks this as the audit line of a sign-in. The line counts against the audit byte budget of `user`, if given. If
-    /// the sign-in changed the user's role or groups, pass the updated user as `changed` to log them.
+    /// Marks this as the audit line of a sign-in. If `user` is given, the line counts against that user's limit on
+    /// audit output. If the sign-in changed the user's role or groups, pass the updated user as `changed` to log them.
     pub(crate) fn of_sign_in(mut self, user: Option<&str>, changed: Option<&User>) -> Self {
         changed.into_iter().for_each(|user| details::describe_user(&mut self.head, user));
         Self { source: user.map_or(self.source, |name| Source::Limited(name.to_owned())), ..self }
@@ -172,9 +173,9 @@ impl AuditDraft<'_> {
             if is_refusal || !needs_refusal && !matches!(status, Some(Status::Busy | Status::NotLeader)) {
                 lines.extend_from_slice(&self.head);
                 lines.extend_from_slice(text);
-                // If a superuser is refused an operation that is not normally audited, log the error message too. A
-                // worker's request to publish a user's file is such a case, and only the message names the user and the
-                // path.
+                // If a superuser is refused an operation that is not normally audited, log the error message too. For
+                // example, a worker acts as a superuser when it asks to publish a user's file. If that is refused, only
+                // the message tells which user and path were involved.
                 field(
                     &mut lines,
                     "reason",

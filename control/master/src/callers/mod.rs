@@ -30,8 +30,8 @@ pub(crate) fn denied(message: String) -> Failure {
     Failure::new(Status::PermissionDenied, message)
 }
 
-/// Strips the escape suffix from the name of a directory that is hidden by an object of the same name, which gives the
-/// object's name. Returns `None` for any other name.
+/// A bucket can hold both an object `x` and a directory `x/`. The directory is then named `x` followed by `ESCAPE`.
+/// Given such a name, returns the object's name `x`. Returns `None` for any other name.
 pub(crate) fn hiding_name(name: &str) -> Option<&str> {
     name.strip_suffix(ESCAPE).filter(|name| !matches!(*name, "" | "." | ".."))
 }

@@ -3,8 +3,8 @@
 //! Parts are files in the root of their mount. A program that saw them could copy or delete them, as `rsync --delete`
 //! does. So listings leave them out, and requests that name them are refused, also those of superusers.
 //!
-//! Clients have temporary files with the same prefix, which they rename right after their close. Listings leave those
-//! out too, until they are so old that their client must have died. Then their users can see and delete them.
+//! Clients give temporary files the same name prefix as parts, and rename each right after closing it. Listings hide
+//! such a file too, until it is so old that its client must have died. Users can then see and delete it.
 
 use citius_wire::{Failure, FileInfo, NamespacePath, Operation, UPLOAD_FILE_PREFIX, is_part_name};
 

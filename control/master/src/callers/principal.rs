@@ -69,8 +69,9 @@ fn impersonate(state: &State, actor: &User, name: &str) -> Result<Arc<User>, Fai
         Some(user) if actor.role == UserRole::Administrator || actor.can_impersonate && !user.is_superuser() => {
             Ok(Arc::clone(user))
         }
-        // An administrator may impersonate a deleted user, who then gets the weakest role. Workers need this to pick up
-        // a deleted user's job, so that the job can fail.
+        // An administrator may impersonate a deleted user, who then gets the weakest role. A worker runs a job by
+        // impersonating its owner. It must be able to start even a deleted user's job, so that the job fails instead of
+        // staying unfinished.
         None if actor.role == UserRole::Administrator => Ok(User::new(name, UserRole::Monitor).into()),
         _ => Err(denied(format!(
             "{} may not act for {name:?}: that needs `citius user set --impersonate`, and a user who exists and is no superuser",

@@ -4,7 +4,7 @@
 //! Each change begins with a stat, which takes no lock, so an unreachable store blocks no client. An object that
 //! another program wrote before the stat is left alone, even in stores without conditional requests.
 //!
-//! Budget: one stat more than the same change costs when it is not deferred.
+//! Deferring a change adds one stat to its cost.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use crate::namespace::resolve::Likely;
 use crate::path_locks::{LockRequest, LockScope};
 use crate::state::{Change, Deferred, DeferredChange, Lack, Reply, State};
 
-/// How long a new file or a deferred change waits before it is sent to the under-store. The delay saves requests,
-/// because many are renamed or undone within this time.
+/// How long the master waits before it sends an acknowledged file, mkdir, rename or delete to the under-store. The
+/// delay saves requests, because many are renamed or undone within this time.
 pub(crate) const REST_MS: u64 = 250;
 /// How long a deferred delete waits while a new file is being written at its path. The new file will probably overwrite
 /// the object, which makes the delete unnecessary.
@@ -52,8 +52,8 @@ impl CatchUpFailures {
 }
 
 impl Intents {
-    /// The background task that applies deferred changes. Each mount has rounds of its own, so that a slow one does not
-    /// delay the others.
+    /// The background task that applies acknowledged mkdirs, renames and deletes to buckets. Mounts are handled
+    /// independently, so that a slow bucket does not delay the others.
     pub(crate) async fn keep_catching_up(self: Arc<Self>) {
         let intents = &self;
         let mut busy = BTreeSet::new();
@@ -77,8 +77,8 @@ impl Intents {
         }
     }
 
-    /// Applies up to `ROUND_CHANGES_MAX` deferred changes that are due to the bucket of one mount. Returns whether any
-    /// of them was completed.
+    /// Updates one mount's bucket with up to `ROUND_CHANGES_MAX` deferred changes that are ready to run. Returns
+    /// whether any of them was completed.
     async fn catch_up_round(self: &Arc<Self>, mount: MountId) -> bool {
         let due = self.due_changes(mount);
         let results = join_bounded(due.len(), CONCURRENT_MAX, |i| self.catch_up(&due[i].0, &due[i].1)).await;
@@ -139,8 +139,8 @@ impl Intents {
             }
             (Lack::Directory, _) | (Lack::RemovalOfDirectory, Found::Directory { .. }) => true,
             (Lack::RemovalOfFile(token), Found::File(file)) => {
-                // An object that was rewritten with the same bytes may keep its version token (ETag), so its
-                // modification time is compared too.
+                // Keep an object that another program has written since the delete was acknowledged. If it has the same
+                // bytes, its version token (ETag) may be unchanged, so check its modification time too.
                 let age_ms = self.leader.now_ms().saturating_sub(deferred.since_ms);
                 let is_newer = |now_ms: u64| file.modified_ms + age_ms > now_ms + STORE_CLOCK_ERROR_MS;
                 file.token.as_bytes() == token && !mounted.store()?.traffic().server_now_ms().is_some_and(is_newer)

@@ -1,7 +1,7 @@
 //! Exchanges (swaps) two paths by three renames through a temporary name, while both paths stay locked. The `exchanges`
 //! module of `citius_state` defines the steps.
 //!
-//! Budget: one log entry, plus the cost of three renames.
+//! An exchange costs one Raft log entry more than its three renames.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,9 +15,9 @@ use crate::state::{Action, Change, ConditionChange, Intent, PersistCondition};
 use crate::stores::table::Mounted;
 
 impl Intents {
-    /// Returns the version token of the under-store file that a change of this path may replace or remove. If the path
-    /// has an unpersisted file, this is the version that the file overwrote. Later writes by other programs must
-    /// survive, because no client has seen them.
+    /// Returns the version token (such as an ETag) of the under-store file that a change of this path may replace or
+    /// remove. If the path was overwritten in Citius and is not persisted yet, this is the old version from before that
+    /// overwrite. Anything that another program has stored since must survive, because no client has seen it.
     pub(crate) async fn version_to_replace(
         &self,
         resolved: &ResolvedPath,
@@ -25,8 +25,8 @@ impl Intents {
         reliance: Reliance,
     ) -> Result<Option<Vec<u8>>, Failure> {
         match &resolved.entry {
-            // Skip the request to the under-store. If the overwritten version is no longer in the store, that is
-            // detected when the new file is persisted.
+            // Trust the recorded token instead of asking the under-store. If the store no longer has that version,
+            // persisting the new file will detect the mismatch.
             PathEntry::MemoryFile(_)
                 if reliance == Reliance::Cached
                     && is_listed_object_store(&resolved.mounted)
@@ -44,8 +44,8 @@ impl Intents {
     /// Returns the token of the old version that the unpersisted file at `path` will overwrite, if the under-store
     /// still has that version.
     async fn hidden_version(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Option<Vec<u8>>, Failure> {
-        // Look up the precondition for persisting by path rather than by file. A close takes no path lock and may have
-        // replaced the file meanwhile, and the new file inherits the same precondition.
+        // Look up the expected version by path, not by file id. A writer may have replaced the file meanwhile, because
+        // closing a file takes no path lock. The replacement expects the same stored version.
         let condition = self.leader.state(|state| state.condition_at(path).cloned());
         let Some(condition) = condition.filter(|condition| *condition != PersistCondition::Absent) else {
             return Ok(None);
@@ -80,9 +80,10 @@ impl Intents {
         Ok(())
     }
 
-    /// Drops the outdated persist conditions (the stored versions that unpersisted files expect to overwrite) below a
-    /// directory that is about to be renamed. Otherwise [`Self::follow_hidden_versions`] could mistake another
-    /// program's file for the expected version.
+    /// Prepares the unpersisted files below a directory for its rename. Each may expect to overwrite a certain version
+    /// in the under-store. If that version is gone, this clears the expectation. That is needed because
+    /// [`Self::follow_hidden_versions`] takes whatever it finds at the new path as the version to overwrite, even
+    /// another program's file.
     pub(super) async fn drop_outdated_conditions(
         &self,
         mounted: &Arc<Mounted>,

@@ -1,11 +1,12 @@
 //! Marks directories as implied: they exist only because an object was put below them, through an S3 endpoint or
 //! directly into a bucket. Only marked directories vanish with their last key.
 //!
-//! The mark is a property in the log, so it follows renames above it and ends with its directory. A directory without
-//! a mark stays. A crash before the mark is logged, or a full table, therefore costs at most an empty directory.
+//! The mark is a property of the directory in the replicated state, so it moves when an ancestor is renamed, and is
+//! deleted with the directory. Marking can fail, through a crash or a full property table. At worst, an empty directory
+//! is then left behind.
 //!
-//! Budget: one log entry for a put that makes directories, for the first delete from a prefix of a bucket, and for a
-//! mkdir or a rename of an implied directory.
+//! Each of these costs one log entry: a put that creates directories, the first delete below a key prefix of a bucket,
+//! and a mkdir or rename of an implied directory.
 
 use std::iter::successors;
 
@@ -19,17 +20,17 @@ use crate::state::{Change, Command};
 use crate::stores::table::Mounted;
 
 impl Intents {
-    /// Records whether newly created directories are *implied*, which means that they vanish with their last object.
-    /// Those that an S3 endpoint creates are, except for buckets and the targets of a recent mkdir. Marking them is
-    /// best effort.
+    /// Records whether newly created directories are *implied*, which means that they vanish with their last object. A
+    /// directory is implied if an S3 endpoint created it, unless it is top-level (an S3 bucket) or a recent mkdir named
+    /// it. Marking is best effort.
     pub(crate) async fn note_new_directories(
         &self,
         principal: &Principal,
         mut directories: Vec<NamespacePath>,
     ) -> Result<(), Failure> {
         if !principal.is_s3_endpoint() {
-            // Other callers' directories must stay when empty, so clear the `implied` flag. It may be left over from an
-            // earlier directory of the same name that another program has deleted.
+            // A directory that was not created through S3 must stay when empty, so clear its `implied` flag. The flag
+            // may be left over from an earlier directory of the same name that another program has deleted.
             return self.set_implied(&directories, false).await;
         }
         let now_ms = self.leader.now_ms();

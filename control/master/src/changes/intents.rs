@@ -3,11 +3,11 @@
 //!
 //! ```text
 //!  lock ▶ resolve ▶ IntentBegin ▶ under-store ▶ IntentDone ▶ unlock
-//!                       └ a crash, or a store that does not answer: later a background task looks what has happened
+//!                       └ after a crash or a silent store, a background task finds out what happened
 //! ```
 //!
-//! An intent is executed at most once. After an interruption it deletes and replaces nothing, because the client has
-//! seen the failure and the paths may have new files by then.
+//! An intent is executed at most once. An interrupted intent is not started again, because the client has seen it fail
+//! and the paths may have new files by then. Only a rename by copying continues where it stopped.
 //!
 //! An intent runs in a [`Fence`], so it stops with the lease of this master. Its paths stay locked until none of its
 //! requests can take effect any more, and a new leader assumes that each unfinished intent has requests in flight.
@@ -39,7 +39,7 @@ use crate::stores::table::Mounted;
 
 /// Limit for the under-store changes (intents) that one group of batched operations runs concurrently.
 const CONCURRENT_MAX: usize = 32;
-/// Limit for the files whose modification times one log command records after a rename by copying.
+/// A rename by copying logs the modification times of the copied files. One log command holds at most this many files.
 const COPIED_FILES_MAX: usize = 1000;
 /// The pauses before a store that did not answer is asked again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
@@ -146,8 +146,8 @@ impl Intents {
         drop(guard);
     }
 
-    /// Whether an intent carries out a deferred change, which the client has already seen succeed. If such an intent
-    /// fails, the background task in `catch_up` retries the change with a new intent.
+    /// Whether an intent carries out a deferred change: one that was acknowledged to the client before it was made in
+    /// the bucket. If such an intent fails, the background task in `catch_up` retries the change with a new intent.
     fn will_be_repeated(&self, id: IntentId) -> bool {
         self.leader.state(|state| {
             let intent = state.intent(id).filter(|intent| intent.caller.is_none());
@@ -195,8 +195,8 @@ impl Intents {
     /// Tells `fence` how long the previous leader's requests may still reach the under-store. That leader sent none
     /// after this term began, so the bound is the term's start plus the store's request lifetime.
     fn expect_inherited_requests(&self, fence: &Fence, store: &dyn UnderStore) {
-        // This is needed even after the crash of a lone master: the store may still be executing its requests, although
-        // their connections were reset.
+        // Wait even if the cluster has a single master, which has crashed and restarted. The crash reset the
+        // connections, but the store may still be executing requests that it had already received.
         fence.expect_requests_until((self.leader.started + store.request_lifetime()).into());
     }
 
@@ -281,8 +281,8 @@ impl Intents {
         let cause = || self.resolver.pending_intents.cause(id).unwrap_or_else(|| interrupted_failure(&intent));
         match outcome {
             Ok(ChangedScope::Nothing) => Attempt::Finished(Err(cause())),
-            // It cannot be determined whether the rename happened. The client gets a status that it does not retry,
-            // because a retry would only report that the source is missing.
+            // The master cannot tell whether the rename happened. The client gets a status that it does not retry: if
+            // the rename did happen, a retry would fail with a misleading error about a missing source.
             Ok(ChangedScope::Unknown) => {
                 Attempt::Finished(Err(Failure::new(Status::UnderStore, unknown_result(&cause()).message)))
             }
@@ -375,7 +375,8 @@ fn stamp_commands(attempt: &Attempt) -> Vec<Command> {
     files.chunks(COPIED_FILES_MAX).map(|files| Command { caller: None, change: change(files) }).collect()
 }
 
-/// Returns how much an error counts towards the retry limit [`FAILURES_MAX`]. Errors of an unreachable store count 0.
+/// Returns how much an error counts towards the retry limit [`FAILURES_MAX`]. An error counts only if the store passes
+/// a health check, so an intent is retried without limit while its store is down.
 async fn failure_weight(store: &dyn UnderStore, error: &StoreError) -> u32 {
     let count = match error {
         _ if error.status() == Status::UnderStore => STORE_ERROR_WEIGHT,

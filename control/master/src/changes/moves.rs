@@ -1,8 +1,9 @@
 //! Defers the rename of files and directories in a bucket: the rename is logged and acknowledged at once, and the
 //! objects are copied later. The `moves` module of `citius_state` has the rules.
 //!
-//! Budget: renaming a tree lists the hidden objects that store its attributes, and each directory that was not listed
-//! within the sync interval. Later, each object costs a copy and a deferred delete.
+//! Expected cost: renaming a tree needs a listing of the hidden objects that store its attributes. It also needs a
+//! listing of each directory whose cached listing is missing or has expired. Later, each object costs a copy and a
+//! deferred delete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::stored_attributes::SeenFile;
 use crate::stores::table::Mounted;
 
 /// Limit for the number of paths in a deferred rename, which is acknowledged first and applied to the bucket later. A
-/// larger tree is renamed while the client waits, which takes far fewer requests.
+/// larger tree is renamed while the client waits, because a synchronous rename takes far fewer requests to the bucket.
 const PATHS_MAX: usize = 2048;
 /// Limit for the total length of the paths of a deferred rename, which must fit into one command.
 const PATH_BYTES_MAX: usize = 512 << 10;

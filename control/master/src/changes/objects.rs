@@ -15,7 +15,8 @@ use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_fo
 use crate::state::{AccessChange, Change};
 
 impl Intents {
-    /// Checks an operation on objects, and returns the change to log. The caller has locked the path that it changes.
+    /// Validates an S3-style object operation, and returns the change to append to the log. The caller must hold the
+    /// lock on the affected path.
     pub(crate) async fn prepare_object(
         &self,
         principal: &Principal,
@@ -71,8 +72,9 @@ impl Intents {
         Ok(delete)
     }
 
-    /// Validates a delete that a client had queued under its write lease. If the client no longer holds the lease, the
-    /// delete is refused unless the path has no writer and still has the file version `seen` (`None` for a directory).
+    /// Validates a delete that a client made locally and is sending only now. A write lease allowed it to change the
+    /// directory without asking the master. If the client no longer holds the lease, the delete is refused unless the
+    /// path has no writer and still has the file version `seen` (`None` for a directory).
     pub(crate) async fn check_queued_delete(
         &self,
         principal: &Principal,
@@ -127,7 +129,7 @@ impl Intents {
         Ok(resolved)
     }
 
-    /// Answers [`ObjectOperation::StoredMetadata`]. Budget: as
+    /// Answers [`ObjectOperation::StoredMetadata`]. It costs the same requests as
     /// [`Bucket::metadata`](citius_understore::Bucket::metadata).
     pub(crate) async fn stored_metadata(
         &self,

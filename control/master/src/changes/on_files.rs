@@ -1,7 +1,7 @@
 //! Applies attribute changes to the files of a local-folder, HDFS or SFTP under-store, right after the changes are
 //! logged. The `entries/on_files` module of `citius_state` has the rules.
 //!
-//! Budget: one call to the store, and a second log entry.
+//! Cost: each change takes one call to the store, and a second log entry to record that it was applied.
 
 use citius_understore::{Error as StoreError, KeptAttributes};
 use citius_wire::{
@@ -28,8 +28,9 @@ fn has_new_acls(operation: &Operation) -> bool {
     matches!(operation, Operation::Access(access) if matches!(**access, AccessOperation::ChangeAcl(..)))
 }
 
-/// Whether links are created as native links in the under-store. This is not always safe: the permissions that Citius
-/// records are attached to paths, so a native link would let users bypass them.
+/// Whether links are created as native links in the under-store. The permissions that Citius records are attached to
+/// paths, and a native link would give a file a second path without them. So native links are used only if the store
+/// keeps all attributes itself, or keeps all but owners and no users have been added to the cluster.
 pub(crate) fn makes_real_links(state: &State, kept: KeptAttributes) -> bool {
     kept == KeptAttributes::All || kept == KeptAttributes::AllButOwners && !state.has_added_users()
 }
@@ -51,12 +52,12 @@ pub(crate) fn keep_settable(mut change: AttributeChange, kept: KeptAttributes) -
 }
 
 impl Settings {
-    /// Applies the attributes that an operation has logged to the file in the under-store. The caller still holds the
-    /// lock on the path.
+    /// Sets an operation's attributes on the file in the under-store, after the operation has been logged. The caller
+    /// still holds the lock on the path.
     ///
     /// # Errors
-    /// A refusal by the store is an error only if keeping the change in the log is not enough: with
-    /// `permissions=folder`, and when an extended attribute is removed.
+    /// A refusal by the store is normally ignored, because the masters keep the attributes. It is an error if the mount
+    /// has `permissions=folder`, or if the change removes an extended attribute.
     pub(crate) async fn set_on_file(&self, path: &NamespacePath, operation: &Operation) -> Result<(), Failure> {
         let mounted =
             self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
@@ -76,8 +77,8 @@ impl Settings {
             Ok(()) => Ok(()),
             // The file is not persisted yet, and gets its attributes when it is.
             Err(StoreError::NotFound { .. }) => return Ok(()),
-            // The mkdir succeeds although the attributes could not be set, because the new directory already belongs to
-            // its user.
+            // Do not fail a mkdir because its attributes could not be set. The directory has been created, and already
+            // belongs to the requesting user.
             Err(_) if is_required && matches!(operation, Operation::Mkdir { .. }) => Ok(()),
             Err(error) if is_required => Err(failure::of_store("changing", &error, path)),
             Err(error) => {

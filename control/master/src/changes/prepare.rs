@@ -23,9 +23,10 @@ use crate::state::{ATTRIBUTES_FORMAT, Action, Change, DeferredChange, Overlay, P
 use crate::stored_attributes::{SeenFile, Use};
 
 impl Intents {
-    /// Validates a mkdir and returns the change to log. Returns `None` if `parents` is set, the directory exists, and
-    /// the under-store must be left alone: the path is a mount point, the mount is read-only, or the user is not a
-    /// superuser.
+    /// Validates a mkdir and returns the change to log.
+    ///
+    /// With `parents`, an existing directory is not an error. The result is then `None` (nothing to do) if the path is
+    /// a mount point, the mount is read-only, or the user is not a superuser.
     pub(crate) async fn prepare_mkdir(
         &self,
         principal: &Principal,
@@ -37,14 +38,14 @@ impl Intents {
     ) -> Result<Option<Change>, Failure> {
         let user = &*principal.user;
         attributes.iter().try_for_each(|attributes| attributes.check())?;
-        // Mark the directory as explicitly created, so that it stays when it becomes empty. An S3 endpoint is exempt:
-        // it sets a property afterwards if its client has put the directory's own key.
+        // Mark the directory as explicitly created, so that it stays when it becomes empty. Skip this for an S3
+        // endpoint, which marks the directory itself, and only if the S3 client has put the key `dir/`.
         if !principal.is_s3_endpoint() {
             self.keep_directory(path, parents).await?;
         }
-        // Trust the cache that the path is free only if this is verified later, by a conditional write or when a
-        // deferred mkdir is applied to the bucket. Otherwise the directory marker could replace another program's
-        // object.
+        // The cache may wrongly say that the path is free, and the directory marker could then replace another
+        // program's object. So use the cache only if the path is checked again later: by a conditional write, or when a
+        // deferred mkdir is applied to the bucket.
         let assumed = match reliance == Reliance::Cached || self.checks_new_directories(path) {
             true => self.resolver.assume_new(path, reliance, batch_cache).await,
             false => None,
@@ -56,8 +57,8 @@ impl Intents {
         };
         match resolved.entry {
             PathEntry::Missing => {}
-            // The directory exists, so do nothing. If it vanished meanwhile, a mkdir in the under-store would recreate
-            // it without a permission check.
+            // The directory exists, so send no mkdir to the under-store. If the directory vanished just now, that mkdir
+            // would recreate it, although the user's right to create it was not checked.
             PathEntry::Directory { is_mount, .. } if parents && (is_mount || !user.is_superuser()) => return Ok(None),
             PathEntry::Directory { .. } if parents => {}
             PathEntry::Directory { .. } | PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
@@ -170,8 +171,9 @@ impl Intents {
         reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
-        // Cached metadata is used only if the rename may be deferred. Otherwise the store must be asked for the source
-        // anyway, and the target is looked up in parallel.
+        // Use cached metadata only if the rename may be deferred, that is, acknowledged before the store is updated.
+        // Otherwise the store must be asked about the source anyway, and asking about the target in parallel adds no
+        // delay.
         let is_in_log = |state: &State| state.condition_at(from).is_some() || state.is_deferred_directory(from);
         let is_in_bucket = |state: &State| state.mount_of(from).is_some_and(|mount| state.is_bucket(mount.id));
         let is_deferrable = reliance == Reliance::Cached && self.leader.state(is_in_bucket);
@@ -327,8 +329,8 @@ impl Intents {
         let stamp = self.begin_new_directory(&resolved.mounted, store_path.as_str());
         let existing = store_path.parent().filter(|_| has_parent);
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
-        // In an object store, cache the new directory right away. Such directories have no modification time, so a stat
-        // would add nothing.
+        // In an object store, cache the new directory without a stat. Directories there have no modification time, so a
+        // stat would tell nothing new.
         let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
         match is_known {
             true => self.resolver.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),

@@ -10,9 +10,9 @@ use crate::state::{Action, Intent};
 /// Which paths of the store a change affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChangedScope {
-    /// None: the change did not happen, or not completely.
+    /// The change did not happen, or did not complete.
     Nothing,
-    /// Single names, and nothing below them.
+    /// Only the paths that the change names, and nothing below them.
     Name,
     /// Possibly the whole subtree.
     Tree,
@@ -30,11 +30,11 @@ pub(super) struct StoreChange<'a> {
     pub(super) at: &'a StorePath,
     /// The target of a rename or a link.
     pub(super) to: &'a StorePath,
-    /// Whether the source of a rename is a directory that the under-store may lack, because it has entries in the
-    /// replicated state, such as unpersisted files.
+    /// Whether the source of a rename may be absent from the under-store. This is true for a directory with entries in
+    /// the replicated state, such as unpersisted files: it exists in Citius even if the store does not have it yet.
     pub(super) may_be_missing: bool,
-    /// Whether the intent applies a deferred change. A deferred mkdir succeeds even if another program has created the
-    /// directory.
+    /// Whether the intent applies a deferred change: one that was acknowledged before the bucket was updated. Such a
+    /// mkdir succeeds even if another program has created the directory meanwhile.
     pub(super) is_catch_up: bool,
 }
 
@@ -73,8 +73,8 @@ impl StoreChange<'_> {
                 }
             }
             Action::Rename { overwrite, .. } => {
-                // Only a file may overwrite its target. Anything at the target of a directory was put there by another
-                // program.
+                // Ignore `overwrite` when renaming a directory. Its target was free when the rename was validated, so
+                // anything there now belongs to another program.
                 let condition =
                     if *overwrite && seen.source.is_some() { Condition::Any } else { Condition::MustNotExist };
                 match store.rename_seen(at, to, &seen, &condition).await {
@@ -89,12 +89,12 @@ impl StoreChange<'_> {
         }
     }
 
-    /// Finds out what became of an intent that was interrupted, by a crash or because the store did not answer. Nothing
-    /// is deleted, created or replaced now: other programs may have put new files at its paths since, and the client
-    /// that asked for the change has seen it fail. A client that still waits is told to try again.
+    /// Finds out whether an intent took effect, after a crash or a missing answer from the store interrupted it. The
+    /// change is not attempted again, because other programs may have put new files at its paths since, and its client
+    /// may have seen it fail. A client that still waits is told to try again.
     ///
-    /// Only a rename that copies is continued, because its copies are already at the target. It moves the files that
-    /// were there at `began_ms`, by the clock of the store.
+    /// The exception is a rename that works by copy and delete. It is finished, because some copies are already at the
+    /// target. It moves the files that were at the source at `began_ms`, by the clock of the store.
     pub(super) async fn conclude(self, began_ms: u64) -> StoreResult {
         let Self { store, intent, at, to, may_be_missing, .. } = self;
         let prior = &intent.versions;
@@ -135,9 +135,10 @@ impl StoreChange<'_> {
         });
         match (is_source_left, has_target_changed) {
             (false, false) if source.is_none() && may_be_missing => Ok(ChangedScope::Tree),
-            // The source is gone, but the target's version is unchanged. If versions are digests and both were equal,
-            // the rename has happened. Otherwise the result is unknown: the source may have had the same content under
-            // a multipart version, or another program may have deleted it before the copy.
+            // The source is gone, but the target's version is unchanged. A successful rename looks like this if
+            // versions are content digests and both files had the same one. In other cases the result is unknown. The
+            // files may have had equal content but different versions, because the source was a multipart upload. Or
+            // another program may have deleted the source before it was copied.
             (false, false)
                 if source.is_none() && target.is_some_and(|stat| stat.is_file()) && prior.target.is_some() =>
             {
@@ -161,14 +162,15 @@ impl StoreChange<'_> {
             }
             // The same file is still at the source, so another program has written the target.
             (true, true) if prior.source.is_some() => Ok(ChangedScope::Nothing),
-            // The source is a directory, whose target did not exist before. So the rename has happened, and the source
-            // was recreated afterwards.
+            // Both paths are directories now, and the target did not exist before. This store renames natively, so the
+            // rename has happened, and the source was recreated afterwards.
             (true, true) => Ok(ChangedScope::Tree),
         }
     }
 }
 
-/// Whether an intent deletes, moves or replaces a symbolic link that its caller sees as one.
+/// Whether an intent deletes, moves or replaces a symbolic link itself, without following it. An empty version token
+/// marks such a link.
 fn has_link(intent: &Intent) -> bool {
     intent.versions.source.iter().chain(&intent.versions.target).any(Vec::is_empty)
 }
@@ -228,8 +230,9 @@ async fn is_directory(store: &dyn UnderStore, path: &StorePath) -> citius_unders
     }
 }
 
-/// Deletes the old stored version of a file that was overwritten but not yet persisted, so that the old content does
-/// not reappear. Any other version at the path was written by another program, and is kept.
+/// Deletes the version `hidden` from the store. An unpersisted file has overwritten that version in Citius, so it must
+/// not reappear when that file is deleted or renamed. Any other version at the path was written by another program, and
+/// is kept.
 async fn delete_hidden(store: &dyn UnderStore, path: &StorePath, hidden: Option<&[u8]>) -> StoreResult {
     if let Some(hidden) = hidden
         && find(store, path).await?.is_some_and(|stat| stat.is_file() && stat.token.as_bytes() == hidden)
@@ -289,7 +292,8 @@ mod tests {
             .unwrap()
     }
 
-    /// A rename once reported success if another program deleted the source between the check and the rename.
+    /// Regression test: a rename used to report success if another program deleted the source between the check and the
+    /// rename.
     #[tokio::test]
     async fn rename_of_a_deleted_source_fails() {
         let store = Bucket::default().mount("");

@@ -2,8 +2,8 @@
 //! vanishes with its last object, and other programs delete files too. Such a TTL must not act on a later file at its
 //! path.
 //!
-//! So the paths with a TTL are looked at before Citius creates something at, below or above them, after it has removed
-//! something below them, and one after the other in the background.
+//! So the master checks that a path with a TTL still exists. It does so before creating anything at, below or above the
+//! path, and after removing anything below it. A background task also checks all such paths in turn.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -42,17 +42,18 @@ impl MedianClock {
         (is_complete || known.len() > 1).then(|| Self { ahead_ms: median(known), is_complete })
     }
 
-    /// Whether the time of day should be corrected by `step_ms`. An incomplete median may come from a clock that is
-    /// behind, so it may only move the time forward.
+    /// Whether the time of day should be corrected by `step_ms`. While some masters' clocks are unknown, one slow clock
+    /// can decide the median, so only forward corrections are allowed.
     fn corrects(&self, step_ms: i64) -> bool {
         step_ms.unsigned_abs() > TIME_OF_DAY_ERROR_MS_MAX && (step_ms > 0 || self.is_complete)
     }
 }
 
 impl Masters {
-    /// Corrects the cluster's time of day before a new leader serves requests. The Raft log's clock stops while no
-    /// master runs, so it is behind after an outage. Objects written then would be newer than their recorded times, and
-    /// seem replaced by another program. The leader waits for the other masters' clocks only if it finds such a gap.
+    /// Corrects the cluster's time of day before a new leader serves requests. That clock stops while no master runs,
+    /// so it is behind after an outage. Without the correction, a new object's time in the store would be later than
+    /// the time that Citius records, as if another program had overwritten it. The leader waits for the other masters'
+    /// clock readings only if the cluster's time is behind its own.
     pub(crate) async fn catch_up_time_of_day(&self) {
         let is_behind = wall_ms() > self.leader.time_of_day_ms() + TIME_OF_DAY_ERROR_MS_MAX;
         let readings = async {
@@ -64,8 +65,8 @@ impl Masters {
         self.adjust_time_of_day().await;
     }
 
-    /// Sets the cluster's time of day to the median of the masters' wall clocks, if the two differ by more than
-    /// `TIME_OF_DAY_ERROR_MS_MAX`. While a reachable master's clock is unknown, the time only moves forward.
+    /// Sets the cluster's time of day to the median of the masters' wall clocks, if it is off by more than
+    /// `TIME_OF_DAY_ERROR_MS_MAX`. The time is set back only if the clocks of all reachable masters are known.
     pub(crate) async fn adjust_time_of_day(&self) {
         let Some(clock) = self.median_clock() else { return };
         let time_of_day_ms = wall_ms().saturating_add_signed(clock.ahead_ms);
@@ -149,7 +150,8 @@ mod tests {
     }
 
     /// Regression test: after an outage, a new leader's time of day stayed behind until it had heard from every master.
-    /// Files written meanwhile lost the modification times that their programs had set.
+    /// Files written meanwhile looked newer than recorded, as if overwritten outside Citius. So they lost their
+    /// explicitly set modification times.
     #[test]
     fn two_clocks_of_three_move_the_time_of_day_but_only_forward() {
         assert!(MedianClock::of(&[Some(0), None, None]).is_none());

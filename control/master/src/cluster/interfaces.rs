@@ -18,8 +18,8 @@ pub(crate) struct Interfaces {
     totals: [InterfaceTraffic; Interface::ALL.len()],
     /// The URLs being served, each with its last report and the time of that report.
     urls: BTreeMap<String, (InterfaceTraffic, u64)>,
-    /// The last reported disk usage of spools (the local files in which POSIX mounts buffer writes), per holder of that
-    /// space, with the time of the report.
+    /// The last reported spool usage of each user or volume, with the time of the report. Spools are the local files in
+    /// which POSIX mounts buffer writes.
     spools: LruCache<String, (LimitUse, u64)>,
 }
 
@@ -73,8 +73,8 @@ impl Interfaces {
         recent.map(|(row, _)| row.clone()).collect()
     }
 
-    /// Returns the size and the usage of `limit` at each S3 endpoint. The limit is on either concurrent changes or
-    /// buffers.
+    /// Returns, for each S3 endpoint, the value of `limit` and how much of it each user is using. `limit` selects
+    /// either concurrent mutating requests or buffered bytes.
     pub(crate) fn usages(&mut self, limit: SharedLimit, now_ms: u64) -> Vec<(u64, Usage)> {
         self.forget_silent(now_ms);
         let reported = self.urls.values().filter_map(|(report, _)| {

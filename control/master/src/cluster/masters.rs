@@ -46,7 +46,8 @@ pub(crate) async fn execute(
             check_removal(&health(raft), *id)?;
             raft.remove_member(*id).await
         }
-        // Removing an unknown master succeeds. A removal closes all connections, so clients often repeat the request.
+        // Removing an unknown master succeeds, because the request may be a retry. A removal closes all connections, so
+        // the reply to the first request is often lost.
         MastersOperation::Remove { .. } => raft.read_lease(),
         MastersOperation::Health => return Ok(Outcome::Masters(Box::new(MastersOutcome::Health(health(raft))))),
         MastersOperation::Probe(_) | MastersOperation::Backup { .. } => {

@@ -66,8 +66,8 @@ pub(crate) struct Cluster {
     masters: Arc<Masters>,
     addresses: Addresses,
     pub(crate) interfaces: Mutex<Interfaces>,
-    /// A warning that says why this master is still the leader, although it cannot reach a store or worker that another
-    /// master reaches.
+    /// A leader tries to hand over if it cannot reach a store or worker that another master can reach. If it has not
+    /// done so, this warning says why.
     pub(crate) cut_off_warning: Mutex<Option<String>>,
 }
 

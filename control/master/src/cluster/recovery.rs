@@ -13,7 +13,8 @@ use super::Masters;
 use crate::metadata_cache::Found;
 use crate::state::{Change, ExchangeChange};
 
-/// Limit for the outdated files that are looked up in their under-stores at the same time.
+/// The most concurrent under-store lookups for files that restored metadata lists as unpersisted, but that no worker
+/// has any more.
 const LOOKUPS_MAX: usize = 16;
 
 /// The information about disaster recovery that the leader has collected from worker heartbeats in this term.
@@ -72,8 +73,8 @@ impl Masters {
         Err(Failure::new(Status::Busy, message))
     }
 
-    /// During a disaster recovery, removes from `work` the `Drop` tasks for files written before the recovery. The
-    /// worker thus keeps files that the restored metadata lacks.
+    /// During a disaster recovery, removes from `work` the orders that tell the worker to delete files written before
+    /// the recovery. The worker thus keeps files that the restored metadata lacks.
     pub(super) fn spare_unknown_files(&self, worker: WorkerId, work: &mut Vec<Work>) {
         if self.leader.state(|state| state.is_recovering()) {
             let prefix = self.leader.key_prefix();

@@ -17,7 +17,8 @@ use crate::stores::table::Mounted;
 use crate::writes::backlog::BacklogScope;
 
 /// Limit for the files that a status request checks for data loss, because the state is locked during the check. A
-/// sample is enough, because a large set of files very likely has blocks on every worker.
+/// sample is enough: so many files very likely have blocks on every worker, so the loss of any worker shows in the
+/// sample.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
 /// Limit for the mounts or S3 access keys that one warning names.
 const NAMED_MAX: usize = 8;
@@ -84,8 +85,8 @@ impl Cluster {
             })
             .collect();
         let mounts = self.mount_infos(viewer);
-        // The report uses the wall clock, because sign-in links take their time from it and are checked against the
-        // wall clock.
+        // Report the wall-clock time. The timestamp of a sign-in link is computed from this value, and is later checked
+        // against the wall clock.
         let now_ms = wall_ms();
         let backlog = BacklogInfo {
             now_ms,

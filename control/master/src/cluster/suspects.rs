@@ -12,8 +12,7 @@ use crate::state::Worker;
 
 /// The number of missed heartbeats after which the leader probes whether it can reach a worker.
 const HEARTBEATS_MISSED_MIN: u32 = 2;
-/// How long a worker that has left the ring is still probed. It may have left only because this leader could not hear
-/// it.
+/// How long a worker is still probed after it was declared dead. It may be healthy, and only cut off from this leader.
 const GONE_MS_MAX: u64 = 3_600_000;
 
 /// A set of under-stores and workers.

@@ -23,12 +23,14 @@ impl Cluster {
     /// Refuses a worker whose id is in use by another worker.
     ///
     /// # Errors
-    /// `AlreadyExists` if the other worker is running; `Unavailable` while it is silent, but still in the ring.
+    /// `AlreadyExists` if the other worker is running; `Unavailable` if its heartbeats have stopped, but it has not
+    /// been declared dead yet.
     pub(super) async fn check_no_twin(&self, new: &Member) -> Result<(), Failure> {
         let source =
             |member: &Member| self.writes.client_addresses.get(ClientId::of_worker(member.worker, member.incarnation));
         let find_other = || {
-            // All live workers are searched rather than the ring, because a draining worker has left the ring.
+            // Search all live workers, not just the hash ring: a worker that is being drained has left the ring, but
+            // still runs.
             let old = self.leader.state(|state| {
                 state
                     .workers()
@@ -56,8 +58,8 @@ impl Cluster {
     }
 }
 
-/// Whether `new` is the same worker process as `old`, or a restart in the same home directory. Home directories are
-/// compared by the workers' socket paths.
+/// Whether `new` is the same worker process as `old`, or a restart with the same state directory (home). Two processes
+/// on one machine are taken to share that directory if their socket paths are equal.
 fn is_same_home((old, old_source): Run<'_>, (new, new_source): Run<'_>) -> bool {
     let host_of = |member: &Member| member.data_address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let is_same_machine = old.host == new.host

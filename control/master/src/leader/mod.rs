@@ -40,8 +40,8 @@ const COMMAND_BYTES_EXPECTED: usize = 256;
 /// The version of this release.
 pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// The prefix of the ids (file keys) of all files that a cluster writes. It identifies the cluster's own temporary
-/// files in an under-store that another cluster may be using too.
+/// The prefix of the ids (file keys) of all files that a cluster writes. If two clusters share an under-store, each
+/// recognizes its own temporary files there by this prefix.
 pub(crate) type KeyPrefix = [u8; 4];
 
 /// The part of [`crate::MasterConfig`] that the service uses.
@@ -72,7 +72,8 @@ pub(crate) struct Addresses {
     pub(crate) http: String,
 }
 
-/// Selects the state that a [`Leader`] works on: the replicated state, or the in-memory state of scratch directories.
+/// Selects the state that a [`Leader`] works on: the replicated state, or the in-memory state of scratch directories
+/// (cache-only mounts without an under-store).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Logged,
@@ -235,8 +236,8 @@ impl Leader {
     ) -> Result<Reply, Failure> {
         let applied = self.append(Some(caller), change).await?;
         if let Reply::Mount(id) = applied.reply {
-            // Put the open store into the mount table first. Otherwise applying the command's effects would open the
-            // store a second time.
+            // `store` is already open, so put it into the mount table first. Otherwise applying the command's effects
+            // would open the store a second time.
             self.update_mounts(Some(&(id, store)));
         }
         self.apply_effects(Ok(applied))

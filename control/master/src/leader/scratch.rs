@@ -3,7 +3,7 @@
 //! A second [`Leader`] instance serves them. It uses the in-memory [`ScratchState`] instead of the Raft log, so its
 //! changes take effect at once and are lost when the term ends.
 //!
-//! Budget: files cost no log entries. Saving the top directory levels of a mount costs at most one entry per second.
+//! Scratch files cost no log entries. Saving the top directory levels of a mount costs at most one entry per second.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};

@@ -4,9 +4,9 @@
 //!  leader probes suspects ──fail──▶ followers probe these ──one succeeds──▶ it probes everything, then the leader does ──▶ choose
 //! ```
 //! The successor must reach all that the leader reaches, and more. So each handover makes the set of unreached targets
-//! smaller, and leadership cannot go round in a circle: not if nobody reaches a store, nor if each master reaches
-//! another. Against faults that come and go, the leader gives itself twice the time of a follower, and hands over once
-//! a minute at most.
+//! smaller, and leadership cannot go round in a circle. There is no handover if no master reaches a store, or if each
+//! master reaches a different store. To tolerate intermittent faults, the leader's probes have twice the timeout of a
+//! follower's, and the leader hands over once a minute at most.
 
 use std::time::{Duration, Instant};
 
@@ -45,8 +45,9 @@ impl Member {
         }
     }
 
-    /// Transfers leadership if another master has strictly better connectivity. Returns a warning if this master stays
-    /// the leader although another one reaches an under-store or worker in `failing`.
+    /// Transfers leadership if another master has strictly better connectivity. `failing` has the under-stores and
+    /// workers that this leader cannot reach. Returns a warning if another master reaches one of them, but this master
+    /// stays the leader.
     async fn look_for_successor(
         &self,
         service: &Service,
@@ -62,7 +63,8 @@ impl Member {
         better.first()?;
         let all = service.cluster.probe_targets();
         let answers = self.ask_all(better, &all).await;
-        // The leader probes after the followers, so that a store which has just come back causes no handover.
+        // The leader probes last. Otherwise a store that recovers between the probes would seem reachable only by the
+        // followers, and cause a needless handover.
         let own = self.unreached(all, LEADER_PROBE_TIMEOUT).await;
         let describe = |(master, theirs): &(MasterInfo, Targets)| {
             let target = own.difference(theirs).find(|target| failing.contains(target))?;
@@ -108,8 +110,9 @@ impl Member {
     }
 }
 
-/// Chooses the successor with the fewest unreached targets. A candidate must reach everything that the leader reaches,
-/// plus at least one of the `failing` targets.
+/// Chooses the next leader. `own` and `others` list the under-stores and workers that this leader and the other masters
+/// cannot reach. A candidate must reach everything that the leader reaches, plus at least one of `failing`. The
+/// candidate that reaches the most wins.
 fn choose<'a, M>(failing: &Targets, own: &Targets, others: &'a [(M, Targets)]) -> Option<&'a (M, Targets)> {
     let is_better =
         |theirs: &Targets| theirs.is_subset(own) && own.difference(theirs).any(|target| failing.contains(target));

@@ -106,8 +106,9 @@ impl Member {
         Ok(self.join_unless_voter(&masters, &mut known, seeds, address).await? || is_confirmed)
     }
 
-    /// Waits for a leader, and joins if the leader does not list this master. The task ends at the first heartbeat,
-    /// which proves membership, so a master that is removed later does not rejoin.
+    /// Waits for a leader, and joins if the leader does not list this master. Returns as soon as a Raft heartbeat
+    /// arrives, because only members get heartbeats. It does not keep checking, so a master that is removed later does
+    /// not rejoin.
     pub(crate) async fn confirm_membership(&self, seeds: Option<&str>, address: &str) {
         let mut known = self.known_masters(seeds, address);
         loop {

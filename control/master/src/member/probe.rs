@@ -19,8 +19,8 @@ use crate::stores::table::{open as open_unchecked, resolve_home_root, store_spec
 /// Limit for the targets that are probed at the same time.
 const PROBES_MAX: usize = 64;
 
-/// The under-store clients that earlier probes have opened, by mount id and generation. Reusing them limits how many
-/// calls can be stuck on a hung file system.
+/// The under-store clients that earlier probes have opened, by mount id and generation. They are reused, because a new
+/// client for each probe would leave ever more calls stuck on a hung file system.
 #[derive(Default)]
 pub(super) struct ProbeStores(Mutex<HashMap<(MountId, u64), Arc<dyn UnderStore>>>);
 
@@ -34,7 +34,8 @@ impl Member {
         let probes = targets.into_iter().map(|target| async move {
             let is_reached = match &target {
                 ProbeTarget::Mount(id) => self.probe_mount(*id, time_allowed).await.is_some(),
-                // The probe sends no handshake, because the address of a dead worker may belong to anybody by now.
+                // Only open a TCP connection, and do not authenticate: an unrelated server may have taken over the
+                // address of a dead worker.
                 ProbeTarget::Worker(address) => {
                     matches!(timeout(time_allowed, TcpStream::connect(address)).await, Ok(Ok(_)))
                 }

@@ -1,9 +1,11 @@
 //! Keeps the masters from before a recovery from forming a second cluster over the same workers and under-stores.
 //!
-//! The leader keeps sending a retirement notice to each former master until it answers, often enough to reach one that
-//! restarts before it can be elected. The notice is a handshake whose target names the former master. So only that
-//! master obeys it, and a stranger at its address can neither learn a secret nor confirm it. If the notice cannot get
-//! through, the heartbeat of any worker that has seen the recovered cluster has the same effect (cluster/recovery.rs).
+//! The leader sends each former master a *retirement notice*, an order to stop serving, until it confirms. Notices are
+//! frequent, so that a former master that restarts gets one before it can win an election.
+//!
+//! A notice is an authenticated connection handshake that carries the former master's id, so only that master obeys it.
+//! An unrelated server at the same address learns no secret, and cannot fake a confirmation. A former master also stops
+//! when it gets a heartbeat from a worker that has seen the recovered cluster (cluster/recovery.rs).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -15,8 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::{Member, transport};
 
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval between retirement notices (orders to stop serving) to a former master, while some other server is
-/// listening at its address.
+/// How long to wait before contacting a former master again, after a different server has answered at its address.
 const OCCUPIED_INTERVAL: Duration = Duration::from_secs(30);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -78,8 +78,8 @@ impl Transport for TcpTransport {
         let address = address.to_owned();
         Box::pin(async move {
             let idle = this.idle.lock().get_mut(&address).and_then(Vec::pop);
-            // If a pooled connection fails, repeat the call on a new one. The peer may just have restarted, which must
-            // not trigger an election, and Raft tolerates duplicate messages.
+            // A pooled connection may be dead because the peer has restarted. Retry on a new one, so that this does not
+            // trigger an election. The retry is safe, because Raft tolerates duplicate messages.
             if let Some(stream) = idle
                 && let Ok(reply) = this.call_on(&address, stream, &request, &progress).await
             {

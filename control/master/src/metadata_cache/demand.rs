@@ -1,8 +1,8 @@
 //! Decides which directories are worth listing before anybody asks. This module does no I/O, and takes the time as an
 //! argument.
 //!
-//! A page of a listing has the metadata of 1,000 files, and S3 bills it like 12 stats. So nothing is listed for
-//! programs that use only a few files.
+//! A page of a listing has the metadata of 1,000 files, but on S3 it costs as much as 12 HEAD requests. So listing pays
+//! off only for programs that use many files, and nothing is prefetched for the others.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use lru::LruCache;
 
-/// A directory's listing is prefetched at a rate of one page for this many different files read in it.
+/// Each time this many different files have been read in a directory, one more page of its listing may be prefetched.
 const FILES_PER_PAGE: usize = 16;
 /// Limit for the listing pages that are prefetched for one directory. That many fill half of the default cache.
 const PAGES_MAX: usize = 128;
@@ -25,21 +25,23 @@ const WALK_DIRECTORIES: u32 = 3;
 /// pays `WALK_PAGE_COST` for each prefetched page, and can save up to `WALK_CREDIT_MAX`.
 const WALK_PAGE_COST: i32 = 2;
 const WALK_CREDIT_MAX: i32 = 8;
-/// An unordered tree walk, as through a POSIX mount, is detected once this many sibling directories were listed. At
-/// that count, and each time it doubles, the whole tree's listing is prefetched if that takes at most
-/// `SHUFFLED_PAGES_PER_MISS` pages per sibling listed so far.
+/// Some programs walk a tree in unsorted order, for example through a POSIX mount. Such a walk is detected once this
+/// many sibling directories were listed. At that count, and each time it doubles, the whole tree's listing is
+/// prefetched if that takes at most `SHUFFLED_PAGES_PER_MISS` pages per sibling listed so far.
 const SHUFFLED_DIRECTORIES: u32 = 6;
 const SHUFFLED_PAGES_PER_MISS: u32 = 4;
-/// An unordered tree walk is also detected after this many listings of deeper directories, because source code trees
-/// are deep and have few siblings. The size of such a tree is hard to estimate, so prefetching may spend only as many
-/// requests as those listings have cost, plus the requests that it saves later.
+/// A tree walk in unsorted order is also detected after this many listings of directories two or more levels below the
+/// tree's root. This catches source code trees, which are deep and have few sibling directories. The size of such a
+/// tree is hard to estimate, so prefetching may spend only as many requests as those listings have cost, plus the
+/// requests that it saves later.
 const DEEPER_DIRECTORIES: u32 = 8;
-/// Limit for the prefetched pages that one directory listing waits for during an unordered tree walk.
+/// When a program walks a tree in unsorted order, a request to list one directory waits for at most this many pages of
+/// the tree's prefetched listing.
 const SHUFFLED_PAGES_MAX: usize = 32;
 /// The name after which the listing of a whole tree starts. It sorts before the first subdirectory, because SeaweedFS
 /// 4.48 omits the contents of a directory whose name is given as the start.
 const FIRST_NAME: &str = "!";
-/// Limit for the walks that are tracked.
+/// The most directory trees that are watched for recursive traversals (walks) at the same time.
 const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
 
 /// Identifies a background task that keeps listing a busy directory to refresh its cached metadata.
@@ -99,8 +101,8 @@ impl Readers {
         (now_ms <= usage.used_ms + IDLE_TIMEOUT_MS).then_some(usage.name_hashes.len() / FILES_PER_PAGE)
     }
 
-    /// Records the end of a revalidation task and resets the directory's usage, so that another task starts only after
-    /// new reads.
+    /// Records that the background task that kept relisting `directory` has ended. Resets the directory's read count,
+    /// so that another task starts only after new reads.
     pub(crate) fn on_end(&mut self, directory: &str, task: RevalidationId) {
         if self.directories.peek(directory).is_some_and(|usage| usage.task == Some(task)) {
             self.directories.pop(directory);
@@ -114,7 +116,8 @@ pub(crate) struct Walks<T>(LruCache<String, Walk<T>>);
 
 #[derive(Default)]
 struct Walk<T> {
-    /// The last subdirectory that counted towards detecting the walk. The listing of the tree starts there.
+    /// The subdirectory at which the prefetched listing of the tree starts. Until a tree walk is detected, it is the
+    /// last subdirectory that was listed in ascending order.
     first: String,
     directories: u32,
     credit: i32,
@@ -122,7 +125,7 @@ struct Walk<T> {
     listing: T,
     /// The number of subdirectories that were listed individually, in any order.
     misses: u32,
-    /// The number of deeper directories that were listed individually.
+    /// The number of directories two or more levels below the tree's root that were listed individually.
     deeper_misses: u32,
     is_shuffled: bool,
 }
@@ -223,8 +226,8 @@ impl<T: Clone + Default> Walks<T> {
         })
     }
 
-    /// Records that a directory listing was served from the cache. This earns prefetch credit for the tree walks above
-    /// that directory.
+    /// Records that a directory listing was served from the cache. That suggests that prefetching pays off, so each
+    /// tree walk that covers the directory may prefetch a little more.
     pub(crate) fn on_hit(&mut self, directory: &str) {
         for top in ancestors(directory) {
             if let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.directories == WALK_DIRECTORIES) {

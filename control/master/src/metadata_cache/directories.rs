@@ -7,7 +7,8 @@
 //! A name here only *may* exist; `cache` has its metadata. So a change never has to remove a name, and a directory that
 //! was listed in part still tells which names of that part are missing.
 //!
-//! Invariant: a name that this master has changed since a gap was seen does not lie in that gap.
+//! Invariant: when this master changes a path, it adds the name here. So an earlier listing never makes that name count
+//! as missing.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -17,15 +18,15 @@ use lru::LruCache;
 
 use super::SyncInterval;
 
-/// Limits for the tree listings that run at a time, and for the directories that may change during one before it is
-/// abandoned.
+/// The most recursive listings that are tracked at a time. The next constant limits how many directories may change
+/// during such a listing before the cache stops accepting its results.
 const TREES_MAX: usize = 32;
 const TREE_CHANGES_MAX: usize = 1024;
 
 /// The memory that a name takes in addition to its text. The factor is 2 because the nodes of a B-tree that is filled
 /// in order are half empty.
 const NAME_BYTES: usize = 2 * size_of::<(Box<str>, Name)>();
-/// The memory of a directory without names, including the one node of its B-tree.
+/// The memory that the record of an empty directory takes, including the root node of its B-tree.
 const DIRECTORY_BYTES: usize = 640;
 
 /// Records when a listing began, so that its pages do not override later changes.
@@ -72,12 +73,12 @@ pub(super) struct Directory {
     serial_min: u64,
     /// The start time of a listing whose first page may still arrive.
     begun_ms: Option<u64>,
-    /// Whether the last stat in this directory has found a directory or nothing.
+    /// Whether the last stat of an entry in this directory found no file: the name was missing, or was a subdirectory.
     pub(super) has_missed_file: bool,
     /// When the directory was last listed to serve reads, rather than only to validate a change.
     pub(super) read_ms: Option<u64>,
-    /// Until this time, no further listing of this directory is started just to validate creates, renames and deletes
-    /// in it.
+    /// Creates, renames and deletes may start a listing of this directory to check their paths. This field limits the
+    /// rate of such listings: no further one starts before this time.
     pub(super) claimed_until_ms: u64,
 }
 
@@ -156,7 +157,7 @@ impl Directories {
         self.trees.retain(|running| running.stamp.serial != tree.serial);
     }
 
-    /// Returns the start times of the tree listings that may still deliver this directory.
+    /// Returns the start times of the running recursive listings that include this directory.
     pub(super) fn trees_begun_ms(&self, mount: MountId, path: &str) -> impl Iterator<Item = u64> {
         self.trees.iter().filter(move |tree| tree.covers(mount, path)).map(|tree| tree.stamp.at_ms)
     }
@@ -230,12 +231,14 @@ impl Directory {
         gap_ms.filter(|_| before != name)
     }
 
-    /// Returns the names after `after`, each with the time at which the gap following it was seen to be empty.
+    /// Returns the names after `after`. Each comes with the time at which a listing last showed no entries between it
+    /// and the next name.
     pub(super) fn names_after(&self, after: &str) -> impl Iterator<Item = (&str, Option<u64>)> {
         self.names.range::<str, _>((Excluded(after), Unbounded)).map(|(name, entry)| (&**name, entry.gap_ms))
     }
 
-    /// Returns the start time of the oldest listing of this directory that the cache may still serve.
+    /// Returns when the cached listing of this directory began. If there is none that `is_fresh` accepts, tries the
+    /// listing in progress instead.
     pub(super) fn listed_ms(&self, is_fresh: impl Fn(&u64) -> bool) -> Option<u64> {
         self.gap_at("").1.into_iter().chain(self.begun_ms).find(is_fresh)
     }
@@ -245,8 +248,10 @@ impl Directory {
     }
 
     /// Records a listing page: between `after` and the last name in `listed`, the store had exactly those names. An
-    /// empty page means that nothing follows `after`. The listings of some stores lag, so if the page lacks a name for
-    /// which `is_known_to_exist` returns true, no name in the directory counts as known to be missing any more.
+    /// empty page means that nothing follows `after`.
+    ///
+    /// Some stores return outdated listings. A page is outdated if it lacks a name for which `is_known_to_exist`
+    /// returns true. The cache then forgets which names are missing from this directory.
     pub(super) fn replace(
         &mut self,
         stamp: &ListingStamp,

@@ -1,5 +1,5 @@
-//! Stores pages of listings in the cache, and serves them from it. Lock order: the directories are locked before a
-//! shard.
+//! Stores pages of listings in the cache, and serves them from it. Lock order: lock the table of directories before any
+//! shard of the cache's entries.
 
 use std::ops::Range;
 
@@ -24,8 +24,8 @@ pub(crate) enum Trust {
     Replaces,
     /// The listing only confirms cached entries. A difference is left for the next stat to resolve.
     Confirms,
-    /// Like `Confirms`, but the listing is used only to validate namespace changes. Readers did not ask for it, and
-    /// would not expect answers as old as it may become.
+    /// Like `Confirms`, but the listing is used only to validate namespace changes. It is not served to readers: they
+    /// did not request it, and could get unexpectedly stale answers from it.
     Assumes,
 }
 
@@ -98,8 +98,9 @@ impl MetadataCache {
         self.directories.lock().begin_listing((mount, path.to_owned()), interval, now_ms)
     }
 
-    /// Caches the listing page that follows the name `after`. `after` is `None` if the directory has names that Citius
-    /// cannot represent. Returns the names for which the page replaced different cached metadata.
+    /// Caches the listing page that follows the name `after`. Pass `None` if the listing cannot prove that other names
+    /// are absent, as when it has skipped names that Citius cannot represent. Returns the names for which the page
+    /// replaced different cached metadata.
     pub(crate) fn keep_page<'a>(
         &self,
         stamp: &ListingStamp,
@@ -250,7 +251,8 @@ impl MetadataCache {
         is_free
     }
 
-    /// Forgets which names are missing in the directory of a path.
+    /// Drops the negative cache of the parent directory of `path`: the ranges of names that listings have shown not to
+    /// exist.
     pub(crate) fn forget_gaps_around(&self, mount: MountId, path: &str) {
         self.directories.lock().follow(&(mount, split(path).0.to_owned())).forget_gaps();
     }

@@ -2,9 +2,9 @@
 //! directory behind a local-folder mount.
 //!
 //! A worker that cannot use an under-store is given no files to write to it, as long as another worker can. Each
-//! worker's folder is compared with the master's. Some workers may stop matching although their own folders are
-//! unchanged. If they are at least as many as those that still match, the master's folder must have changed. The mount
-//! is then *disputed*, and degraded until they agree again.
+//! worker's folder is compared with the master's. A worker that matched earlier may stop matching although its own
+//! folder is unchanged. If there are at least as many such workers as workers that still match, the master concludes
+//! that its own folder has changed. The mount is then *disputed*, and degraded until they agree again.
 //!
 //! This information is kept only in memory, because workers repeat their reports and comparisons.
 
@@ -23,12 +23,12 @@ use crate::callers::Viewer;
 use crate::state::WorkerIncarnation;
 use crate::stores::table::{HOME_ROOT, Mounted};
 
-/// How long a new leader delays changes at most, while it waits for most workers to confirm that they see the same
-/// local-folder under-stores as it does.
+/// A new leader delays changes until most workers have confirmed that they see the same local-folder under-stores as
+/// the leader. This is the longest delay.
 const FIRST_COMPARISONS_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_COMPARISONS_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Limits the search for a hash ring position that puts a new file on a worker that can use its under-store: this many
-/// positions are tried per worker in the ring.
+/// A new write-through file should go to a worker that can use its under-store. The search for such a worker tries at
+/// most this many hash ring positions, multiplied by the number of workers.
 const PLACES_PER_WORKER_MAX: u64 = 32;
 /// Limit for the workers that one warning names.
 const NAMED_MAX: usize = 5;
@@ -38,7 +38,8 @@ const NAMED_MAX: usize = 5;
 enum Verdict {
     Same,
     Different,
-    /// The worker's folder differs now, but it matched a master's folder earlier.
+    /// The worker's folder does not match this master's folder, but it did match a master's folder in an earlier
+    /// comparison.
     NoLongerSame,
 }
 
@@ -87,7 +88,8 @@ impl Table {
 /// Tracks which workers can use each mount's under-store. Lock order: its mutex is taken before the state lock.
 pub(crate) struct StoreAccess {
     table: Mutex<Table>,
-    /// Whether the term began with workers on other hosts. Only those can reveal that this host lacks a shared folder.
+    /// Whether any worker ran on another host when this master became the leader. Only such a worker can reveal that a
+    /// shared file system is not mounted on the master's host.
     has_remote_workers: bool,
 }
 
@@ -194,7 +196,8 @@ impl Mounts {
 
     /// Returns, for each mount, the workers that must not persist its files because they cannot use its under-store. If
     /// no worker can, none is excluded, so that the failed attempts show the reason in the backlog. All are excluded
-    /// while the master and the workers disagree about which local folder the mount shows.
+    /// while the mount is disputed, which means that the master and the workers see different folders at its local
+    /// path.
     pub(crate) fn excluded_from_persisting(&self) -> Excluded {
         let ring = self.leader.state(|state| state.persisting_ring());
         let excluded = self.leader.stores.all().into_iter().filter_map(|mounted| {

@@ -98,8 +98,8 @@ impl Mounts {
         }
     }
 
-    /// In a mount of versioned repositories, moves the branches around `path` to their newest commits, and invalidates
-    /// the mount's cached metadata. See [`Operation::UpdateRevisions`].
+    /// Updates the repositories at, above or below `path` to the newest commits of their branches, and invalidates the
+    /// mount's cached metadata. This is for stores such as the Hugging Face Hub. See [`Operation::UpdateRevisions`].
     pub(crate) async fn update_revisions(&self, path: &str) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let mounted =
@@ -115,8 +115,8 @@ impl Mounts {
         directories.collect::<Result<_, _>>().map(Outcome::Updated)
     }
 
-    /// Refuses to add personal credentials to a mount that has no permission mode set, because all users could then use
-    /// them.
+    /// Fails if the mount has no permission mode, and so is open to all users. Call this before giving the mount one
+    /// person's credentials, such as an access token, because everybody could otherwise read with them.
     fn check_has_mode(&self, path: &NamespacePath) -> Result<(), Failure> {
         if !self.leader.state(|state| state.mount_of(path).is_some_and(|mount| state.is_without_mode(mount))) {
             return Ok(());
@@ -138,7 +138,8 @@ impl Mounts {
     /// Refuses to mount or unmount at a path on which a job is working. No job can be submitted while the returned
     /// guard is held.
     ///
-    /// The check cannot be in the replicated state machine, which must still replay such changes from older logs.
+    /// The replicated state machine cannot make this check. Older logs may contain mount changes that were accepted
+    /// during a job, and replaying them must still succeed.
     async fn check_no_job(&self, path: &NamespacePath, verb: &str) -> Result<RwLockWriteGuard<'_, ()>, Failure> {
         let guard = self.changing.write().await;
         let Some(id) = self.leader.state(|state| state.job_across(path).map(|job| job.id)) else { return Ok(guard) };

@@ -24,7 +24,8 @@ pub(super) struct Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EventKind {
     Written,
-    /// Any other event. It may be a deletion, so the key's parent directories may have vanished too.
+    /// Any other event, including a deletion. A directory in a bucket can vanish with its last key, so the key's parent
+    /// directories may be gone too.
     Other,
     /// All keys below this key have changed too.
     Tree,
@@ -48,8 +49,8 @@ fn parse_record(record: &Value) -> Option<Vec<Event>> {
     let keys = if is(&["TestEvent", "ObjectAccessed", "Microsoft.EventGrid."]) {
         Vec::new()
     } else if let Some(key) = text(&["/s3/object/key", "/detail/object/key"]) {
-        // Ceph does not URL-encode keys, so the raw key is reported too. A key with an encoded slash, as MinIO sends
-        // it, is only reported decoded.
+        // Amazon URL-encodes keys but Ceph does not, so report both the raw and the decoded key. A key with `%2F`, as
+        // MinIO sends it, is taken to be encoded, so report only its decoded form.
         let decoded = decode(&key.replace('+', " "));
         (decoded != key && !key.contains("%2F")).then(|| key.to_owned()).into_iter().chain([decoded]).collect()
     } else if let Some(key) = text(&["/message/attributes/objectId"]) {

@@ -41,8 +41,8 @@ impl Mounts {
         let mut events =
             parse(message).ok_or_else(|| invalid("a message is no change event of S3, Google or Azure"))?;
         events.retain(|event| is_at_or_below(&event.key, prefix));
-        // The events are counted first, so that a rename in progress notices them and does not cache metadata that they
-        // invalidate.
+        // Update the counter before invalidating the cache. A rename in progress checks whether the counter has
+        // changed, and if so does not cache metadata that these events may have made stale.
         mounted.events.lock().count += events.len() as u64;
         let mut paths = Vec::new();
         for Event { key, kind, .. } in &events {

@@ -4,8 +4,8 @@
 //! another program's write, that write is treated as if it came just after the change began, and the change's
 //! conditional request preserves the other program's object.
 //!
-//! Budget: no request in a directory that was just created or listed. Otherwise one listing, which is refreshed before
-//! it expires for as long as the directory gets new entries.
+//! Validation needs no store request in a directory that was just created or listed. Any other directory is listed
+//! once. While the directory keeps getting new entries, that listing is refreshed before it expires.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use crate::metadata_cache::{Found, SyncInterval, Trust};
 use crate::state::{Overlay, split};
 use crate::stores::table::Mounted;
 
-/// The maximum age of cached metadata that validates a namespace change, if the caller waits for the under-store
-/// anyway.
+/// The maximum age of the cached metadata against which a create, delete or rename is checked. It applies to callers
+/// that wait for the under-store anyway.
 const RECENT_MS: u64 = 4_000;
 /// The minimum time between two listings of one directory that are made to validate namespace changes. Without it, each
 /// change in a large directory might list another page.
@@ -30,7 +30,7 @@ const LISTING_INTERVAL_MS: u64 = 1_000;
 /// A CLI command that has sent this many requests is taken to be a bulk operation, which may rely on the cache.
 const COMMAND_REQUESTS_MAX: Serial = Serial(32);
 
-/// How old the cached metadata may be that is used to validate a namespace change.
+/// How far the metadata cache is trusted when checking whether a namespace change is valid.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reliance {
     Never,
@@ -42,9 +42,9 @@ pub(crate) enum Reliance {
 }
 
 impl Reliance {
-    /// Chooses how old the cached metadata that validates a request may be. HTTP requests and the first requests of a
-    /// CLI command use none, because people often name a path that another program has just made, and would not notice
-    /// the time saved.
+    /// Chooses how far to trust the metadata cache when validating a request. HTTP requests and the first requests of a
+    /// CLI command bypass the cache. They tend to come from people, who often name a path that another program has just
+    /// made, and would not notice the time saved.
     pub(crate) fn of(principal: &Principal, serial: Serial, waits_for_store: bool) -> Self {
         match principal.peer.login.interface.as_str() {
             "http" => Self::Never,
@@ -70,8 +70,8 @@ impl Reliance {
 }
 
 impl Resolver {
-    /// Looks up a path that is about to be created in the metadata cache. Lists its parent directory first if that is
-    /// likely to save requests.
+    /// Asks the metadata cache what is at a path that the caller wants to create. Lists the parent directory first if
+    /// that is likely to save requests.
     pub(crate) async fn assume_new(
         &self,
         path: &NamespacePath,
@@ -85,7 +85,8 @@ impl Resolver {
         if self.cache.directory_seen_ms(mounted.id, store_path).is_none()
             && let Err(failure) = self.check_parent(path, None, batch_cache).await
         {
-            // The parent is not listed if it is missing, because that would take three requests.
+            // If the parent is missing, so is the path. Skip the listing, which takes three requests for a missing
+            // directory.
             let is_free = failure.status == Status::NotFound && is_valid_name(&**mounted.open()?, store_path);
             return is_free.then_some(ResolvedPath { mounted, entry: PathEntry::Missing });
         }
@@ -103,8 +104,8 @@ impl Resolver {
         Some(ResolvedPath { entry: found?.into(), mounted })
     }
 
-    /// Returns the cached file or directory at a path. If the parent's listing has expired, it is listed again, because
-    /// a program that listed it is probably working through its files.
+    /// Returns the cached file or directory at a path. An expired listing of the parent is refreshed, because a program
+    /// that has listed a directory will probably go on to its other files.
     pub(crate) async fn assume_existing(&self, path: &NamespacePath, reliance: Reliance) -> Option<ResolvedPath> {
         let mounted = self.bucket_deciding(path, reliance)?;
         let found = match self.cached(&mounted, path, reliance.for_directory()) {
@@ -139,9 +140,11 @@ impl Resolver {
         self.bucket_deciding(path, Reliance::Cached).is_some_and(|mounted| self.is_read_beside(&mounted, path))
     }
 
-    /// Whether this reader may be told from a cached listing that a path is missing. A POSIX mount looks up each name
-    /// before creating it, so its lookups may use the listings that were fetched to validate its changes. If that
-    /// listing has expired, one new listing serves the lookup, the create and the following files.
+    /// Whether a listing shows that `path` is missing, and may be used to answer `reader`.
+    ///
+    /// Most readers may use only listings that were fetched for reads. A POSIX mount may also use those fetched to
+    /// validate changes, because it looks up each name before creating it. For such a mount, an expired listing of a
+    /// small directory is refreshed here, since the creates that follow can use it too.
     pub(super) async fn is_missing_for(
         &self,
         reader: &Principal,
@@ -166,8 +169,8 @@ impl Resolver {
         self.cache.is_listed_for_readers(directory, mounted.interval, self.leader.now_ms())
     }
 
-    /// Whether a directory is known to be empty without asking the store: its whole listing is cached, and each listed
-    /// entry has a deferred removal in the replicated state.
+    /// Whether a directory is known to be empty without asking the store. That requires a complete cached listing, in
+    /// which every entry is already removed in Citius and only awaits removal from the bucket.
     pub(crate) fn is_cached_as_empty(&self, mounted: &Mounted, path: &NamespacePath, reliance: Reliance) -> bool {
         let directory = (mounted.id, relative_to_mount(mounted, path));
         let age_max = reliance.for_directory().age_max(mounted);
@@ -182,8 +185,9 @@ impl Resolver {
         false
     }
 
-    /// Whether each of these names has a deferred change, one that is logged but not yet applied to the bucket. The
-    /// directory must have no entries in the replicated state, so that all such changes are removals.
+    /// Whether all these names are already removed in Citius, and only await removal from the bucket. This only tests
+    /// that each name has some pending change. So the caller must know that the directory has no children in the
+    /// replicated state, which rules out pending creations.
     pub(crate) fn are_removed<'a>(&self, directory: &NamespacePath, mut names: impl Iterator<Item = &'a str>) -> bool {
         let directory = directory.as_str().trim_end_matches('/');
         self.leader.state(|state| names.all(|name| state.deferred_at(&format!("{directory}/{name}")).is_some()))
@@ -205,8 +209,8 @@ impl Resolver {
         self.cache.forget_gaps_around(mounted.id, store_path);
     }
 
-    /// Returns the mount of a path if the cache may be used for it: the mount is a bucket, and the state has nothing at
-    /// the path.
+    /// Returns the mount of a path if the metadata cache may be used to validate a change there. The mount must be a
+    /// bucket, and the master's replicated state must have no entry or running change for the path.
     fn bucket_deciding(&self, path: &NamespacePath, reliance: Reliance) -> Option<Arc<Mounted>> {
         if reliance == Reliance::Never || !self.leader.stores.has_remote() || !self.is_only_in_store(path) {
             return None;
@@ -227,8 +231,8 @@ impl Resolver {
         self.cache.claim_listing(mounted.id, relative_to_mount(mounted, path), now_ms..now_ms + LISTING_INTERVAL_MS)
     }
 
-    /// Lists the page around a path, and looks the path up in it. A failure returns `None`, and the caller falls back
-    /// to a stat.
+    /// Fetches the page of the parent directory's listing that would contain `path`, and looks the path up in it. A
+    /// failure returns `None`, and the caller falls back to a stat.
     async fn list_and_look_up(
         &self,
         mounted: &Arc<Mounted>,

@@ -51,13 +51,14 @@ impl Reader {
         // they may have been evicted during a long listing.
         self.resolver.stored.load_directory(directory).await?;
         let directory = relative_to_mount(mounted, directory);
-        // An error from reading permissions counts only for this mount's own local folder. A nested mount whose folder
-        // is missing must not fail the listing.
+        // Fail on unreadable permissions only if the listed mount itself takes its permissions from a local folder.
+        // Otherwise the error comes from a nested mount, whose missing folder must not fail this listing.
         if mounted.folder_permissions.is_some()
             && let Some(walk) = walks?.get(&mounted.id)
         {
-            // Keep only the names that exist in the local folder or lead to a nested mount. The listing may have come
-            // from the cache, or through a symbolic link that has replaced the directory.
+            // The listing may contain wrong names: it may come from the cache, or a symbolic link may have replaced the
+            // directory and led elsewhere. So keep only the names that exist in the local folder or lead to a nested
+            // mount.
             let is_there = |name: &str| {
                 walk.get(format!("{directory}/{name}").trim_start_matches('/')).is_some_and(|step| step.inode.is_some())
             };
@@ -74,8 +75,7 @@ impl Reader {
                     let store_path = if info.is_mount { String::new() } else { join(directory, &info.path) };
                     self.add_attributes(state, &store_path, info);
                 } else {
-                    // The replicated state has no per-path attributes for this mount, so the path argument does not
-                    // matter.
+                    // An empty path will do here, because this mount has no per-path attributes to look up.
                     state.show_own_mode("", info);
                 }
                 links.trim(info);
@@ -104,8 +104,9 @@ impl Reader {
         let is_set = info.attributes.as_ref().is_some_and(|attributes| attributes.modified.is_some());
         let dated_ms = state.directory_dated_ms(info.mount, store_path).filter(|_| is_set || info.modified_ms > 0);
         let changed_ms = match dated_ms {
-            // In a local-folder under-store, `dated_ms` is 0 if a user has set the directory's time. It is then unknown
-            // which changes came later, so the user's time stays.
+            // `dated_ms` is when the directory's modification time was recorded. Only a later change overrides that
+            // time. For a time that a user has set in a local-folder under-store, `dated_ms` is 0 (unknown), and
+            // nothing overrides it.
             Some(dated_ms) => times.changed_ms(info.mount, store_path).filter(|ms| *ms > dated_ms && dated_ms > 0),
             None => {
                 Some(times.changed_or_first_seen_ms(info.mount, store_path, state.time_of_day_ms(self.leader.now_ms())))
@@ -131,8 +132,8 @@ impl Resolver {
         self.stored.load(paths, purpose).await
     }
 
-    /// Advances the time of a directory when a listing shows entries that other programs have added. `unexpected` holds
-    /// the names for which the listing contradicts the cache.
+    /// Advances a directory's modification time when a listing shows entries that other programs have added.
+    /// `unexpected` holds the names for which the listing contradicts the cache.
     pub(super) fn note_listed_entries(
         &self,
         mounted: &Mounted,
@@ -160,8 +161,9 @@ impl Resolver {
     }
 }
 
-/// Whether a listed entry was created through Citius, so that its directory's modification time already reflects it. A
-/// file that the replicated state still tracks counts too, because a store lists an upload before its time is logged.
+/// Whether a listed entry was created through Citius, so that its directory's modification time already reflects it.
+/// Such an entry normally has a recorded timestamp. But a new upload can appear in a listing before its timestamp is
+/// recorded, so any path that the replicated state still tracks counts too.
 fn is_own_entry(state: &State, mounted: &Mounted, store_path: &str) -> bool {
     let is_in_log = |path| state.resolve(&path).is_ok_and(|found| found.overlay != Overlay::None || found.is_changing);
     state.stamp(mounted.id, store_path).is_some() || mounted.namespace_path(store_path).is_ok_and(is_in_log)

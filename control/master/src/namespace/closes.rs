@@ -1,7 +1,8 @@
 //! Tracks files that a program may have closed on a POSIX mount, but whose content is still being uploaded.
 //!
-//! The kernel releases a memory-mapped file asynchronously, so a program may exit before its data is visible. The mount
-//! *announces* such a close, and other clients cannot open the file meanwhile. Announcements are not logged: they last
+//! The kernel reports the last close of a memory-mapped file asynchronously. So a program may exit before the mount has
+//! uploaded its data, and another client could read the old content. To prevent that, the mount *announces* the close
+//! to the master, and other clients' opens wait for the upload. Announcements are not stored in the Raft log: they last
 //! for seconds, and the mount repeats them.
 
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use super::Reader;
 /// refused.
 const CLOSING_FILES_MAX: usize = 16 << 10;
 
-/// For each path, the clients that have announced a close, and when each announcement expires.
+/// For each path, the clients that have reported the file as closed but still uploading, and when each report expires.
 #[derive(Default)]
 pub(crate) struct ClosingFiles(RwLock<BTreeMap<String, BTreeMap<ClientId, u64>>>);
 
@@ -77,8 +78,8 @@ impl Reader {
         self.closing.set(path, client, until_ms, now_ms).map(|()| Outcome::Done)
     }
 
-    /// Refuses an open while another client is still uploading the data of its close. A client that is itself closing
-    /// or writing the file is let through, because the other close may be waiting for it.
+    /// Refuses an open if another client has closed the file but is still uploading its data. A client that is itself
+    /// closing or writing the file is let through, because the other close may be waiting for it.
     pub(super) fn check_not_closing(&self, client: ClientId, path: &NamespacePath) -> Result<(), Failure> {
         let closers = self.closing.closers(path, self.leader.now_ms());
         let writer = || self.leader.state(|state| Some(state.write_of(state.resolve(path).ok()?.writer?)?.client));

@@ -1,8 +1,9 @@
 //! Supplies modification times for the directories that have none: prefixes of a bucket that Citius has not changed,
 //! mount points, and directories that only unpersisted files imply.
 //!
-//! Such a directory has the time at which this leader first saw it, or last saw it change. That is never older than its
-//! entries, which is the safe choice because clean-up jobs delete old directories.
+//! Such a directory has the time at which this leader first saw it, or last saw it change. So the directory never looks
+//! older than its entries. A time that is too recent is the safer error, because clean-up jobs delete directories that
+//! look old.
 
 use std::num::NonZeroUsize;
 

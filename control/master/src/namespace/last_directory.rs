@@ -1,7 +1,7 @@
 //! Caches the permission checks of a connection for the directory that it used last.
 //!
-//! Programs go through a directory file by file. Until the state changes, the user can still reach the directory, and
-//! all its files without an entry in the log have the same permissions.
+//! Programs go through a directory file by file. All files there that have no attributes of their own inherit the same
+//! permissions, so one check covers them all. The result is valid until the replicated state next changes.
 
 use citius_wire::{MountId, NamespacePath, StatAttributes, User};
 

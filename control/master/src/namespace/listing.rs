@@ -1,4 +1,5 @@
-//! Directory listings: the pages of the under-store, merged in name order with the names in the state.
+//! Directory listings: the pages of the under-store, merged in name order with the names in the masters' replicated
+//! state.
 //!
 //! ```text
 //!  state:  chunks of at most 1,000 names after the last one, each under its own short read lock ─┐
@@ -7,7 +8,8 @@
 //! ```
 //! If both sides have a name, the state wins; a name that the state hides is left out. Neither side is ever in memory
 //! as a whole. Each page is sent before the next one is requested, so a slow reader slows down the listing. The state
-//! is read before the under-store, for the reason given in `resolve`.
+//! is read before the under-store. In the other order, a file that is persisted between the two reads could be missing
+//! from both.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -103,8 +105,9 @@ impl Reader {
                 let rest = List { after: state_cursor.after.clone(), ..list.clone() };
                 let unnameable = store_cursor.unnameable;
                 self.refill_from_state(&path, &mut state_cursor);
-                // Restart the under-store listing. A file that was persisted after the store's page was read would be
-                // missing from both that page and the new chunk from the state.
+                // Restart the under-store listing, so that it is newer than the names just read from the replicated
+                // state. Persisting moves a file from the state to the store, so with an older page of the store, both
+                // sides could miss the file.
                 store_cursor = self.open_store_cursor(&mounted, &path, &rest, true).await?;
                 store_cursor.unnameable = store_cursor.unnameable.max(unnameable);
             }
@@ -131,9 +134,10 @@ impl Reader {
         Ok(page)
     }
 
-    /// Waits for running renames of files into or out of a directory, so that they appear atomic: another reader may
-    /// already have seen one of the two names change. Directory renames may take hours, so a listing shows their
-    /// partial progress instead of waiting, unless they are part of an exchange of two paths.
+    /// Waits for running renames of files into or out of a directory, so that they appear atomic. Another reader may
+    /// already have seen the new name appear, so this listing must not show the old one. Directory renames may take
+    /// hours, so they are awaited only if they are part of an exchange of two paths. Otherwise the listing shows their
+    /// partial progress.
     async fn wait_for_renamed_files(&self, directory: &NamespacePath) -> Result<(), Failure> {
         for (path, ended) in self.resolver.locks.renames_in(directory) {
             let moves_it = |intent: &Intent| {

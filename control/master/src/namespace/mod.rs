@@ -1,7 +1,7 @@
 //! The namespace: finds what a path names, and answers reads.
 //!
-//! docs/guarantees.md defines how a path is resolved: names in the state take precedence over the under-store, and for
-//! persisted files the under-store is the source of truth.
+//! docs/guarantees.md defines how a path is resolved: names in the masters' replicated state ("the state") take
+//! precedence over the under-store, and for persisted files the under-store is the source of truth.
 //!
 //! | file | content |
 //! |---|---|
@@ -19,7 +19,7 @@
 //! | `recent_mkdirs` | remembers the directories whose creation may still be in progress |
 //! | `last_directory` | caches a connection's permission checks for its last directory |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
-//! | `attributes` | adds owner, mode and times to these replies |
+//! | `attributes` | adds owner, mode and times to the replies of stats, opens and listings |
 //! | `directory_times` | supplies modification times for directories that have none in their under-store |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
 //! | `closes` | delays opens of a closed file while a POSIX mount is still uploading its data |

@@ -1,4 +1,5 @@
-//! Tracks reads of files that lineage can recompute, so that reading a lost file starts its recomputation.
+//! Tracks reads of files that can be recomputed by rerunning the recorded command that produced them (their lineage).
+//! Reading such a file after it was lost starts the recomputation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

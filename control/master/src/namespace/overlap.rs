@@ -58,8 +58,8 @@ impl Resolver {
             let mut targets = vec![to.clone()];
             sources.push(from.clone());
             for mount in below(&to) {
-                // A mount below the target counts only if the source has a directory of its name, because nothing is
-                // written there otherwise.
+                // The job writes into a mount below the target only if the source has a directory at the same relative
+                // path. Other mounts need no check.
                 let origin = NamespacePath::parse(&format!("{from}/{}", mount.relative_to(&to).unwrap_or_default()))?;
                 if self.is_directory(&origin).await? {
                     targets.push(mount);
@@ -133,8 +133,8 @@ impl Resolver {
         target.map(Outcome::LinkTarget).map_err(|error| crate::failure::of_store("looking at", &error, path))
     }
 
-    /// Whether `path` is `top` or lies inside it in their under-stores; `None` if the URIs suggest so, but no file
-    /// confirms it.
+    /// Whether `path` equals `top` or lies inside it, judged by where both are stored. Returns `None` if their mounts
+    /// have the same bucket or server name, but no sample file could be compared to confirm that it is the same store.
     async fn is_inside(
         &self,
         path: &NamespacePath,
@@ -192,13 +192,13 @@ impl Resolver {
 }
 
 impl Side<'_> {
-    /// Returns this path on the local file system, given that its mount shows the folder `root`.
+    /// Returns this path on the local file system. `root` is the local folder behind its mount.
     fn below(&self, root: &Path) -> PathBuf {
         root.components().chain(Path::new(relative_to_mount(&self.mounted, self.path)).components()).collect()
     }
 
-    /// Returns the path within the whole bucket or server. If a directory's name is escaped because an object has the
-    /// same name, the escape is removed.
+    /// Returns the path within the whole bucket or server. Citius adds a suffix to the name of a directory if an object
+    /// has the same name. That suffix is removed here.
     fn key(&self) -> PathBuf {
         let names = relative_to_mount(&self.mounted, self.path).split('/');
         self.root().join(names.map(|name| hiding_name(name).unwrap_or(name)).collect::<PathBuf>())
@@ -247,15 +247,16 @@ impl Side<'_> {
     }
 }
 
-/// Whether two mounts of one kind, with one root inside the other, show the same bucket or server. `None` if their URIs
-/// say so, but they have no file to compare.
+/// Whether two mounts are backed by the same bucket or server. Both must use the same kind of store, and the root path
+/// of one must contain that of the other. Returns `None` if the bucket or server names match, but the mount options
+/// differ and no sample file could be compared.
 async fn is_same_store(one: &Side<'_>, other: &Side<'_>) -> Option<bool> {
     let has_same_name = one.authority() == other.authority();
     if has_same_name && one.mounted.spec().options == other.mounted.spec().options {
         return Some(true);
     }
     // A server can have many host names, but a bucket has only one name, so different names mean different buckets.
-    // Comparing versions would confuse a bucket with its replica.
+    // Decide this now, because the comparison of a sample file below cannot tell a bucket from its replica.
     let [bucket, other_bucket] = [one, other].map(|side| side.authority().split(['.', '@']).next());
     if !one.store.capabilities().real_directories && bucket != other_bucket {
         return Some(false);

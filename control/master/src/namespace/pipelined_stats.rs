@@ -2,7 +2,7 @@
 //! one read lock on the state. The state cannot change under that lock, so files below one directory also share the
 //! path walk from the root.
 //!
-//! A batch cannot replace this fast path, because these stats are separate requests, each of which needs its own reply.
+//! These requests cannot be handled as one `Batch` request, because each needs its own reply.
 
 use citius_wire::{
     Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,
@@ -16,8 +16,8 @@ use crate::callers::may_be_guarded;
 use crate::metadata_cache::SyncInterval;
 use crate::state::{Overlay, Resolution};
 
-/// Limit for the stats that are answered under one read lock on the state, because the lock keeps log entries from
-/// being applied.
+/// The most `stat` requests that are answered under one read lock on the state. Log entries cannot be applied while
+/// that lock is held.
 const STATS_PER_LOCK_MAX: u64 = 512;
 
 /// A directory with no entries in the replicated state, so that paths below it can be looked up directly in the
@@ -49,8 +49,9 @@ impl StoreDirectory {
 }
 
 impl Reader {
-    /// Answers the single stats at the front of `requests` into `replies`, as long as their metadata is in memory.
-    /// Returns their number. The replies are for callers who [follow links](crate::callers::Links).
+    /// Answers the `stat` requests at the front of `requests`, and appends the answers to `replies`. Stops at the first
+    /// request that cannot be answered from memory. Returns the number answered. The replies are for callers who
+    /// [follow links](crate::callers::Links).
     pub(crate) fn answer_stats(
         &self,
         user: &User,

@@ -329,8 +329,8 @@ impl Reader {
     }
 }
 
-/// Reads the mode of a directory from its local-folder under-store. While a directory has unpersisted files, stats of
-/// it are answered from the replicated state, and they must still show the same mode.
+/// Reads the mode of a directory from its local-folder under-store. A stat of a directory with unpersisted files is
+/// answered from the replicated state. This lets such a stat still report the mode that the directory has on disk.
 fn mode_of_implied_directory(mounted: &Mounted, path: &NamespacePath) -> Option<u16> {
     match mounted.open()?.local()?.stat_local(&parse_store_path(mounted, path).ok()?) {
         Ok(LocalStat::Found(stat)) if !stat.is_file() => stat.own.mode,

@@ -10,9 +10,9 @@ const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is no
 /// How long after its start the creation of a directory is assumed to be still in progress.
 const MKDIR_RACE_MS_MAX: u64 = 60_000;
 
-/// The time at which the creation of each directory last began, used to detect races with it. For example, an S3 put
-/// does not lock the parents that it creates, and writing a directory marker twice succeeds, so a put and a mkdir may
-/// both believe that they created a directory.
+/// Records when the creation of each directory last began, to detect concurrent creations. For example, an S3 put
+/// creates missing parents without locking them, so a mkdir can run at the same time. Writing a directory marker twice
+/// succeeds, so both may believe that they created the directory.
 pub(crate) struct RecentMkdirs(Mutex<LruCache<NamespacePath, u64>>);
 
 impl Default for RecentMkdirs {

@@ -5,9 +5,10 @@
 //! blocks, the master gives readers of the new path capabilities with the old key and placement. This mapping is kept
 //! only in memory. If it is lost, the file is simply fetched again.
 //!
-//! Blocks are reused only if the store has confirmed that the new file is a copy. Where a version is just a time and a
-//! length, the next file at the old path could have the same key but other content. Pinned files do not reuse blocks
-//! either, because workers find pinned blocks by path.
+//! Blocks are reused only if the store has confirmed that the new file is a copy. Some stores identify a version only
+//! by its time and length. There, a later file at the old path could get the same cache key, and its blocks would be
+//! confused with those of the renamed file. Pinned files do not reuse blocks either, because workers find pinned blocks
+//! by path.
 
 use std::num::NonZeroUsize;
 
@@ -25,13 +26,14 @@ use crate::metadata_cache::{Found, FoundFile};
 use crate::state::{Intent, State, WriteOutcome, WrittenFile};
 use crate::stores::table::Mounted;
 
-/// Limit for the renamed files that keep their cached blocks. The table takes about 25 MB at the limit.
+/// The maximum number of renamed files that keep their cached blocks. The table takes about 25 MB at the limit.
 const BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(256 << 10).expect("it is not 0");
 /// Limit for the renames that are remembered so that open readers can follow them.
 const SUCCESSORS_MAX: NonZeroUsize = NonZeroUsize::new(128 << 10).expect("it is not 0");
 /// Limit for the consecutive renames of one file that a single lookup follows.
 const STEPS_MAX: usize = 256;
-/// Limit for the destinations that are remembered when several files with the same content were renamed from one path.
+/// The maximum number of rename destinations that are remembered for one file version. It has several if identical
+/// files were written to one path, and each was renamed in turn.
 const BRANCHES_MAX: usize = 8;
 
 /// A version and its path.
@@ -54,7 +56,7 @@ pub(super) struct RenamedFiles {
 #[derive(Clone, Copy)]
 pub(crate) struct RenameStart {
     pub(crate) at_ms: u64,
-    /// The number of change events that the mount had received by then.
+    /// The number of change notifications that the mount had received from its bucket when the rename began.
     pub(crate) events: u64,
 }
 
@@ -88,8 +90,9 @@ impl RenamedFiles {
         // that id.
         successors.pop(&new);
         let Some(branches) = successors.get_mut(&old) else { return drop(successors.put(old, vec![(new, path)])) };
-        // Another file with the same version id was renamed from this path before. Only in an object store do equal ids
-        // prove equal content.
+        // Another file with the same version id was renamed from this path before. In an object store, equal ids prove
+        // equal content, so a reader may follow either rename. In other stores it could end up in the wrong file, so
+        // conflicting destinations are forgotten.
         if mounted.open().is_some_and(|store| store.key_prefix().is_some()) {
             branches.retain(|(key, _)| *key != new);
             branches.push((new, path));
@@ -143,7 +146,8 @@ impl Reader {
         }
     }
 
-    /// Records the files that a rename has copied. Call this after the metadata cache has dropped their paths.
+    /// Records the files that an object store has renamed by copying, so that they keep their cached blocks and open
+    /// readers. This also caches their new metadata, so call it after the metadata cache has dropped their paths.
     pub(crate) fn note_copied_files(
         &self,
         mounted: &Mounted,
@@ -172,8 +176,8 @@ impl Reader {
         }
     }
 
-    /// Records the new paths of the cached files that a rename has moved. Open readers can continue if the rename has
-    /// preserved the version tokens.
+    /// Records the new paths of the renamed files whose metadata was cached. An open reader can continue at the new
+    /// path if the under-store still reports the same version token (such as an ETag) for the file.
     pub(crate) fn note_renamed_files(&self, mounted: &Mounted, intent: &Intent, known: &[(String, FoundFile)]) {
         for (from, file) in known.iter().filter(|(path, _)| is_at_or_below(path, &intent.store_path)) {
             let to = format!("{}{}", intent.store_path_to, &from[intent.store_path.len()..]);
@@ -182,8 +186,8 @@ impl Reader {
         }
     }
 
-    /// Maps the earlier versions of an opened file that have the same content to its current version, because a client
-    /// that holds one of them will ask for it next.
+    /// Called when a file is opened. Finds its earlier versions with the same content, and maps each to the current
+    /// version. A client that still has such a version open can then continue with the current one.
     pub(super) fn note_earlier_versions(&self, mounted: &Mounted, store_path: &str, file: &FoundFile) {
         let versions = mounted.open().map(|store| store.versions_like(&file.token)).unwrap_or_default();
         if versions.is_empty() {
@@ -193,8 +197,8 @@ impl Reader {
         for earlier in versions.iter().take_while(|token| **token != file.token) {
             same_content.put(FileKey::of_version(mounted.id, store_path, earlier.as_bytes()), file.version);
         }
-        // Versions are derived from file times, so within one clock tick a file can get an earlier version again. Make
-        // sure that the current version is not redirected.
+        // Versions are derived from file times, so within one clock tick a file can get an earlier version again. The
+        // current version may therefore still be mapped to another one. Remove that mapping.
         same_content.pop(&file.version);
     }
 
@@ -219,8 +223,8 @@ impl Reader {
         } else if let Some(mounted) = self.leader.stores.get(file.mount) {
             renamed.blocks.write().put(version, blocks);
             renamed.add_successor(&mounted, file.key, (version, store_path));
-            // Tell the workers of the new path under both the write's key and the persisted version's key, because a
-            // worker may or may not have re-keyed the blocks yet.
+            // Announce the new path twice: with the cache key that the file had while it was written, and with that of
+            // the persisted version. A worker may have the blocks under either key.
             [file.key, version].into_iter().for_each(|key| self.announce_rename(key, file.mount, store_path));
         }
     }

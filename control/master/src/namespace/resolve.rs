@@ -1,4 +1,5 @@
-//! Path resolution: the state first, then the mount's under-store through the metadata cache.
+//! Finds out what is at a path. It looks in the replicated state first, then in the metadata cache, and then in the
+//! mount's under-store. Concurrent lookups of a path in a remote store share one request.
 //!
 //! ```text
 //!  path ──▶ state: memory-only file? hidden? mount? ──unknown──▶ cache, if fresh ──▶ under-store
@@ -57,9 +58,9 @@ pub(crate) struct MemoryFile {
 
 /// The result of looking up a path in the replicated state, before the under-store is consulted.
 pub(crate) enum StateAnswer {
-    /// The state decides what is there, whatever the under-store holds.
+    /// The replicated state has the answer, which overrides whatever the under-store holds.
     Entry(PathEntry),
-    /// The state does not know the path: ask the under-store.
+    /// The replicated state does not know the path, so the under-store must be asked.
     AskStore,
 }
 
@@ -114,8 +115,8 @@ impl From<Found> for PathEntry {
 }
 
 impl ResolvedPath {
-    /// For a caller that sees symbolic links as links, presents a link as a file with an empty version token, so that a
-    /// rename or delete acts on the link and not on its target.
+    /// Makes a rename or delete act on a symbolic link itself, if the caller does not follow links. To that end the
+    /// link is represented as a file with an empty version token.
     pub(crate) fn seen_with(mut self, links: Links) -> Self {
         if let Some(own) = self.entry.own().filter(|own| links == Links::Seen && own.link.is_some()).cloned() {
             let file =
@@ -141,7 +142,7 @@ pub(crate) fn parse_store_path(mounted: &Mounted, path: &NamespacePath) -> Resul
     StorePath::parse(relative_to_mount(mounted, path)).map_err(|error| failure::of_store("looking at", &error, path))
 }
 
-/// Resolves a path in the state.
+/// Looks up a path in the replicated state only.
 fn query_state(state: &State, path: &NamespacePath) -> Result<(MountId, StateAnswer), Failure> {
     let resolution = state.resolve(path)?;
     Ok((resolution.mount.id, state_answer(state, &resolution)))
@@ -218,8 +219,9 @@ pub(crate) async fn stat_store(
     convert_stat(answer, mount, store_path.as_str(), &path, previous.as_ref())
 }
 
-/// Converts the stat of a local store; `None` if the store could not answer without waiting. `previous` is called only
-/// if the path exists.
+/// Converts the result of a stat in a local-folder under-store. Returns `None` if the path leads to another file
+/// system, where a stat might block. `previous` supplies the path's cached metadata, and is called only if the path
+/// exists.
 fn convert_local_stat(
     stat: citius_understore::Result<LocalStat>,
     mount: MountId,
@@ -268,8 +270,8 @@ impl Resolver {
         })
     }
 
-    /// Resolves a path without waiting, given the answer of the state; `None` if that needs a request to a remote
-    /// store.
+    /// Finishes resolving a path that was already looked up in the replicated state. Never waits: returns `None` if a
+    /// request to a remote store is needed.
     pub(super) fn try_resolve(
         &self,
         path: &NamespacePath,
@@ -300,9 +302,9 @@ impl Resolver {
         self.resolve_for(None, path, now_ms).await
     }
 
-    /// Like `resolve`, on behalf of a reader. If the reader caches metadata itself, a cached listing may also be used
-    /// to report the path as missing. This is not done for CLI commands and jobs, because they are often given a path
-    /// that another program has just created.
+    /// Like `resolve`, but may save a stat by reporting a path as missing if a cached listing of its parent lacks it.
+    /// This is done only if `reader` is a client that caches metadata itself. CLI commands and jobs are excluded,
+    /// because they are often given a path that another program has just created.
     pub(crate) async fn resolve_for(
         &self,
         reader: Option<&Principal>,
@@ -337,8 +339,8 @@ impl Resolver {
         Ok(ResolvedPath { mounted, entry: found.into() })
     }
 
-    /// Looks up a path that is about to change in the replicated state. A name that the under-store would reject is
-    /// rejected now, even if its parent directory does not exist in the store yet.
+    /// Looks up a path in the replicated state, in preparation for changing it. A name that the under-store would
+    /// reject is rejected now, even if its parent directory does not exist in the store yet.
     async fn answer_for_change(&self, path: &NamespacePath) -> Result<(Arc<Mounted>, StateAnswer), Failure> {
         let (id, answer) = self.leader.state(|state| query_state(state, path))?;
         let mounted = self.leader.stores.find(id)?;
@@ -522,8 +524,9 @@ impl Resolver {
         let parsed = parse_store_path(mounted, path)?;
         let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone(), likely).await?;
         self.cache.keep(asked, mounted.id, store_path, found.clone());
-        // If the stat found something unexpected, recall metadata leases. A client whose change fails because of
-        // another program's file will look that file up next, and must not miss it in a cached listing.
+        // If the stat found something that the cache did not know, make clients drop their cached metadata too.
+        // Otherwise a client's change could fail because of another program's file, while its cached listing still says
+        // that the file does not exist.
         if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
             drop(Box::pin(self.leader.recall_for_path(path)).await);
         }

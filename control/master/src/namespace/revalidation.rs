@@ -1,8 +1,8 @@
 //! Refreshes the cached metadata of busy directories in remote stores by listing them in the background, which saves a
 //! stat per file.
 //!
-//! Budget: one request per 1,000 files in each sync interval, while many files of the directory are being read and for
-//! two minutes afterwards.
+//! This costs one request per 1,000 files in each sync interval (the lifetime of cached metadata). The listing is
+//! repeated while many files of the directory are being read and for two minutes afterwards.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::stores::table::Mounted;
 
 /// Limit for background listing requests in flight, so that they do not slow down the requests that programs wait for.
 const PAGES_IN_FLIGHT_MAX: usize = 8;
-/// The shortest sync interval for which directories are listed in the background. With a shorter one, a listing would
-/// expire before it has paid off.
+/// Directories are listed in the background only if cached metadata stays valid for at least this long. Otherwise a
+/// listing would expire before it has saved enough stats to be worth its cost.
 const SYNC_INTERVAL_MS_MIN: u64 = 1_000;
 /// How often the background listing of a directory checks whether enough of its files were read to justify fetching
 /// another page.
@@ -54,7 +54,8 @@ struct Round {
     entries: usize,
     period_ms: u64,
     next_ms: u64,
-    /// The permits that this directory holds from [`Revalidations::entries`]. The first pass needs none.
+    /// This directory's share of the limit [`Revalidations::entries`]: one permit for each entry that its previous
+    /// listing found. `None` during the first listing.
     share: Option<OwnedSemaphorePermit>,
 }
 
@@ -76,7 +77,8 @@ pub(super) async fn page_around(
     let Some(directory) = path.parent() else { return Ok(()) };
     let after = resolver.cache.name_before(mounted.id, relative_to_mount(mounted, path));
     let mut listing = StoreListing::new(mounted, &directory, &after, SyncInterval::Zero, trust);
-    // After a short page, the end of the listing is read too, which costs no request.
+    // A page that is not full is normally the last one. Read once more, which then costs no request, so that the cache
+    // learns where the directory ends.
     if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(resolver).await?.entries.len()) {
         listing.next(resolver).await?;
     }
@@ -96,8 +98,8 @@ impl Resolver {
         }
     }
 
-    /// Stops counting the lookup that preceded a create as a read, so that a directory which is only written is not
-    /// listed in the background.
+    /// Called when `path` is created. The lookup before the create was counted as a read, and this undoes that.
+    /// Otherwise a directory that is only written to would be listed in the background.
     pub(super) fn note_creator(&self, path: &NamespacePath) {
         if let (Some(directory), Some(name)) = (path.parent_str(), path.name()) {
             self.revalidations.readers.lock().on_create(directory, name);

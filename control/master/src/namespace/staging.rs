@@ -1,9 +1,10 @@
-//! Saves object store requests in staging directories, where Hadoop and Spark jobs create, rename and delete a
-//! directory for each task.
+//! Reduces the number of object store requests in staging directories, where Hadoop and Spark jobs create, rename and
+//! delete a directory for each task.
 //!
 //! Only the job uses these paths, so changes trust the metadata cache when it says that a path is missing or is a
-//! directory. Conditional writes and copies still protect the objects of other programs. Budget: one listing per 1,000
-//! tasks in each sync interval.
+//! directory. Conditional writes and copies still protect the objects of other programs.
+//!
+//! Cost: one listing per 1,000 tasks, repeated when the cached metadata expires.
 
 use std::sync::Arc;
 

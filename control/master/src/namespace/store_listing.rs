@@ -113,8 +113,8 @@ impl StoreListing {
         let unexpected = stamp.as_ref().map(keep).unwrap_or_default();
         resolver.note_listed_entries(&self.mounted, directory, &page.entries, &unexpected);
         if !unexpected.is_empty() {
-            // Leases are recalled because the listing's client may pass the names to other clients, which must not open
-            // older versions.
+            // The listing has shown that some cached metadata was outdated, so make clients drop their cached copies
+            // too. The caller may pass the listed names to other clients, which must not then open older versions.
             drop(resolver.leader.recall_for_path(&self.path).await);
         }
         Ok(page)

@@ -20,12 +20,12 @@ const LONG_WAIT_MIN: Duration = Duration::from_millis(500);
 /// a second.
 const PROGRESS_AGE_MAX: Duration = Duration::from_secs(3);
 
-/// The under-store changes (intents) that are being carried out. Each has its caller, and the fence that tracks its
-/// requests and its progress.
+/// The under-store changes (intents) that are being carried out. Each is stored with its caller and its `Fence`, the
+/// handle that tracks the change's requests to the under-store and so shows whether it makes progress.
 #[derive(Default)]
 pub(crate) struct RunningIntents(Mutex<BTreeMap<IntentId, (Option<Caller>, Fence)>>);
 
-/// A guard that keeps an intent registered in `RunningIntents` until the guard is dropped.
+/// A guard that keeps an under-store change registered in `RunningIntents` until the guard is dropped.
 pub(crate) struct Running<'a>(&'a RunningIntents, IntentId);
 
 impl RunningIntents {

@@ -1,7 +1,7 @@
 //! Lists many directories of an object store with one request, once a program has begun to walk a tree.
 //!
-//! Nothing runs in the background: a listing that misses the cache fetches the next page. Budget: one request for 1,000
-//! objects, and a few in vain if the directories are large or the program skips most of them.
+//! Nothing runs in the background: a listing that misses the cache fetches the next page. A walk costs one request per
+//! 1,000 objects. A few requests are wasted if the directories are large or the program skips most of them.
 //!
 //! Two other modules also list ahead of requests, for different access patterns. This one lists a whole tree for a
 //! program that lists its directories. `revalidation` lists one directory again and again for programs that only open
@@ -21,8 +21,8 @@ use super::revalidation::is_worth_listing;
 use crate::metadata_cache::{ListedPage, ListingStamp, WalkStep, Walks, found_entries};
 use crate::stores::table::Mounted;
 
-/// How long one recursive listing prefetches for a tree walk, capped at half of the sync interval. All its pages count
-/// as being as old as the first, so a longer walk needs a new listing.
+/// How long a tree walk may keep fetching pages from one recursive listing. Half of the mount's sync interval applies
+/// if that is shorter. Every page is cached with the listing's start time, so later pages would expire too soon.
 const WALK_MS_MAX: u64 = 15_000;
 
 pub(super) type SharedWalks = Mutex<Walks<Arc<tokio::sync::Mutex<TreeListing>>>>;
@@ -55,7 +55,7 @@ impl Resolver {
             };
             let WalkStep { top, first, listing, pages_max } =
                 walks.lock().on_miss(directory.as_str(), period_ms, size)?;
-            // The walk may have begun in a mount above this one.
+            // Give up if the walk began in a mount above this one, because a listing covers only one mount.
             let first = NamespacePath::parse(&first).ok().filter(|first| first.is_under(&mounted.path))?;
             let mut listing = listing.lock().await;
             page = cached_page();

@@ -89,13 +89,13 @@ type Outcomes = Vec<Result<Outcome, Failure>>;
 /// The result of validating an operation: a change to append to the Raft log, or an immediate answer.
 enum Prepared {
     Change(Change),
-    /// There is nothing to log, and this is its result.
+    /// The result of an operation that needs no log entry.
     Answered(Result<Outcome, Failure>),
 }
 
 impl Service {
-    /// Executes a batch whose operations have all been routed to this service (the main one, or the one for scratch
-    /// directories).
+    /// Executes a batch. The master has one service for scratch (cache-only) directories and one for everything else.
+    /// All operations of the batch must belong to this service.
     pub(super) async fn execute_batch(&self, principal: &Principal, batch: Batch) -> Result<BatchReply, Failure> {
         let client = principal.client;
         // Requests for the cluster's status or about its masters skip the check of the leader's read lease. They must
@@ -216,8 +216,8 @@ impl Service {
             if self.leader.state(|state| state.has_settled_ttl(path))
                 && Box::pin(self.settings.end_ttl_if_missing(path)).await.is_err()
             {
-                // Ignore the failure. The TTL is checked again by the next change near its path, or by the background
-                // task.
+                // Ignore the failure. A later change or the background task checks again whether the TTL's path still
+                // exists.
                 break;
             }
         }
@@ -278,8 +278,8 @@ impl Service {
                         intents.push((i, id));
                         Ok(Outcome::Done)
                     }
-                    // This arm handles a create that this very command has carried out. A retried create gets the
-                    // recorded reply of its first attempt, which has a different file id, and so falls through.
+                    // Matching file ids mean that this command created the file. A retried create gets the recorded
+                    // reply of its first attempt, with a different file id, and is handled by a later arm.
                     (Ok(Reply::Created { file, epoch }), Command { change, .. })
                         if let Some(create) = change.as_create().filter(|create| create.file == file) =>
                     {
@@ -389,8 +389,9 @@ impl Service {
         if let Some(deferred) = Box::pin(self.intents.prepare_move(intent.clone(), batch_cache)).await? {
             return Ok(Some(deferred));
         }
-        // The change was validated against possibly old cached metadata, which is safe only for deferred changes, since
-        // they are verified later. This one cannot be deferred, so prepare it again with recent metadata.
+        // The change was validated against cached metadata, which may be old. That is safe only for a deferred change,
+        // which is checked again when it is later applied to the bucket. This one cannot be deferred, so validate it
+        // again with recent metadata.
         Box::pin(self.prepare_relying(item, Reliance::Recent, batch_cache)).await
     }
 
@@ -431,9 +432,9 @@ impl Service {
             }
             Operation::SetAttributes { path: _, attributes } => {
                 if attributes.owner.is_some() || attributes.group.is_some() {
-                    // After a chown, a directory that an S3 put created implicitly counts as explicitly created.
-                    // Otherwise the state could not tell the new owner from one that the put has set, and might remove
-                    // the directory once it is empty.
+                    // A directory that an S3 put created implicitly may be removed once it is empty, which would lose
+                    // this chown. Having an owner does not prevent that, because the put can set one too. So mark the
+                    // directory as explicitly created.
                     self.intents.set_implied(std::slice::from_ref(&lock_requests[0].path), false).await?;
                 }
                 self.settings.prepare_set_attributes(&lock_requests[0].path, attributes, reliance).await
@@ -443,8 +444,8 @@ impl Service {
             }
             Operation::Access(operation) => Box::pin(self.access.prepare_access(principal, operation)).await,
             Operation::Identify(path) => {
-                // A new file that is still being written gets no id, because the id would remain if the write were
-                // aborted.
+                // This assigns a stable id, which survives renames and new versions. A new file that is still being
+                // written counts as missing, because its id would be left behind if the write were aborted.
                 match self.resolver.resolve_uncached(&lock_requests[0].path).await?.entry {
                     PathEntry::Missing => Err(not_found(&lock_requests[0].path)),
                     _ => Ok(Change::Identify(path.clone())),
@@ -486,8 +487,8 @@ impl Service {
         let links = Links::of(principal);
         let rename = self.intents.prepare_rename(&from, &to, overwrite, links, reliance, batch_cache).await?;
         self.access.check_move_of_link(&principal.user, &rename)?;
-        // Only callers that follow symbolic links can rename a link over its target by mistake. For other callers, two
-        // names that show the same file are hard links.
+        // A caller that follows symbolic links sees a link as a regular file, and may rename it over its own target by
+        // mistake. Other callers skip the check: if they see the same file under both names, those are hard links.
         if links == Links::Followed {
             self.resolver.check_rename_of_link(&from, &to, &rename)?;
         }

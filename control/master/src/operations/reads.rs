@@ -19,7 +19,8 @@ impl Service {
         self.access.authorize(principal, operation).await?;
         self.refresh_before_open(operation).await?;
         let result = self.read(principal, caller, operation).await;
-        // Permissions are checked again before any result is returned, because even `NotFound` reveals something.
+        // Check the permissions again, because they may have changed while the read waited. Do so after an error too,
+        // because even `NotFound` reveals something.
         self.access.authorize_again(principal, operation).await?;
         let outcome = Links::of(principal).show(result?)?;
         match &outcome {
@@ -31,8 +32,8 @@ impl Service {
         self.access.conceal(principal, outcome)
     }
 
-    /// Refreshes the cached metadata before an open in a mount with `permissions=folder`, because a cached inode number
-    /// may belong to another file by now.
+    /// Refreshes the cached metadata before an open in a mount with `permissions=folder`, where the under-store's own
+    /// permissions apply. The cached metadata could describe the wrong file, because file systems reuse inode numbers.
     async fn refresh_before_open(&self, operation: &Operation) -> Result<(), Failure> {
         let path = match operation {
             Operation::Open { path, .. } | Operation::OpenIfCached(path) => path,

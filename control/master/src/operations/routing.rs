@@ -63,8 +63,9 @@ impl Service {
         let caller = Caller { client: principal.client, serial: batch.first };
         let last = batch.operations.last().filter(|_| batch.operations.len() <= INLINE_OPERATIONS_MAX);
         let last = last.filter(|operation| !matches!(operation, Operation::Delete { recursive: true, .. }));
-        // This route only chooses the thread for the batch. It is not kept for `route_batch`, because an earlier batch
-        // of the connection may yet create the write or the mount that decides the real route.
+        // This route is a guess, used only to choose the thread for the batch. `route_batch` computes it again, because
+        // an earlier batch of the connection may still open a file for writing or add a mount, which can change the
+        // route.
         self.scratch_service()
             .zip(last)
             .is_some_and(|(scratch, last)| self.route(scratch, caller, last) != Route::Logged)
@@ -104,8 +105,8 @@ impl Service {
         Ok(BatchReply { results })
     }
 
-    /// Checks that the caller can reach a scratch directory. Only the logged state has the permissions of the
-    /// directories above it.
+    /// Checks that the caller can reach a scratch directory. The main service does this check, because only its
+    /// replicated state has the permissions of the directories above it.
     async fn enter(&self, scratch: &Self, principal: &Principal, mount: &ScratchMount) -> Result<(), Failure> {
         if !principal.user.is_superuser() {
             Box::pin(self.access.authorize(principal, &Operation::Stat { path: mount.root.to_string() })).await?;

@@ -1,4 +1,5 @@
-//! Reports how much of each shared limit the users hold, by asking the parts of the service that count them.
+//! Reports each user's consumption of the limited resources that all users share, such as connections and leases. The
+//! numbers come from the parts of the service that manage those resources.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -51,8 +52,8 @@ impl Service {
         SharedLimit::ALL.iter().filter(|_| has_users).flat_map(of_limit).chain(spools).collect()
     }
 
-    /// Returns the capacity and usage of a shared limit: one pair for a cluster-wide limit, or one for each mount,
-    /// worker or endpoint that has the limit.
+    /// Returns the capacity and usage of a limited resource that all users share. There is one pair if the limit is
+    /// cluster-wide, and otherwise one for each mount, worker or endpoint.
     fn usages(&self, limit: SharedLimit) -> Vec<(u64, Usage)> {
         let leader = &self.leader;
         let now_ms = leader.now_ms();
@@ -85,7 +86,8 @@ impl Service {
     }
 }
 
-/// Returns a user's usage of a limit at the mount, worker or endpoint where it is highest.
+/// Returns how much of a limited resource a user consumes. If the limit applies per mount, worker or endpoint, reports
+/// the one where the user consumes the most.
 fn use_of(user: &User, limit: SharedLimit, usages: &[(u64, Usage)]) -> Option<LimitUse> {
     let account = user.account();
     let share = usages.iter().map(|(size, usage)| usage.share(limit, *size, account)).max_by_key(|share| share.used)?;

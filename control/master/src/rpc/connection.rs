@@ -143,10 +143,10 @@ enum Admitted {
     Client(Arc<Peer>, Permit),
     /// Another master. It takes no connection slot, so that clients cannot cut masters off from each other.
     Master,
-    /// A recovered cluster has told this master to stop serving. This master has obeyed, and its handshake reply
-    /// confirms that.
+    /// The peer only came to tell this master to stop serving, because the cluster was recovered without it. The
+    /// handshake reply confirms that this master has stopped.
     Notice,
-    /// A peer that wants to sign in, and may not be authenticated.
+    /// A peer that wants to sign in. It need not have a token yet.
     SignIn(Arc<Peer>),
 }
 
@@ -488,8 +488,8 @@ impl<'a> Dispatcher<'a> {
         }
         self.results.clear();
         // Try the fast path for reads first. It writes no audit lines, so it must not answer opens if those are
-        // audited. It is skipped for a request with protocol extension fields (`Flags::ADDED`), which its zero-copy
-        // view of the batch lacks.
+        // audited. It also reads the batch in place, and cannot see fields that were added to the protocol later. So
+        // requests with such fields (`Flags::ADDED`) skip it.
         let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
         if head.prelude.flags.has(Flags::ADDED)
             || !self.principal.as_ref().is_ok_and(|principal| {

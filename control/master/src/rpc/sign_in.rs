@@ -1,5 +1,5 @@
 //! Serves sign-in connections, on which a client proves its identity to get a token. Anybody can open such a
-//! connection, so it counts as an unauthenticated connection until it closes.
+//! connection, so the master treats it as unauthenticated for as long as it is open.
 
 use std::io;
 use std::time::Duration;

@@ -42,8 +42,8 @@ const COPIES_INTERVAL: Duration = Duration::from_secs(1);
 const SCRATCH_STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// How often interrupted writes are cleaned up if no notification triggers the cleanup sooner.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
-/// Limit for the interrupted under-store changes (intents) whose outcome is checked concurrently. It is high because
-/// each check mostly waits until the old leader's requests can no longer reach the store.
+/// How many interrupted under-store changes a new leader resolves concurrently. The limit is high because the work is
+/// mostly waiting: an outcome is certain only once the old leader's requests can no longer reach the store.
 const CONCURRENT_INTENTS_MAX: usize = 256;
 /// How often the current time is written to the Raft log while any TTL is set, and how often otherwise. After a restart
 /// of all masters, the expiry clock resumes from the last log entry.
@@ -131,7 +131,7 @@ async fn keep_time(service: Arc<Service>) {
         let has_ttls = service.leader.state(|state| state.ttl_count() > 0);
         if logged_at.elapsed() >= if has_ttls { TTL_TIME_INTERVAL } else { IDLE_TIME_INTERVAL } {
             logged_at = Instant::now();
-            // This command is proposed because every log entry records the current time. A failure is ignored: it means
+            // The aim is only to record the current time, which every log entry carries. A failure is ignored: it means
             // that this master is no longer the leader.
             drop(service.leader.propose(None, JobChange::Expire.into()).await);
         }
@@ -145,8 +145,8 @@ async fn run_recovery(service: Arc<Service>) {
         if service.leader.check_read_lease().is_ok() {
             write_recovery::settle_publications(&service).await;
             write_recovery::clean_aborted_writes(&service).await;
-            // A new epoch of the worker ring triggers a sweep, because a worker that has left may have abandoned
-            // temporary files that the master does not know of.
+            // Search for orphaned temporary files whenever the set of workers has changed, which a new `epoch` shows. A
+            // departed worker may have left files that the master does not know of.
             let epoch = service.leader.state(|state| state.ring().epoch);
             let is_due = swept_epoch != Some(epoch) || uploads.is_any_old(service.leader.now_ms());
             if is_due && !service.leader.state(|state| state.is_recovering()) {

@@ -58,8 +58,8 @@ struct StampRecord {
     of: Subject,
 }
 
-/// Identifies the directory or object version to which a stored modification time (stamp) applies. Version tokens are
-/// stored as strings, because they are text in all object stores.
+/// Identifies the directory or object version to which a stored modification time applies. A version's identifier, such
+/// as an ETag, is kept as a string rather than bytes, because it is text in all object stores.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Subject {

@@ -17,8 +17,8 @@ pub(super) struct Known {
     /// The last listing of the attribute objects, or `None` before the first.
     listing: Option<Listing>,
     directories: BTreeMap<String, Directory>,
-    /// The bucket counts as unreachable until this time, so that requests for other mounts nested inside it do not wait
-    /// for it.
+    /// The bucket counts as unreachable until this time. Meanwhile, requests for mounts below this bucket's mount point
+    /// use the last known attributes of their ancestor directories, instead of waiting for this bucket.
     pub(super) away_until_ms: u64,
 }
 
@@ -52,8 +52,8 @@ struct Directory {
 pub(super) struct Loaded {
     /// The object's version, or `None` if the directory has no attribute object.
     pub(super) version: Option<VersionToken>,
-    /// The directory's own attributes, which the object stores under the empty name. They are written by any mount that
-    /// has this directory as its root, which need not be this mount.
+    /// The directory's own attributes, which its attribute object stores under the empty name. Only a mount whose root
+    /// is this directory writes them. That may be another mount of the same bucket.
     pub(super) root: Option<StoredEntry>,
     /// For the root of this mount, the permissions of the nearest access-restricted directory above the mounted prefix,
     /// as known when the object was read.
@@ -99,8 +99,8 @@ impl Known {
         self.listing.iter_mut().for_each(|listing| listing.expires_ms = listing.expires_ms.max(expires_ms));
     }
 
-    /// Whether the log's copy of a directory's attributes is current according to the last listing. This also marks the
-    /// directory as used.
+    /// Whether the replicated state has the current attributes of a directory, judging by the last listing of attribute
+    /// objects. This also marks the directory as used.
     pub(super) fn is_loaded(&mut self, directory: &str, now_ms: u64) -> bool {
         let Some(listing) = &self.listing else { return false };
         let listed = listing.objects.get(directory).map(|stat| &stat.token);
@@ -151,7 +151,8 @@ impl Known {
         self.loaded(directory).or_else(|| is_absent.then(Loaded::default))
     }
 
-    /// Records that a directory's attributes are in the log. The caller holds the directory's `turn` lock.
+    /// Records that a directory's attributes are loaded into the replicated state. The caller holds the directory's
+    /// `turn` lock.
     pub(super) fn set_loaded(&mut self, directory: &str, loaded: Loaded, now_ms: u64) {
         let directory = self.directories.entry(directory.to_owned()).or_default();
         directory.loaded = Some(loaded);
@@ -191,8 +192,9 @@ impl Known {
         idle.map(|directory| directory.loaded = None).is_some()
     }
 
-    /// Forgets the directories that have been idle since before both `since_ms` and the last listing, except for the
-    /// root and locked ones. That listing already reflects this leader's writes of their attribute objects.
+    /// Forgets the directories that have not been used or written since `since_ms`, except for the root and locked
+    /// ones. A directory that was used or written since the last listing is kept too, because that listing may be out
+    /// of date for it.
     pub(super) fn forget_idle(&mut self, since_ms: u64) {
         let since_ms = since_ms.min(self.listed_ms().unwrap_or(0));
         self.directories.retain(|name, directory| {
@@ -256,7 +258,8 @@ mod tests {
         assert!(!known.is_loaded("b", 4));
     }
 
-    /// The last listing predates the attribute object, so relying on it would wrongly skip loading the directory.
+    /// A directory gets its first attribute object after the last listing, and is then evicted. It must be loaded
+    /// again, although that listing shows no object for it.
     #[test]
     fn an_evicted_directory_is_not_taken_for_one_without_attributes() {
         let mut known = Known::default();

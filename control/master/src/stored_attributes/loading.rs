@@ -12,16 +12,16 @@ use super::{CONCURRENT_MAX, MountedBucket, OPTIONAL_TIMEOUT};
 use crate::join::join_bounded;
 use crate::state::{BucketChange, StoredEntry, join, split};
 
-/// The minimum time for which a listing of attribute objects is cached, even if the mount's metadata sync interval is
-/// shorter.
+/// The minimum time to cache the list of a bucket's attribute objects (hidden objects that store file attributes). It
+/// applies even if the mount's metadata sync interval is shorter.
 const LISTING_AGE_MS_MIN: u64 = 5000;
 /// Limit for the entries in one command, chosen so that they fit into a log entry even with the longest extended
 /// attributes.
 const COMMAND_ENTRIES_MAX: usize = 100;
 
 impl MountedBucket {
-    /// Lists the attribute objects if the last listing has expired. If the store does not answer, the old listing stays
-    /// in use, so that an outage does not stop requests that the caches can answer.
+    /// Lists the hidden objects that store file attributes, if the last listing has expired. If the store does not
+    /// answer, the old listing stays in use, so that an outage does not stop requests that the caches can answer.
     pub(super) async fn list_if_stale(&self) -> Result<(), Failure> {
         let now_ms = self.leader.now_ms();
         if self.state.known.lock().is_fresh(now_ms) {
@@ -62,8 +62,9 @@ impl MountedBucket {
         Ok(())
     }
 
-    /// Reads the permissions of the nearest access-restricted directory above the mounted prefix of the bucket. The
-    /// store is contacted only if the mount's attribute objects are kept under a prefix that encloses the mounted one.
+    /// A mount may cover only a subdirectory of a bucket. This reads the permissions of that subdirectory's nearest
+    /// ancestor that restricts access. It contacts the store only if the mount's file attributes are stored in one of
+    /// those ancestors.
     async fn read_private_above(&self) -> Result<Option<StoredEntry>, Failure> {
         let outer =
             self.store()?.read_outer_attributes().await.map_err(|error| self.failure("looking at", "", &error))?;
@@ -112,10 +113,11 @@ impl MountedBucket {
         self.read(directory, listed).await.map(drop)
     }
 
-    /// Reads the attribute object of a directory into the log. `listed` is the result of [`Known::listed`]. The caller
-    /// holds the directory's `turn` lock.
+    /// Loads the file attributes that the bucket stores for a directory into the replicated state. `listed` is the
+    /// result of [`Known::listed`]. The caller holds the directory's `turn` lock.
     pub(super) async fn read(&self, directory: &str, listed: Option<Option<Stat>>) -> Result<Loaded, Failure> {
-        // If the listing shows no object, no request is sent, so the result must not count as newer than that listing.
+        // `at_ms` says how fresh the result is. If the listing shows no attribute object, the store is not asked again.
+        // Use 0 then, so that the result does not seem fresher than that listing.
         let at_ms = if listed == Some(None) { 0 } else { self.leader.now_ms() + 1 };
         let store = self.store()?;
         let failed = |error| self.failure("looking at", directory, &error);
@@ -150,8 +152,8 @@ impl MountedBucket {
         Ok(loaded)
     }
 
-    /// Gives a directory the permissions in `inner_root`, unless it already has a mode. They were stored by another
-    /// cluster that has this directory as the root of a mount.
+    /// Gives a directory the permissions in `inner_root`, unless it already has a mode. `inner_root` comes from another
+    /// cluster, which mounts this directory and has stored permissions for the root of that mount.
     async fn adopt_rights(&self, directory: &str, inner_root: &StoredEntry) -> Result<(), Failure> {
         let (parent, name) = split(directory);
         self.load(parent).await?;
@@ -176,8 +178,9 @@ impl MountedBucket {
     }
 }
 
-/// Returns the commands that make a directory's entries in the log match the bucket. If the attribute object has
-/// vanished, as after `aws s3 sync --delete`, private entries stay and are stored again.
+/// Returns the commands that make a directory's attributes in the replicated state match those in the bucket. If the
+/// bucket's attribute object has vanished, as after `aws s3 sync --delete`, the entries that restrict access are kept
+/// and written back. Private files thus stay private.
 fn changes_to_load(directory: &str, mut in_log: Entries, stored: Entries, has_vanished: bool) -> Vec<BucketChange> {
     let mut differences: Vec<(String, Option<StoredEntry>)> = Vec::new();
     for (name, entry) in stored {

@@ -8,9 +8,9 @@
 //! - `known` tracks which attribute objects exist, and which are loaded.
 //! - `format` encodes and decodes an attribute object.
 //!
-//! Budget: one initial listing, plus one for each sync interval in which the bucket is used. The first use of a
-//! directory with an attribute object costs one read and one log entry. A directory without one costs a request only if
-//! the bucket has more than 1,000 attribute objects.
+//! The attribute objects are listed once at first, and again in each sync interval in which the bucket is used. The
+//! first use of a directory with an attribute object costs one read and one log entry. A directory without one costs a
+//! request only if the bucket has more than 1,000 attribute objects.
 
 mod format;
 mod known;
@@ -45,17 +45,17 @@ const CLOCK_SKEW_MS_MAX: u64 = 2000;
 /// and an upload is assumed to last at most `UPLOAD_MS_MAX`.
 const MULTIPART_BYTES_MIN: u64 = 5 << 20;
 const UPLOAD_MS_MAX: u64 = 24 * 3_600_000;
-/// Limit for the file versions that are remembered as needing no new listing of the attribute objects.
+/// The capacity of `StoredAttributes::checked`, in file versions.
 const CHECKED_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
-/// Limit for the attribute objects that are read or written at the same time.
+/// The most concurrent reads or writes of the hidden objects that store file attributes.
 const CONCURRENT_MAX: usize = 32;
 
 /// Loads and stores the attribute objects (hidden per-directory metadata objects) of all mounted buckets.
 pub(crate) struct StoredAttributes {
     leader: Arc<Leader>,
     buckets: RwLock<HashMap<MountId, Arc<BucketState>>>,
-    /// The file versions that are known to predate a listing of the attribute objects, so their permissions need no
-    /// further listing.
+    /// The file versions for which the bucket was already checked for newly stored permissions. Looking one of them up
+    /// again does not repeat that check, which costs a listing.
     checked: Mutex<LruCache<FileKey, ()>>,
 }
 
@@ -79,7 +79,7 @@ impl<'a> From<&'a FileInfo> for SeenFile<'a> {
 #[derive(Default)]
 struct BucketState {
     known: Mutex<Known>,
-    /// Held while the attribute objects are listed.
+    /// Held while listing the hidden objects that store file attributes.
     listing: tokio::sync::Mutex<()>,
     listings_begun: AtomicU64,
     /// The sequence number of the last successful listing, as counted by `listings_begun`.
@@ -103,7 +103,7 @@ pub(crate) enum Use {
     Contents,
 }
 
-/// Returns the directories whose attribute objects determine the permissions of a path: its ancestors and the root of
+/// Returns the directories whose stored attributes determine the permissions of a path: its ancestors and the root of
 /// its mount. Each comes with the id of its mount.
 fn directories_above<'a>(state: &State, path: &'a NamespacePath) -> Vec<(MountId, &'a str)> {
     let mut directories = Vec::new();
@@ -151,8 +151,8 @@ impl StoredAttributes {
     ///
     /// # Errors
     /// Fails if attributes cannot be read. The request must then fail too, because without its permissions a private
-    /// file would be readable by everybody. Failures are ignored for an unpersisted file, and for a mount point with
-    /// `Use::Name`.
+    /// file would be readable by everybody. Failures are ignored for an unpersisted file, and for a mount point if the
+    /// request only shows its metadata (`Use::Name`).
     pub(crate) async fn load(&self, paths: &[impl AsRef<str> + Sync], purpose: Use) -> Result<(), Failure> {
         for path in paths.iter().map(AsRef::as_ref) {
             if path.contains(ESCAPE) {
@@ -202,7 +202,8 @@ impl StoredAttributes {
         bucket.load_all(Vec::from_iter(directories)).await
     }
 
-    /// Whether another cluster may have written a file, and made it private, since the attribute objects were listed.
+    /// Whether the bucket may store permissions for this file that the master has not seen. That is possible if another
+    /// cluster wrote the file after this master last listed the stored attributes.
     pub(crate) fn may_lack_rights_of(&self, state: &State, file: SeenFile<'_>) -> bool {
         let Some(bucket) = self.buckets.read().get(&file.mount).cloned() else { return false };
         let listed_ms = state.time_of_day_ms(bucket.known.lock().listed_ms().unwrap_or(0));
@@ -229,7 +230,8 @@ impl StoredAttributes {
         self.load(&[file.path], Use::Contents).await
     }
 
-    /// Lists the attribute objects of a path's bucket as they are now. Concurrent calls share a listing.
+    /// Refreshes the list of the hidden objects that store file attributes in a path's bucket. Concurrent calls share
+    /// one listing.
     pub(crate) async fn list_afresh(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, _)) = self.locate(path).await? else { return Ok(()) };
         bucket.list_afresh().await
@@ -271,8 +273,8 @@ impl StoredAttributes {
         Ok(self.bucket(mount).await?.map(|bucket| (bucket, store_path)))
     }
 
-    /// Returns the bucket of a mount, or `None` if the mount is not a bucket or some master does not support attribute
-    /// objects yet.
+    /// Returns the bucket of a mount. Returns `None` if the mount is not a bucket, or if some master is too old to
+    /// store file attributes in buckets.
     async fn bucket(&self, mount: MountId) -> Result<Option<MountedBucket>, Failure> {
         let mounted = self.leader.stores.find(mount)?;
         if !self.leader.state(|state| state.is_bucket(mount)) {

@@ -13,7 +13,8 @@ use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
 use crate::join::join_bounded;
 use crate::state::{Action, BucketChange, Intent, State, StoredEntry, Unstored, split};
 
-/// How often the write of an attribute object is attempted while other clusters keep changing it.
+/// The maximum number of attempts to write a directory's attributes to the bucket, if other clusters keep changing
+/// them.
 const ATTEMPTS_MAX: usize = 8;
 
 /// A completed write of an attribute object that is not yet recorded in the Raft log. It keeps the directory locked.
@@ -27,9 +28,9 @@ impl StoredAttributes {
     /// Writes the permissions that restrict a path to the bucket, before the file's content is uploaded. Otherwise, if
     /// this cluster were lost in between, the next cluster would show a private file to everybody.
     ///
-    /// Budget: one write to the bucket if the file or an ancestor has become private since the last write. Concurrent
-    /// files share that write. It costs a Raft log entry only for an ancestor, because the background task stores the
-    /// file's own attributes again anyway.
+    /// This costs one write to the bucket if the file or an ancestor has become private since the last write.
+    /// Concurrent files share that write. A write for an ancestor is also recorded in the Raft log. A write for the
+    /// file itself is not, because the background task stores the file's attributes again anyway.
     pub(crate) async fn protect(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);
@@ -161,9 +162,11 @@ impl MountedBucket {
     }
 }
 
-/// Returns the attributes to store for the directory itself, which an attribute object has only for the root of a
-/// mount. If the directory is not this mount's root, the stored value is preserved. Inherited permissions are left out,
-/// so that later changes of the ancestor still apply.
+/// Returns the attributes of `directory` itself, to be written into the object that holds its children's attributes.
+///
+/// Only the root of a mount stores its own attributes there. For any other directory, the value already in the object
+/// is kept. Permissions that the root inherits from a directory above it in the bucket are left out, so that later
+/// changes to that directory still apply.
 fn root_to_store(directory: &str, in_log: Option<StoredEntry>, base: &Loaded) -> Option<StoredEntry> {
     match (in_log, base.inherited()) {
         _ if !directory.is_empty() => base.root.clone(),

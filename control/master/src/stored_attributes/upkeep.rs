@@ -80,8 +80,8 @@ impl StoredAttributes {
         let mut tended = BTreeSet::new();
         let mut tasks = FuturesUnordered::new();
         loop {
-            // Mounts that have attributes are checked too, even if not yet known to be buckets. Attributes that an
-            // older release kept only in the Raft log then reach the bucket without anybody using the mount.
+            // Also check mounts that have attributes but are not yet known to be buckets. An older release kept
+            // attributes only in the Raft log. They should be written to the bucket even if nobody uses the mount.
             let is_due = |state: &State, id| !tended.contains(&id) && (state.is_bucket(id) || state.has_attributes(id));
             let mounts: Vec<MountId> = self
                 .leader
@@ -164,8 +164,9 @@ impl MountedBucket {
         }
     }
 
-    /// Discards the tombstones of removed attributes in directories that have no attribute object. A mount that never
-    /// writes attributes back needs a tombstone only to mask an entry that is in the bucket.
+    /// Discards unneeded tombstones in a mount that never writes attributes to its bucket. There, a tombstone only
+    /// hides the bucket's copy of removed attributes. So it can go if the bucket stores no attributes for its
+    /// directory.
     async fn forget_removals(&self) -> Result<(), Failure> {
         let mount = self.mounted.id;
         let with_removals: Vec<(String, u64)> = self.leader.state(|state| {
@@ -210,8 +211,8 @@ impl MountedBucket {
         if !self.is_overfull() || self.state.known.lock().is_used_since(directory, idle_since_ms) {
             return Ok(());
         }
-        // Before evicting, this checks that the attribute object still exists. If it has vanished, the log has the only
-        // copy.
+        // Before evicting the directory's attributes, check that the bucket still has the object that stores them. If
+        // it has vanished, the replicated state has the only copy.
         self.list_if_stale().await?;
         let listed = self.state.known.lock().listed(directory);
         if self.state.known.lock().loaded(directory).is_none() || listed == Some(None) {

@@ -1,5 +1,5 @@
-//! Gives an under-store access to its *catalog*: key-value records that it keeps in the Raft log, such as the commit of
-//! a branch.
+//! Gives an under-store access to its *catalog*: key-value records that the masters keep for it in the Raft log. For
+//! example, a Hugging Face mount records which commit it serves for each branch.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::raft::Raft;
 use crate::state::{CATALOG_FORMAT, CatalogChange, Change, Command, State};
 use crate::state_machine::StateMachine;
 
-/// The key-value records that one mount's under-store keeps in the Raft log. Changes are proposed to Raft directly,
-/// because they need no follow-up work and invalidate no client lease.
+/// The key-value records that the Raft log keeps for one mount's under-store. Unlike namespace changes, updates go
+/// straight to Raft, because they invalidate no client's cache and need no further work once logged.
 pub(crate) struct LoggedCatalog {
     pub(super) raft: Raft<StateMachine>,
     pub(super) mount: MountId,

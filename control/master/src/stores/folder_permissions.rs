@@ -7,8 +7,8 @@
 //! links, and a client's open is valid only if it finds the same inode as that walk. Modifications run with the user's
 //! uid and gid, so the kernel checks them again.
 //!
-//! Budget: one hop to a blocking thread, and an open, a stat and up to two getxattr for each name of a path or a
-//! listing.
+//! Cost: one switch to a blocking thread. Each path component or listed entry then takes an open, a stat and up to two
+//! getxattr calls.
 
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
@@ -129,8 +129,8 @@ impl Names {
     fn permissions_of(&mut self, file: &File, metadata: &Metadata) -> io::Result<Permissions> {
         let owner = Some(user_name(&mut self.users, metadata.uid()));
         let group = Some(group_name(&mut self.groups, metadata.gid()));
-        // Access to a symbolic link is denied, because a read-only store would follow it with the worker's rights and
-        // bypass the directories above its target.
+        // Deny access to a symbolic link. A read-only store would follow the link with the worker's rights, so nothing
+        // would check that the user may enter the directories that lead to the target.
         if metadata.is_symlink() {
             return Ok(Permissions { owner, group, ..Permissions::closed() });
         }

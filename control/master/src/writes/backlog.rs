@@ -1,10 +1,12 @@
 //! Manages the *backlog*: the closed files that wait to be written to their under-store in the background. This module
 //! assigns them to workers, logs the results, and limits the backlog's size.
 //!
-//! An attempt to persist a file holds the lock on the file's path, from logging its intent to publish until its outcome
-//! is known. Without the lock, conflicting changes would be refused. With it they queue up, so a busy directory can
-//! still be renamed. The lock also keeps the stored file from changing between another writer's `stat` and that
-//! writer's log entry, which is why synchronous writes log their completion under it too.
+//! Before an uploaded file is made visible in the under-store, the master logs that intent. Until the outcome is known,
+//! the state machine refuses conflicting changes, such as a rename of the parent directory. So the master holds the
+//! lock on the file's path for that time, which makes such changes wait instead of failing.
+//!
+//! The lock also keeps the stored file from changing between another writer's `stat` and that writer's log entry. For
+//! this reason, synchronous writes also hold it while they log their completion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +45,7 @@ const WAKING_FILES_MAX: usize = 1024;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BacklogScope {
     All,
-    /// All files except the staged output of jobs and the parts of multipart uploads.
+    /// All files except the parts of multipart uploads and the temporary output in jobs' staging directories.
     Committed,
 }
 
@@ -153,8 +155,8 @@ impl Writes {
         Ok(self.lock_file(file, turn).await?.map(|(_, guard)| guard))
     }
 
-    /// Logs a step of publishing a file to its under-store: the intent of a background persist attempt, or the success
-    /// of any write. The caller holds the path lock from `lock_publication`.
+    /// Logs that a background upload is about to make its file visible in the under-store, or that any kind of write
+    /// has done so. The caller holds the path lock from `lock_publication`.
     pub(crate) async fn log_publication_step(
         &self,
         id: FileKey,
@@ -373,8 +375,10 @@ impl Writes {
         })
     }
 
-    /// Tells a waiting client how many files at and below `path` are still to be persisted. If none are left, fails if
-    /// one was renamed because another program had written its path.
+    /// Tells a waiting client how many files at and below `path` are still to be persisted.
+    ///
+    /// Once all are persisted, this fails with `Conflict` if a file had to be stored under a different name because
+    /// another program had written to its path.
     pub(crate) fn awaited_backlog(
         &self,
         path: &str,
@@ -383,8 +387,8 @@ impl Writes {
         viewer: Viewer<'_>,
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        // The upload delays are cancelled again, because the client's `Persist` request may have gone to an earlier
-        // leader.
+        // The client's earlier `Persist` request has cancelled the delays before these uploads. Cancel them here too,
+        // because the leader may have changed since, and the cancellation is not replicated.
         self.hasten(&path, until_ms, scope);
         let info = self.backlog_info(&path, until_ms, scope, viewer);
         if info.files == 0 {
@@ -441,7 +445,8 @@ impl Writes {
     }
 
     /// Adds to `info` the namespace changes above, at and below `top` that have not reached the bucket yet, counting
-    /// each as an empty file. If `top` is an unpersisted `_SUCCESS` file, the changes in its whole directory count.
+    /// each as an empty file. A `_SUCCESS` file declares its directory complete. So if `top` is such a file and is not
+    /// persisted yet, the changes in its whole directory count.
     fn add_deferred(&self, info: &mut BacklogInfo, top: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
         let of_marker = top.parent().filter(|_| info.files > 0 && top.name() == Some(SUCCESS_MARKER));
         let awaited: Vec<_> = self.leader.state(|state| {
@@ -462,7 +467,8 @@ impl Writes {
     }
 
     pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
-        // The state is read before `latest_key`, because the file may be persisted between the two lookups.
+        // Read the state before calling `latest_key`. In the opposite order, both lookups would miss a file that is
+        // persisted between them.
         let (found, outcome) = self.leader.state(|state| (state.file(file), state.write_outcome(file)));
         match (self.reader.latest_key(file), found) {
             (Some(file), _) => Ok(Outcome::Persisted { file }),
@@ -515,7 +521,7 @@ fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
     Some(PersistJob { attempt, source: source_of(state, file, now_ms)?, copy_of })
 }
 
-/// Builds the capability claims that let a worker read a closed file which is not persisted yet.
+/// Builds the content of a capability (a signed permission) that lets a worker read a closed, unpersisted file.
 pub(crate) fn source_of(state: &State, file: WrittenFile, now_ms: u64) -> Option<Claims> {
     Some(Claims {
         file: file.key,

@@ -42,8 +42,8 @@ impl Writes {
     /// Handles a file that could not be persisted because the under-store has something unexpected at its path. Updates
     /// the file's write precondition or renames the file, if that loses no data.
     ///
-    /// The path lock becomes free only when the failed attempt's outcome is known, so a file found at the path cannot
-    /// come from that attempt.
+    /// This first takes the lock on the path, which is not free until the outcome of the failed upload is known. So a
+    /// file found at the path cannot be a late result of that upload.
     pub(super) async fn resolve_conflict(&self, file: FileKey) -> Result<(), Failure> {
         let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
@@ -64,9 +64,9 @@ impl Writes {
                 self.intents.log_condition(ConditionChange::RecordConflict { file, name: name.clone() }).await?;
                 tracing::warn!(%path, name, "another program wrote the path of a pending file, which gets another name");
             }
-            // If a directory has taken the path, the file is not renamed out of its way: a user who believed that the
-            // path was still the file could move or delete the whole tree. The backlog status reports the problem
-            // instead.
+            // If another program has created a directory at the path, do not rename the file. The path would then show
+            // the directory, and a user who meant to move or delete the file would hit the whole tree. The problem is
+            // reported in the status of the files waiting to be persisted.
             Found::Directory { .. } | Found::Nothing | Found::File(_) => return Ok(()),
         }
         self.retry_now(file);
@@ -79,15 +79,16 @@ impl Writes {
         })
     }
 
-    /// Fails if a file at or below `path` was renamed because another program had written its path, and no user has
-    /// resolved that conflict yet.
+    /// Fails if there is an unresolved write conflict at or below `path`: a file that Citius renamed because another
+    /// program had written to the same path in the under-store.
     pub(super) fn check_no_conflict(&self, path: &NamespacePath, viewer: Viewer<'_>) -> Result<(), Failure> {
         self.first_conflict(path)
             .map_or(Ok(()), |conflict| Err(Failure::new(Status::Conflict, self.describe_conflict(&conflict, viewer))))
     }
 
-    /// Drops the conflict records at and below a path whose renamed file another program has since deleted. Stops at
-    /// the first conflict whose file still exists.
+    /// Drops obsolete write conflicts at and below `path`. In a conflict, Citius keeps its own file under a new name.
+    /// The record is obsolete once another program has deleted that file. Stops at the first conflict whose file still
+    /// exists.
     pub(super) async fn forget_resolved_conflicts(&self, path: &NamespacePath) -> Result<(), Failure> {
         while let Some(Conflict { kept_at, .. }) = self.first_conflict(path)
             && matches!(self.resolver.resolve(&kept_at, self.leader.now_ms()).await?.entry, PathEntry::Missing)
@@ -97,8 +98,8 @@ impl Writes {
         Ok(())
     }
 
-    /// Returns a cluster warning if any file was renamed because another program wrote its path before it was
-    /// persisted.
+    /// Returns a cluster warning if there is any write conflict: a file that Citius renamed because another program had
+    /// written to the same path in the under-store.
     pub(crate) fn conflict_warning(&self, viewer: Viewer<'_>) -> Option<String> {
         let (first, count) = self.leader.state(|state| Some((state.conflicts().next()?, state.conflicts().count())))?;
         Some(format!("conflict 1 of {count}: {}", self.describe_conflict(&first, viewer)))

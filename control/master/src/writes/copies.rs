@@ -1,7 +1,7 @@
 //! Drains and removes workers, and replaces the copies of unpersisted files that are on dead or draining workers.
 //!
 //! ```text
-//!  survey of the backlog --> plan --> orders, in reply to a worker's report --> all have confirmed --> log: Copied
+//!  survey --> plan the copies --> assign them to workers as they report --> workers confirm --> log `Copied`
 //! ```
 //! A *survey* is one scan of the files that wait to be persisted. The replicated state decides which copies each file
 //! needs. A draining worker may stop once a survey finds no file that depends on it.
@@ -28,8 +28,8 @@ const SURVEY_STEP_FILES: usize = 256;
 /// Limit for the files that a worker is told to copy in one reply.
 const JOBS_MAX: usize = 256;
 
-/// The leader's unreplicated state about copying unpersisted files between workers. Lock order: take these mutexes
-/// before the lock of the replicated state.
+/// Tracks the copying of unpersisted files between workers. It is kept only in the leader's memory. Lock order: take
+/// these mutexes before the lock of the replicated state.
 #[derive(Default)]
 pub(crate) struct Copying {
     plan: Mutex<CopyPlan>,
@@ -129,8 +129,8 @@ impl Writes {
         workers.into_iter().map(status).collect()
     }
 
-    /// Updates the plan for re-replicating unpersisted files, and the related warnings. The scan is skipped unless some
-    /// files may have fewer copies than the current workers could give them.
+    /// Updates the plan for re-replicating unpersisted files, and the related warnings. The files are scanned only if
+    /// some may need new copies, for example because one of their workers is dead or draining.
     pub(crate) async fn tend_copies(&self) {
         if self.leader.state(|state| state.backlog().files() > 0 && state.has_degraded_ring()) {
             self.survey().await;
@@ -143,8 +143,8 @@ impl Writes {
         }
     }
 
-    /// Scans the unpersisted files for missing replicas. The result is from a scan that began after this call, which
-    /// concurrent callers share.
+    /// Scans the unpersisted files for missing replicas. Concurrent callers may share one scan, but each gets the
+    /// result of a scan that began after its own call.
     async fn survey(&self) -> Arc<Survey> {
         let asked = Instant::now();
         let mut began = self.copying.survey_began.lock().await;

@@ -1,5 +1,5 @@
-//! Tracks which worker still has to copy which file of the backlog, and sums up the files that depend on each worker.
-//! This module does no I/O.
+//! Tracks which worker still has to copy which unpersisted file, and sums up the files that depend on each worker. This
+//! module does no I/O.
 //!
 //! None of this is in the Raft log. A new leader scans the unpersisted files again, and workers that already have a
 //! copy only verify it.
@@ -16,14 +16,16 @@ use crate::state::{CopyTarget, State, WorkerIncarnation, WrittenFile};
 #[derive(Default)]
 pub(crate) struct Survey {
     pub(crate) holdings: HashMap<WorkerId, Holdings>,
-    /// The number of files in the persist backlog whose least replicated block is on exactly one running worker. It
-    /// stays 0 if the cluster knows only one worker.
+    /// The number of files waiting to be persisted that are down to one replica: their least replicated block is on
+    /// exactly one running worker. It stays 0 if the cluster knows only one worker.
     pub(crate) one_copy_files: u64,
-    /// The number of files in the persist backlog that are not lost, but have a block that no running worker has.
+    /// The number of files waiting to be persisted that have a block only on workers that are down. They do not count
+    /// as lost, because those workers may return.
     pub(crate) unavailable_files: u64,
     /// The files that need new replicas, each with the workers that should copy it.
     pub(crate) targets: BTreeMap<FileKey, CopyTarget>,
-    /// Caches, for each version of the worker ring, whether the files placed by it may lack copies.
+    /// For each version of the hash ring, caches whether files whose blocks were assigned to workers under that version
+    /// may now lack replicas.
     is_degraded: HashMap<Epoch, bool>,
 }
 

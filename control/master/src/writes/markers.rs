@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use super::Writes;
 use crate::state::{Action, Caller, Change, Presence};
 
-/// Limit for the delayed `_SUCCESS` operations whose start time is remembered. If that time is evicted, the operation
-/// also waits for files that were closed after it started.
+/// The maximum number of waiting `_SUCCESS` writes whose start time is remembered. Such a write waits only for files
+/// that were closed before it started. If its start time is forgotten, it waits for later files too.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
 
 /// When each operation that waits to write a `_SUCCESS` file was first tried. Its retries then do not wait for files
@@ -64,8 +64,8 @@ impl Writes {
             is_marker.then(|| NamespacePath::parse(path).ok()).flatten()
         };
         match change {
-            // A `_SUCCESS` file already waits for earlier files when it is created. Its close checks again, but cannot
-            // wait long, because the uncommitted upload would expire.
+            // A `_SUCCESS` file is checked twice: at its create and at its close. Most of the waiting should happen at
+            // the create. By the close, the upload has begun, and a long wait would let it expire.
             Change::Create(create) if create.write_type.is_persisted_at_close() => marker(&create.path),
             Change::PublishIntent { file, .. } => self.leader.state(|state| {
                 let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file))?;

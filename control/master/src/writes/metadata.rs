@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use super::Writes;
 
 const CONTENT_TYPE: &str = "content-type";
-/// Metadata of this length fits into a request to a worker, beside a capability and attributes.
+/// The most object metadata that a client passes to a worker when it closes a file. The request must also have room for
+/// the signed write permission and the file's attributes.
 const PASSED_BYTES_MAX: usize = 4 << 10;
 const ENDPOINT_WRITES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
 

@@ -36,7 +36,7 @@ use metadata::EndpointWrites;
 use staged_attributes::StagedAttributes;
 use writers::{ClientAddresses, CompletedWrites, DeadClients};
 
-/// The leader's unlogged state about writes in progress.
+/// The leader's in-memory state about writes in progress. It is not replicated.
 pub(crate) struct Writes {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,

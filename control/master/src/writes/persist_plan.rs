@@ -25,21 +25,21 @@ const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
 /// The pause after the first failed upload of a file. Each further failure doubles it, up to [`BACKOFF_MS_MAX`].
 const BACKOFF_MS_MIN: u64 = 250;
 const BACKOFF_MS_MAX: u64 = 30_000;
-/// Limits how often a changing file is uploaded. After an upload begins, a newer version of at least the same length
-/// waits as long as the upload would take at this rate, up to [`PAUSE_MS_MAX`].
+/// Limits how often a changing file is uploaded. After an upload begins, the next upload to that path waits for the
+/// file's size divided by this rate, up to [`PAUSE_MS_MAX`]. It does not wait if the file has shrunk.
 const REUPLOAD_BYTES_PER_SECOND: u64 = 4 << 20;
 const PAUSE_MS_MAX: u64 = 60_000;
 /// If a path is overwritten for this long without any version being persisted, the next writer must wait for an upload
 /// to finish.
 const OVERDUE_MS: u64 = 120_000;
-/// The longest time for which writers of a constantly overwritten file wait for its upload. Then the `OVERDUE_MS`
-/// period starts again.
+/// Each overwrite of a file cancels its upload, so after `OVERDUE_MS` new writers are blocked to let one upload finish.
+/// They are blocked for at most this long. Then the `OVERDUE_MS` period starts again.
 const HOLD_MS_MAX: u64 = 15_000;
 /// The delay before a part of a multipart upload is persisted. Most parts are deleted by then, so the under-store gets
 /// their bytes only once.
 const PART_PAUSE_MS: u64 = 60_000;
-/// The delay before a job's uncommitted output is persisted. Most jobs rename it by then, which an object store would
-/// have to do by copying.
+/// The delay before a file in a job's staging directory is persisted. Most jobs rename their output to its final path
+/// within this time. Renaming it after the upload would cost a copy in an object store.
 const UNCOMMITTED_PAUSE_MS: u64 = 3_600_000;
 /// The delay before a file with a temporary name is uploaded to a bucket, because it will probably be renamed.
 const TEMPORARY_PAUSE_MS: u64 = 60_000;
@@ -76,7 +76,8 @@ struct Streak {
     held_since_ms: Option<u64>,
 }
 
-/// After the upload of `file` has begun, delays the uploads of later versions that are at least as long.
+/// A pause in the uploads to one path, which starts with the upload of `file`. Later versions wait until `until_ms`,
+/// unless they are smaller than `length` bytes.
 struct Pause {
     file: FileKey,
     length: u64,

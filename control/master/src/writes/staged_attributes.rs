@@ -4,8 +4,8 @@
 //! ```text
 //!  seal ──▶ PublishIntent ──AttributesToSet──▶ the worker sets them ──▶ PublishIntent, logged ──▶ publish ──▶ done, SetOnFile
 //! ```
-//! Budget: no extra log entry, and one extra request from the worker. In a local-folder under-store that request is
-//! saved if all of the file's attributes came with its close.
+//! This costs one extra request from the worker, and no extra log entry. In a local-folder under-store, that request is
+//! not needed if the client sent all attributes when it closed the file.
 
 use std::num::NonZeroUsize;
 
@@ -18,7 +18,7 @@ use super::Writes;
 use crate::changes::on_files::{keep_settable, makes_real_links};
 use crate::state::{ATTRIBUTES_FORMAT, Change, SetOccasion, SetOnFile, WrittenFile, split};
 
-/// Limit for the publications whose attributes are remembered. It is far more than ever run at the same time.
+/// The maximum number of staged files whose attributes are remembered. Far fewer are ever being made visible at once.
 const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
 
 /// The attributes that workers have set on files which are not yet visible in the under-store, by write id. Evicting an
@@ -32,8 +32,8 @@ impl Default for StagedAttributes {
 }
 
 impl Writes {
-    /// Answers a `PublishIntent` with the attributes that the worker must first set on the staged file. Returns `None`
-    /// if the intent can be logged.
+    /// Checks a worker's request to make a staged file visible (`PublishIntent`). If the file's attributes are not yet
+    /// the right ones, returns those that the worker must set first. Returns `None` if the request can proceed.
     pub(crate) fn ask_for_attributes(&self, operation: &Operation) -> Option<Outcome> {
         let Operation::PublishIntent { file: id, attributes, staged_attributes: Some(staged), .. } = operation else {
             return None;
@@ -80,7 +80,8 @@ impl Writes {
         Some(Change::SetOnFile(Box::new(SetOnFile { mount: file.mount, store_path, change, occasion })))
     }
 
-    /// Returns the `SetOnFile` change to log after a publication, if attributes were set on its staged file.
+    /// Called once a file has become visible in its under-store. If the worker set attributes on it beforehand, returns
+    /// the change that records this in the Raft log.
     pub(super) fn take_staged_attributes(&self, id: FileKey, mount: MountId, store_path: String) -> Option<Change> {
         let change = self.staged_attributes.0.lock().pop(&id)?;
         Some(Change::SetOnFile(Box::new(SetOnFile { mount, store_path, change, occasion: SetOccasion::Publication })))

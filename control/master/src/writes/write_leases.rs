@@ -2,8 +2,8 @@
 //! recalled when another client needs the tree, and expires unless it is renewed. Renewal times are not replicated, so
 //! a new leader counts the timeout from its own start.
 //!
-//! Budget: one log entry for each leased tree, and one when a lease ends. Without leases, a request costs one lookup in
-//! an empty table.
+//! The cost is one log entry for each leased tree, and one when a lease ends. While no leases exist, a request costs
+//! only one lookup in an empty table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

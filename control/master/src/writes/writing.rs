@@ -21,8 +21,8 @@ use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
 use crate::path_locks::LockRequest;
 use crate::state::{AbortReason, Change, Create, Mount, WorkerIncarnation, WrittenFile};
 
-/// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires
-/// capabilities that were forgotten.
+/// How long a write capability (the signed permission to write a file) is valid. This can be long, because an abandoned
+/// write already ends when its writer lease expires. It only keeps leftover capabilities from being valid for ever.
 pub(crate) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// A file that was published in its under-store.
@@ -114,8 +114,8 @@ impl Writes {
         Ok(Change::Create(create))
     }
 
-    /// Aborts the tentative (speculative) writes that would make a namespace operation such as a rename fail. They are
-    /// invisible to users, so they must not block anything.
+    /// Aborts the tentative writes that would make an operation such as a rename fail. A tentative write starts to
+    /// assemble a multipart upload before the client has completed it. Users cannot see it, so it must not block them.
     pub(crate) async fn end_tentative_writes(
         &self,
         operation: &Operation,
@@ -142,8 +142,8 @@ impl Writes {
         Ok(())
     }
 
-    /// Refuses write types that persist later in a mount with `permissions=folder`, unless the user is a superuser. The
-    /// worker would write the file with its own rights instead of the user's.
+    /// In a mount with `permissions=folder`, refuses write types that do not persist the file at close. The worker
+    /// would persist it later with its own rights instead of the user's. Superusers are exempt.
     fn check_write_type(&self, user: &User, path: &NamespacePath, write_type: WriteType) -> Result<(), Failure> {
         if write_type.is_persisted_at_close()
             || user.is_superuser()
@@ -299,8 +299,8 @@ impl Writes {
         Ok(Some(Published { file, store_path, found }))
     }
 
-    /// Writes a file's permissions to its bucket before the content appears there, if they deny read access to some
-    /// user.
+    /// If not everybody may read a file, stores its permissions in its bucket. Called before the content appears there,
+    /// so that the content is never there without them.
     pub(crate) async fn protect(&self, id: FileKey) -> Result<(), Failure> {
         let path = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
@@ -310,7 +310,8 @@ impl Writes {
         Box::pin(self.resolver.stored.protect(&path)).await
     }
 
-    /// Logs a publication that succeeded although its worker did not report it.
+    /// Logs that a file is now visible in its under-store. Used when the worker published the file but did not report
+    /// it.
     pub(crate) async fn publish_done(&self, file: FileKey, token: Vec<u8>) -> Result<(), Failure> {
         let done = Change::PublishDone { file, token };
         let guard = self.lock_publication(file, &done).await?;

@@ -130,8 +130,9 @@ fn a_create_that_waits_for_that_of_a_dead_client_gets_the_path() {
     assert_eq!(winners, (true, true));
 }
 
-/// An exchange swaps two paths through a temporary name, which it must lock. Once, a background upload of the file
-/// under that name made the exchange stop halfway. This test uses a delete, which needs the same lock as an upload.
+/// Regression test: an exchange swaps two paths through a temporary name, which it must lock. A background upload of
+/// the file under that name used to make the exchange stop halfway. This test uses a delete, which needs the same lock
+/// as an upload.
 #[test]
 fn an_exchange_locks_the_name_that_it_sets_aside() {
     let race = Race::new();

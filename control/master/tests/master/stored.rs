@@ -155,8 +155,9 @@ fn next_snapshot_bytes(rig: &Rig, client: &mut Client) -> usize {
     seen[2].values().sum()
 }
 
-/// Another cluster has stored a file mode in the bucket. A new leader starts without having loaded that mode, and the
-/// bucket refuses all of its requests.
+/// Another cluster has stored a file's mode in the bucket. A new leader cannot load that mode, because the bucket
+/// refuses all requests. The file must be unavailable meanwhile, but a mount nested in the bucket's path must still
+/// work.
 #[test]
 fn a_bucket_that_refuses_closes_its_files_but_not_the_mounts_below_it() {
     let is_refusing = Arc::new(AtomicBool::new(false));

@@ -26,8 +26,8 @@ pub(crate) struct AttributeEntry {
     /// The rarely used parts. They are skipped here because a snapshot stores them as a separate field.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) details: Details,
-    /// Whether the mode and the ACLs have also been set on the file in the under-store. A snapshot stores this as a
-    /// separate field.
+    /// Whether the mode and the ACLs have also been set on the file in the under-store. Serialization skips this field
+    /// here, because a snapshot stores it separately.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) is_mode_on_file: bool,
     #[rkyv(with = Added<65>)]
@@ -77,8 +77,8 @@ impl AttributeEntry {
         self.details.set(name, text.map(String::into_bytes));
     }
 
-    /// Returns a copy that keeps only the attribute naming the user who owns the path's TTL, if there is one. Without
-    /// that attribute, the TTL would delete the path with a superuser's rights.
+    /// Returns a copy with a single attribute: the owner of the path's TTL. `None` if no owner is recorded. An expired
+    /// TTL deletes the path with its owner's rights, and would use a superuser's rights if this attribute were lost.
     pub(super) fn only_ttl_owner(&self) -> Option<Box<Self>> {
         let mut kept = Box::<Self>::default();
         kept.inherit_ttl_owner(self);
@@ -112,8 +112,8 @@ impl AttributeEntry {
         self.details.stored_ms = stored_ms;
     }
 
-    /// Clears the attributes that described the previous content: the time that a user set, and the mode of a symbolic
-    /// link.
+    /// Updates the attributes after a write. Clears any modification time that a user has set. A symbolic link becomes
+    /// a regular file, unless this write stored the target of a new link.
     pub(super) fn content_changed(&mut self) {
         self.end_set_time();
         if !core::mem::take(&mut self.details.awaits_target) {
@@ -126,8 +126,8 @@ impl AttributeEntry {
         self.details.stored_ms = None;
     }
 
-    /// If a user has set a modification time, returns the latest under-store time of the content for which it still
-    /// applies. Content with a later time was written by another program.
+    /// A modification time that a user has set applies only until another program writes the file. Returns the cutoff:
+    /// an under-store timestamp later than this indicates such a write. `None` if no user has set a time.
     pub(super) fn time_valid_until_ms(&self) -> Option<u64> {
         self.attributes.modified.map(|_| self.content_modified_ms.max(self.details.stored_ms.unwrap_or(0)))
     }
@@ -235,7 +235,7 @@ impl State {
         self.attributed_paths() < ATTRIBUTED_PATHS_MAX
     }
 
-    /// Checks that there is room for `bytes` of reserved extended attributes, such as the ACLs of a path.
+    /// Checks that there is room for `bytes` more of the extended attributes that Citius manages itself, such as ACLs.
     pub(crate) fn check_room_for_extended(&self, path: &NamespacePath, bytes: usize) -> Result<(), Failure> {
         self.check_share(SharedLimit::XattrBytes, bytes)?;
         if bytes == 0 || self.entries.indexes().extended_bytes() + bytes <= ALL_EXTENDED_BYTES_MAX {
@@ -279,7 +279,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Validates the attributes that will take effect when a path's new content does.
+    /// Validates attributes that will be set on a path together with its new content, and checks that there is room for
+    /// them.
     pub(crate) fn check_new_attributes(
         &self,
         mount: MountId,
@@ -344,7 +345,8 @@ impl State {
 
     /// Checks that the attributes of a path can be changed. Returns the path relative to its mount.
     pub(crate) fn check_attributes_of<'a>(&self, path: &'a NamespacePath, mount: MountId) -> Result<&'a str, Failure> {
-        // The root of a read-only mount may be changed, because its permissions govern all files of the mount.
+        // Attributes in a read-only mount cannot be changed. The exception is the mount's root directory, because its
+        // permissions control access to all files of the mount.
         let is_root = self.mount(mount).is_some_and(|found| found.read_only && found.path == *path);
         if !is_root && self.find_writable(path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some())
         {

@@ -95,8 +95,8 @@ impl State {
     }
 
     /// Stores the pin and quota of a path, and sends workers a new cluster view even if nothing has changed. The view
-    /// acts as a barrier: a client that waits for it also waits for earlier worker tasks, so an earlier
-    /// [`Effect::Free`] cannot drop the blocks that the client loads next.
+    /// acts as a barrier: once workers have applied it, they have also run their earlier tasks. So a client can wait
+    /// for the view and then load blocks, without an earlier [`Effect::Free`] dropping them again.
     fn set_rule(&mut self, mount: MountId, path: &NamespacePath, rule: Rule, effects: &mut Vec<Effect>) -> Reply {
         let rule = (rule != Rule::default()).then(|| Box::new(rule));
         self.entries.change(mount, self.store_path(mount, path), |entry| entry.rule = rule);

@@ -1,8 +1,8 @@
 //! Entries: the metadata that the log keeps for a path, such as attributes, pins and TTLs. Unpersisted files are kept
 //! elsewhere.
 //!
-//! A path has an entry only if something was set on it. A delete removes the entry, and a rename moves it. The owner of
-//! a TTL is stored as an extended attribute, but like the TTL it survives a rename onto the path.
+//! A path has an entry only if something was set on it. A delete removes the entry, and a rename moves it. The user who
+//! set a TTL is recorded in an extended attribute. Unlike other attributes, that one survives a rename onto the path.
 //!
 //! Other events affect the fields as follows:
 //! - The stable id, owner, mode, ACLs and extended attributes survive writes. They are dropped when a rename replaces
@@ -69,15 +69,16 @@ pub(crate) struct Entry {
     pub(crate) properties: Option<Box<PropertyEntry>>,
     pub(crate) rule: Option<Box<Rule>>,
     pub(crate) ttl: Option<Box<TtlEntry>>,
-    /// The former name of a file that was renamed because another program had written its path.
+    /// The file's intended name, if Citius had to store it under another name because another program had written to
+    /// its path.
     pub(crate) conflict: Option<Box<str>>,
 }
 
 /// Whether a delete or a rename affects the entry of one path or the entries of a whole tree.
 #[derive(Clone, Copy)]
 enum Extent {
-    /// Only the path itself. In a bucket, a file can hide a directory of the same name, whose contents must keep their
-    /// permissions.
+    /// Only the path itself. A bucket can hold both `a` and `a/b`. When the file `a` is deleted or renamed, `a/b`
+    /// stays, and must keep its permissions.
     File,
     Tree,
 }
@@ -179,8 +180,8 @@ impl State {
         taken
     }
 
-    /// Gives a new hard link the attributes of the original file. The original keeps its object metadata and tags,
-    /// which are tied to a version, although linking changes its version token.
+    /// Gives a new hard link the attributes of the original file. Linking changes the original's version token, which
+    /// would invalidate its object metadata and tags. So this also keeps them valid for the new token.
     fn share_entry(&mut self, intent: &Intent, from: &str, now_ms: u64) {
         let Ok(from) = NamespacePath::parse(from) else { return };
         let source = self.store_path(intent.mount, &from);

@@ -1,6 +1,10 @@
 //! Tracks the attributes that an under-store keeps on its own files. A local-folder under-store keeps all attributes,
 //! while HDFS and SFTP keep modes.
 //!
+//! A command first records new attributes in the path's entry in the replicated state. The master, or the worker that
+//! uploads the file, then sets them on the file. Finally, `SetOnFile` is logged, which drops from the entry the
+//! attributes that can now be read from the file.
+//!
 //! ```text
 //!  any command ──▶ entry ──the master, or the worker that publishes──▶ the file ──SetOnFile──▶ entry, without what the file shows
 //! ```
@@ -26,8 +30,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The default modes that are shown for a file and for a directory without a mode of its own.
 const USUAL_FILE_MODE: u32 = 0o644;
 const USUAL_DIRECTORY_MODE: u32 = 0o755;
-/// Beyond this many paths with attributes, the replicated state drops its copy of times and world-readable modes that
-/// the files in the under-store already carry.
+/// If more paths than this have attributes, the replicated state saves memory: it drops its copy of timestamps and
+/// world-readable modes once they are set on the files in the under-store.
 const REPEATED_PATHS_MAX: usize = if cfg!(test) { 4 } else { 100_000 };
 
 /// Attributes that have been set on a file or directory of an under-store.
@@ -50,8 +54,8 @@ pub enum SetOccasion {
     Publication,
     /// The attributes were set by a separate request, such as a chmod.
     Request {
-        /// An upper bound for the file's modification time. Setting attributes can change the file's version. If this
-        /// bound is given, the file's object metadata and tags carry over to the new version.
+        /// Setting attributes can change the file's version, which would normally discard its object metadata and tags.
+        /// If this is given, they stay valid for a version whose modification time is no later than this.
         modified_ms_max: Option<u64>,
     },
 }
@@ -73,9 +77,11 @@ impl AttributeEntry {
         ACL_NAMES.into_iter().for_each(|name| self.set_text(name, None));
     }
 
-    /// Drops this entry's copy of the times that are now set on the file in the under-store. If `has_room` is true, it
-    /// keeps those that clients would not get from the file: nanoseconds, which only POSIX mounts read, and an access
-    /// time that differs from the modification time.
+    /// Drops this entry's copy of the times that are now set on the file in the under-store.
+    ///
+    /// If the replicated state has space to spare (`has_room`), it keeps two times that not all clients would get from
+    /// the file. One is a modification time finer than a millisecond. The other is an access time that differs from the
+    /// modification time.
     fn forget_times(&mut self, set: &Attributes, has_room: bool) {
         let Some(time) = self.attributes.modified.filter(|time| set.modified == Some(*time)) else { return };
         self.attributes.accessed.take_if(|accessed| *accessed == time || !has_room);
@@ -101,8 +107,8 @@ fn is_set_as(own: u32, mode: u32, kind: EntryKind) -> bool {
 }
 
 /// Returns the mode to show for a path that inherits its permissions from a restricted directory, or `None` to show the
-/// inherited mode. `own` is the path's mode in the under-store. If it is private or executable, the result is too,
-/// because programs copy the modes that they see.
+/// inherited mode. `own` is the path's mode in the under-store. If `own` is private or executable, so is the result.
+/// Otherwise a program such as `cp`, which copies the mode that it sees, would make a public or non-executable copy.
 fn mode_below(directory: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> {
     let inherited = match kind {
         EntryKind::Directory => directory.unwrap_or(USUAL_DIRECTORY_MODE),
@@ -130,8 +136,8 @@ impl State {
         }
     }
 
-    /// The attributes that a file will have once it is published, beyond those of the file that it replaces. `closing`
-    /// holds the attributes that were sent with the close.
+    /// Returns the attributes to set on a file when it is written to the under-store. They are applied on top of any
+    /// that it takes over from the file that it replaces. `closing` holds the attributes that were sent with the close.
     pub fn attributes_to_publish(&self, file: WrittenFile, closing: Option<&Attributes>) -> AttributeChange {
         let path = self.path_of(file);
         let own = self.entries.attributes(file.mount, self.store_path(file.mount, &path));
@@ -158,13 +164,16 @@ impl State {
     /// Returns the modification time that a user set on a directory while files in it waited to be persisted, unless
     /// the directory has changed since.
     pub fn time_of_pending_directory(&self, mount: MountId, store_path: &str) -> Option<Time> {
-        // The directory exists only as the parent of unpersisted files, so its real modification time counts as 0.
+        // `modified` takes the actual modification time, to detect changes by other programs. The replicated state
+        // knows this directory only as a parent of unpersisted files, and has no such time for it. So pass 0.
         self.entries.attributes(mount, store_path)?.modified(0)
     }
 
-    /// Chooses between a path's mode in the under-store (`own`) and its mode in the replicated state. Returns `None` if
-    /// the replicated mode applies: it was never set on the file, or setting it produced `own`. Otherwise returns the
-    /// mode to show.
+    /// Decides whether `stat` should show a path's mode from the under-store (`own`) instead of its mode from the
+    /// replicated state. If so, returns the mode to show, which is based on `own`.
+    ///
+    /// Returns `None` to keep the replicated mode. That is the case if Citius has not set that mode on the file yet, or
+    /// if the file still has the mode that Citius set.
     pub fn own_mode_to_show(&self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {
         if self.mount(mount)?.has_folder_permissions() {
             return None;
@@ -209,8 +218,8 @@ impl State {
         let SetOnFile { mount, ref store_path, ref change, occasion } = *set;
         let Some(path) = self.path_in(mount, store_path) else { return Reply::Done };
         let has_folder_permissions = self.mount(mount).is_some_and(|mount| mount.has_folder_permissions());
-        // A directory that holds unpersisted files does not show its time from the under-store, so the log must keep
-        // the time.
+        // While a directory holds unpersisted files, `stat` does not take its modification time from the under-store.
+        // So the replicated state must keep its copy of that time.
         let shows_own_time = self.namespace.find(&path).is_none();
         let has_room = self.attributed_paths() <= REPEATED_PATHS_MAX;
         // To save memory in a cluster without added users, a world-readable mode need not be kept in the replicated

@@ -1,8 +1,8 @@
 //! Properties: the S3-style metadata and tags of a file version or a directory.
 //!
-//! Invariant: a reader gets the properties of the version that it reads. New properties wait with their write, and take
-//! effect atomically with its content. They record the version that they describe, so they do not apply to a file that
-//! another program writes later.
+//! Invariant: a reader gets the properties of the version that it reads. The properties of a write in progress become
+//! visible atomically with its content. They are stored with the version that they describe, so they do not apply to a
+//! file that another program writes later.
 
 use super::Entry;
 use crate::State;
@@ -23,8 +23,8 @@ pub(crate) struct PropertyEntry {
 enum Subject {
     Directory,
     Version(FileKey),
-    /// A renamed file, whose version after the rename is unknown. The properties apply to any version that was modified
-    /// no later than this wall-clock time.
+    /// A renamed file. A rename can give the file a new version, which is not known here. The properties apply to any
+    /// version that was modified no later than this wall-clock time.
     RenamedFile(u64),
 }
 
@@ -61,8 +61,8 @@ impl State {
     pub fn properties(&self, path: &NamespacePath, version: Option<FileKey>, modified_ms: u64) -> &[(String, String)] {
         let has_any = self.entries.indexes().property_bytes() > 0 || self.objects.has_terms();
         let Some(Ok(found)) = has_any.then(|| self.resolve(path)) else { return &[] };
-        // The under-store shows a new version before the master has logged the end of the write. Until then, the
-        // version's properties come from the write's parameters (`terms`).
+        // A reader can find the new version in the under-store before the master has logged the end of the write. In
+        // that window, return the properties that the writer requested (`terms`).
         if let Some(file) = found.writer.filter(|file| file.is_unsettled() && self.replaced_by(*file) != version) {
             return self.objects.terms(file.key).map_or(&[], |terms| &terms.properties);
         }

@@ -23,8 +23,8 @@ pub(crate) enum Field {
     ModeOnFile,
 }
 
-/// Limit for the names in one snapshot record of attribute changes that a bucket has not stored yet. A large directory
-/// is split so that each record fits into a section of the snapshot.
+/// A snapshot lists the names whose attribute changes are not yet written to their bucket. One record holds at most
+/// this many names. A large directory is split so that each record fits into a section of the snapshot.
 const UNSTORED_NAMES_MAX: usize = 4096;
 
 /// A snapshot record of the attribute changes that a bucket has not stored yet.

@@ -14,8 +14,8 @@ use crate::moves::MovedObject;
 use citius_wire::{EntryKind, FileInfo, FileKey, MountId, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Limit for the paths of a mount with attributes or a recorded modification time (stamp). Further files get no stamp,
-/// and show the time that the bucket reports.
+/// The limit, per mount, for paths that have attributes or a recorded modification time (stamp). Further files get no
+/// stamp, and show the time that the bucket reports.
 const STAMPED_PATHS_MAX: usize = if cfg!(test) { 16 } else { 1 << 18 };
 
 /// The true modification time of a file or directory in a bucket, which itself knows only upload times. Times are in
@@ -37,7 +37,8 @@ pub enum Stamped {
     Directory,
     /// The object with this version token.
     Version(Vec<u8>),
-    /// A copy that a rename has made of the object with this token. The token of the copy is not known.
+    /// An object that a rename created by copying. The token is that of the source object, because the copy's token is
+    /// not known.
     CopyOf(Vec<u8>),
 }
 
@@ -76,8 +77,8 @@ impl Stamp {
         }
     }
 
-    /// Whether an object that the store dates at `stored_ms` was written before the stamp was made, allowing for clock
-    /// skew.
+    /// Whether an object was written before this record was made, allowing for clock skew. `stored_ms` is the
+    /// modification time that the store reports for the object.
     pub(crate) fn covers(&self, stored_ms: u64) -> bool {
         stored_ms <= self.stamped_ms.saturating_add(CLOCK_SKEW_MS_MAX)
     }
@@ -94,8 +95,8 @@ impl State {
         self.stamp(mount, store_path).is_some_and(|stamp| stamp.describes_file(mount, store_path, version))
     }
 
-    /// Returns when a directory's modification time was last set by a user or updated automatically, in milliseconds
-    /// since 1970. Returns `None` if no time is recorded.
+    /// Returns when a directory's modification time was last recorded, by a user or automatically. This is the time of
+    /// that update in milliseconds since 1970, not the value that was set. Returns `None` if no time is recorded.
     pub fn directory_dated_ms(&self, mount: MountId, store_path: &str) -> Option<u64> {
         let entry = self.entries.get(mount, store_path)?;
         let stamp = entry.stamp.as_ref().filter(|stamp| stamp.subject == Stamped::Directory);
@@ -149,7 +150,8 @@ impl State {
     pub(super) fn stamp_copy(&mut self, mount: MountId, file: &CopiedFile, now_ms: u64) {
         let CopiedFile { path, source: (source_token, source_ms), copy: (token, copy_ms) } = file;
         let modified_ms = match self.stamp(mount, path) {
-            // The file was written again after the rename, so its stamp is newer and stays.
+            // The file was written again after the rename, so keep the newer modification time that this write
+            // recorded.
             Some(Stamp { subject: Stamped::Version(_), .. }) => return,
             Some(Stamp { subject: Stamped::CopyOf(stamped), modified_ms, .. }) if stamped == source_token => {
                 *modified_ms
@@ -199,7 +201,8 @@ impl State {
         modified_ms
     }
 
-    /// Clears the stamp and the content-related attributes of an object that another program has replaced.
+    /// Clears the recorded modification time and the content-related attributes of an object that another program has
+    /// replaced.
     pub(crate) fn forget_content(&mut self, mount: MountId, store_path: &str) {
         self.entries.change(mount, store_path, |entry| {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());

@@ -24,16 +24,16 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct StoredEntry {
     /// Owner, group, mode and the times that a user has set.
     pub attributes: Attributes,
-    /// A modification time that a user has set applies only to an object written up to this time. A later object was
-    /// written by another program.
+    /// Limits the validity of the user-set modification time in `attributes`. If the object was written after this
+    /// moment, another program has rewritten it, and the user-set time no longer applies.
     pub time_valid_until_ms: Option<u64>,
     /// Extended attributes and ACLs, sorted by name.
     pub extended: Vec<(String, Vec<u8>)>,
-    /// The true modification time of the path.
+    /// When the file's content or the directory's entries last changed. The bucket itself knows only upload times.
     pub stamp: Option<Stamp>,
 }
 
-/// A change of the log's copy of the attributes in a bucket. All return [`Reply::Done`].
+/// A change to the replicated state's cache of a bucket's file attributes. All return [`Reply::Done`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum BucketChange {
     /// Records that the mount's store is a bucket, and marks all its existing attributes as not yet stored.
@@ -240,7 +240,8 @@ impl State {
     }
 
     /// Like `stored_entries`, but adds the private (access-restricted) entries that running renames are moving into the
-    /// directory. They replace entries of the same name that are not private.
+    /// directory. Their permissions must reach the bucket before the content does. They replace entries of the same
+    /// name that are not private.
     pub fn entries_to_store(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let mut entries = self.stored_entries(mount, directory);
         for intent in self.intents().filter(|intent| intent.mount == mount && !intent.store_path_to.is_empty()) {
@@ -279,8 +280,9 @@ impl State {
         later.filter(|(_, entry)| entry.is_described()).map(|(path, _)| path.as_str())
     }
 
-    /// Whether the cached attributes of a directory's children may be evicted. Ancestors of a path with a pin, quota,
-    /// TTL or conflict stay, because their permissions decide who sees that path in lists of pins, TTLs and so on.
+    /// Whether the cached attributes of a directory's children may be evicted. They are kept if any path below the
+    /// directory has a pin, quota, TTL or write conflict. Users can list such paths, and the permissions of a path's
+    /// ancestors decide who sees it in those lists.
     pub fn may_evict(&self, mount: MountId, directory: &str) -> bool {
         let is_unused = self.path_in(mount, directory).is_some_and(|path| {
             self.namespace.find(&path).is_none()

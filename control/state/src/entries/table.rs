@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - No entry is empty, and no mount has an empty map.
-//! - Every change of an attribute or a stamp in a bucket is noted as unstored, unless it comes from the bucket.
+//! - In a bucket mount, each change of an attribute or a recorded modification time is marked for writing to the
+//!   bucket, unless it was read from there.
 //! - The indexes follow from the entries. Only [`Indexes::add`] and [`Indexes::remove`] change them.
 
 use super::stored::Bucket;
@@ -35,7 +36,7 @@ pub(crate) struct Indexes {
     pub(crate) conflicts: BTreeMap<MountPath, Box<str>>,
     /// The number of paths with attributes, for the mounts that have any.
     pub(crate) attributed_paths: BTreeMap<MountId, usize>,
-    /// The number of paths with attributes or a stamp, for the mounts that have any.
+    /// The number of paths with attributes or a recorded modification time, for the mounts that have any.
     pub(crate) described_paths: BTreeMap<MountId, usize>,
     pub(crate) usage: EntryUsage,
 }

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - New content is never open to more users than its terms allow, even though the under-store shows it before the log
-//!   records it. So a new file gets its permissions at once, and a file that is replaced is restricted when the intent
-//!   to publish is logged.
+//!   records it. So a new file gets its permissions at once, and a file that is replaced is restricted before the
+//!   under-store is asked to replace it.
 //! - Any other change of a path's permissions cancels the permissions that are pending in a write's terms, because that
 //!   change is the later one.
 
@@ -38,8 +38,8 @@ impl State {
         files.filter(|file| self.is_tentative(*file)).map(|file| (file.key, self.path_of(file)))
     }
 
-    /// Checks a request's precondition against the file version `found` at its path. The id of a recently persisted
-    /// file matches the version that it became.
+    /// Checks a request's precondition against the file version `found` at its path. Persisting gives a file a new key.
+    /// If that happened recently, a request that expects the old key still passes.
     ///
     /// # Errors
     /// `NotFound` if the expected file is missing, or `VersionChanged` if it has another version.
@@ -155,8 +155,9 @@ impl State {
         Ok(())
     }
 
-    /// Restricts a file that is about to be replaced by private content. The file gets the new owner and group, and
-    /// keeps only the permission bits that both modes have. This is not undone if the publication fails.
+    /// Tightens a file's permissions before a write with restrictive permissions replaces it, so that the new content
+    /// is never exposed. The file gets the new owner and group, and keeps only the permission bits that both modes
+    /// have. This is not undone if the publication fails.
     pub(crate) fn narrow_rights(&mut self, file: WrittenFile) {
         let terms = self.objects.terms(file.key).filter(|terms| terms.attributes.has_rights());
         let Some(mut rights) = terms.map(|terms| terms.attributes.clone().take_rights()) else { return };
@@ -170,7 +171,8 @@ impl State {
         self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
     }
 
-    /// Drops the pending permissions of the write at `path`, because a later command has set the path's permissions.
+    /// Drops the permissions that the write in progress at `path` would set when it is published. A later command has
+    /// set the path's permissions, and takes precedence.
     pub(crate) fn overrule_waiting_rights(&mut self, path: &NamespacePath) {
         let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
         if let Some(key) = writer.map(|slot| self.files.get(slot).key)

@@ -1,7 +1,7 @@
-//! Times to live (TTLs). If a path disappears without the log seeing it, the leader removes its TTL.
+//! Times to live (TTLs) of paths. If a path disappears without a logged delete, the leader removes its TTL.
 //!
-//! An expired TTL stays until its job has ended. The delete checks it again, so that a path that was renamed, made anew
-//! or given more time meanwhile is safe.
+//! When a TTL expires, a job deletes the path or frees its cached data. The TTL stays until that job has ended. The job
+//! checks the TTL again before it deletes, in case the path was renamed, recreated or given more time meanwhile.
 
 use super::table::MountPath;
 use crate::command::Effect;
@@ -29,15 +29,15 @@ const REQUEST_TIMEOUT_MS: u64 = 600_000;
 pub(crate) struct TtlEntry {
     expires_ms: u64,
     action: TtlAction,
-    /// The job that is carrying out the expired TTL.
+    /// After the TTL has expired, the job that is deleting the path or freeing its cached data.
     job: Option<JobId>,
     #[rkyv(with = Added<67>)]
     pub(super) account: Account,
 }
 
 impl TtlEntry {
-    /// Detaches the TTL from its job, so that it is due again. This is needed after a rename, because the job has the
-    /// old path.
+    /// Forgets the job that was started when this TTL expired, so that a new one is started. This is needed after a
+    /// rename, because the existing job has the old path.
     pub(super) fn without_job(self) -> Self {
         Self { job: None, ..self }
     }
@@ -136,8 +136,8 @@ impl State {
         }
     }
 
-    /// Removes or reschedules the TTLs that a finished job has carried out, and sets the TTL that the job's spec asks
-    /// for.
+    /// Updates TTLs after a job has ended. If the job handled expired TTLs, they are removed, or rescheduled if its
+    /// delete failed. If the job was submitted with a TTL for its paths, that TTL is set now.
     pub(crate) fn update_ttls_after(&mut self, job: &mut Job, now_ms: u64) {
         let state = job.state();
         if let JobKind::Expire(action) = job.spec.kind {
@@ -150,8 +150,8 @@ impl State {
         }
         let Some(ttl) = job.spec.ttl else { return };
         let payer = account_of(self.submitter(job.id));
-        // A failed job does not set a TTL that deletes its target paths, because somebody else may have written the
-        // files there.
+        // Set a TTL with the action `Delete` only if the job has succeeded. After a failure, the files at the target
+        // paths may be somebody else's.
         if state == JobState::Succeeded || (ttl.action == TtlAction::Free && job.tally.files > 0) {
             for path in if job.spec.targets.is_empty() { &job.spec.paths } else { &job.spec.targets } {
                 if let Err(failure) = self.paid_by(payer, |state| state.set_ttl(path, Some(ttl), now_ms)) {

@@ -32,7 +32,8 @@ const PROPERTY_BYTES: usize = 64;
 pub(super) struct Objects {
     /// The preconditions and metadata of the writes in progress, by file id.
     terms: Table<WriteTerms>,
-    /// The speculative writes, which yield to any conflicting operation.
+    /// The writes that forward the parts of a multipart upload before the S3 client has completed it. Any conflicting
+    /// operation cancels such a write.
     pub(super) tentative: BTreeSet<FileKey>,
     /// The multipart uploads, by path and id.
     uploads: Table<Upload>,

@@ -14,8 +14,9 @@ use std::collections::BTreeMap;
 /// How long a completed or aborted multipart upload is remembered, so that a client can retry its last request.
 const ENDED_MS_MAX: u64 = 15 * 60_000;
 const CHECKSUM_BYTES_MAX: usize = 64;
-/// Limits for the number and size of the records that an upload keeps of the files from which its parts were copied.
-/// These records restrict who may read the result. Beyond either limit, only the upload's owner may.
+/// When a part is copied from a file, the upload records that file's permissions, to restrict who may read the result.
+/// These constants limit the number of such records and the size of each. Beyond either limit, only the upload's owner
+/// may read the result.
 const SOURCES_MAX: usize = 4;
 const SOURCE_BYTES_MAX: usize = 5 << 10;
 
@@ -158,7 +159,8 @@ impl State {
         Ok(())
     }
 
-    /// Recomputes how much each multipart upload counts against its owner's limits, which a snapshot does not store.
+    /// Recomputes how much each multipart upload counts against its owner's limits. Snapshots do not store these
+    /// amounts.
     pub(crate) fn charges_of_uploads(&self) -> BTreeMap<[u8; 16], Charge> {
         self.objects.uploads.entries.iter().filter_map(|(_, upload)| self.charge_of(&upload.name)).collect()
     }

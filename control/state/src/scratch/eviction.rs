@@ -62,7 +62,7 @@ impl ScratchState {
     }
 
     /// Chooses the two least recently used files for eviction if there are too many scratch files, or a metadata table
-    /// is too full. This runs at each close, so the number of files then shrinks.
+    /// is too full. This runs at each close. A close adds at most one file, so evicting two makes the total shrink.
     pub(super) fn victims_for_tables(&self, now_ms: u64) -> Vec<FileKey> {
         let mut tables = TABLES.into_iter().filter_map(|limit| self.state.usage(limit));
         let is_crowded = self.state.files.len() > SCRATCH_FILES_MAX

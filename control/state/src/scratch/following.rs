@@ -1,5 +1,6 @@
-//! Keeps the unreplicated state of scratch directories in step with the replicated state. It copies keys, users,
-//! workers, and the scratch mounts with the attributes of their roots.
+//! Scratch directories are cache-only mounts, whose state is not replicated. This module keeps that state in step with
+//! the replicated state. It copies the cluster's keys, users and workers, and the scratch mounts with the attributes of
+//! their roots.
 //!
 //! In the other direction, the top directory levels of a scratch mount are saved in the Raft log, in the mount's
 //! key-value catalog. Programs create their directory only once, at their start, so a new leader must still have it
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 /// applied during that call.
 const STEP_FILES: usize = if cfg!(test) { 2 } else { 10_000 };
 
-/// Tracks how far the scratch state has caught up with the replicated state.
+/// Tracks how far the unreplicated state of scratch (cache-only) mounts has caught up with the replicated state.
 #[derive(Default)]
 pub(super) struct Followed {
     commands: Option<u64>,
@@ -52,7 +53,7 @@ impl SavedRights {
 }
 
 impl State {
-    /// Returns the directories of a scratch mount that were saved in the Raft log, parents first.
+    /// Returns the directories of a scratch (cache-only) mount that were saved in the Raft log, parents first.
     pub fn saved_directories(&self, mount: MountId) -> Vec<String> {
         let catalog = self.mount(mount).filter(|mount| mount.is_scratch()).and(self.catalog(mount));
         let keys = catalog.into_iter().flat_map(|catalog| catalog.keys(""));
@@ -95,8 +96,8 @@ impl ScratchState {
         effects
     }
 
-    /// Returns the command that saves exactly `directories` and their current permissions in the Raft log, or `None` if
-    /// there is nothing to save now.
+    /// Returns the command that saves `directories` and their current permissions in the Raft log, and drops the
+    /// mount's other saved directories. Returns `None` if nothing has changed, or if saving must wait.
     pub fn save_directories(&self, logged: &State, mount: MountId, directories: &[String]) -> Option<CatalogChange> {
         // Saving waits while one of the directories is being created or renamed, because it does not have its
         // permissions yet.
@@ -118,7 +119,8 @@ impl ScratchState {
         let saved = |key: &str| catalog?.get(key);
         let mut removed = catalog.map(|catalog| catalog.keys("")).unwrap_or_default();
         removed.retain(|key| saved(key).as_deref() != wanted.get(key).map(Vec::as_slice));
-        // Keys are removed by prefix, so a key below a removed directory need not be listed.
+        // Each entry of `removed` deletes all keys with that prefix, so entries below a removed directory are
+        // redundant.
         removed.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
         let is_missing = |key: &str| saved(key).is_none() || removed.iter().any(|top| key.starts_with(top));
         let added: Vec<_> = wanted.into_iter().filter(|(key, _)| is_missing(key)).collect();
@@ -135,7 +137,8 @@ impl ScratchState {
         self.settle(aborted)
     }
 
-    /// Examines the next batch of scratch files, and evicts those that lost blocks when a worker died or restarted.
+    /// Examines the next batch of files in scratch (cache-only) mounts, and evicts those that lost blocks when a worker
+    /// died or restarted.
     fn evict_lost(&mut self) -> Vec<Effect> {
         let Some(start) = self.followed.search_from else { return Vec::new() };
         let mut files = self.recency.all_from(start);
@@ -146,8 +149,8 @@ impl ScratchState {
         self.evict(lost)
     }
 
-    /// Removes the mounts that the logged state no longer has. Returns false if one of them still has files or a change
-    /// in progress.
+    /// Removes the mounts that the replicated state, `logged`, no longer has. Returns false if one of them still has
+    /// files or a change in progress.
     fn remove_ended_mounts(&mut self, logged: &State, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         let ended: Vec<_> = self.state.mounts().filter(|mount| logged.mount(mount.id).is_none()).cloned().collect();
         for mount in ended {
@@ -167,9 +170,9 @@ impl ScratchState {
         true
     }
 
-    /// Copies new scratch mounts from the replicated state, along with the root mount that every `State` needs. The
-    /// copy of the root is empty and open to all, because permissions above a scratch mount are checked in the
-    /// replicated state.
+    /// Copies new scratch (cache-only) mounts from the replicated state, along with the root mount that every `State`
+    /// needs. The copy of the root is empty and open to all, because permissions above a scratch mount are checked in
+    /// the replicated state.
     fn add_mounts(&mut self, logged: &State) {
         self.state.mounts.next = logged.mounts.next;
         for mount in logged.mounts().filter(|mount| mount.is_scratch() || mount.path.is_root()) {

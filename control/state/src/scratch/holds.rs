@@ -5,7 +5,7 @@ use citius_wire::{ClientId, FileKey, HOLD_TIMEOUT, HoldId, NEW_HOLD_TIMEOUT, Usa
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
-/// Limit for the opens of scratch files (holds) by all clients together.
+/// The maximum number of holds across all clients. Each open of a scratch file takes one.
 pub(super) const HOLDS_MAX: u64 = 1 << 20;
 /// A file that was opened less than this long ago is expected to be closed soon, because most opens are that short.
 const SHORT_OPEN_MS: u64 = 2_000;

@@ -1,8 +1,8 @@
 //! Scratch directories are cache-only mounts whose least recently used files are deleted to make room. Their files are
 //! in a second [`State`], which exists only on the leader and is not replicated.
 //!
-//! Its files are `must-cache` files, and the ordinary commands change them. So they have the names, rights, attributes
-//! and locks of all other files. This module adds what makes them a cache.
+//! Scratch files have the write type `must-cache`, so they are never uploaded. The ordinary commands change them, so
+//! names, permissions, attributes and locks work as for any other file. This module adds what makes them a cache.
 //!
 //! - `following` copies mounts, workers and users from the replicated state.
 //! - `eviction` chooses the files to evict.
@@ -28,8 +28,8 @@ use recency::Recency;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The start of the range from which scratch files get their rename-proof ids. The replicated state counts its ids from
-/// 1, so the two never collide.
+/// The lowest `StableId` (an id that a file keeps across renames) for scratch files. The replicated state counts its
+/// ids from 1, so the two ranges never collide.
 const FIRST_STABLE_ID: u64 = 1 << 62;
 
 /// The state of all scratch directories. Its methods return the effects that the leader must carry out.
@@ -67,8 +67,8 @@ impl ScratchState {
         self.recency.usage(mount)
     }
 
-    /// Like `usage`, but takes the size limit from `mount`. That comes from the replicated state, which may be ahead of
-    /// the scratch state.
+    /// Like `usage`, but takes the size limit from `mount`. The caller reads `mount` from the replicated state, so its
+    /// limit may be newer than the copy kept here.
     pub fn report(&self, mount: &Mount) -> Option<ScratchUsage> {
         Some(ScratchUsage { size_bytes: mount.scratch_bytes()?, ..self.usage(mount.id).unwrap_or_default() })
     }
@@ -78,7 +78,7 @@ impl ScratchState {
         self.state.file(file).is_some() || self.unlinked.contains_key(&file)
     }
 
-    /// As [`State::apply`]. The close of a file evicts others if it needs their room.
+    /// As [`State::apply`]. When a written file is closed, other files may be evicted to make room for it.
     ///
     /// # Errors
     /// The errors of `State::apply`, `NoSpace` for a file that cannot fit, and `Busy` for one that may fit in a moment.
@@ -116,8 +116,9 @@ impl ScratchState {
         Ok(self.holds.insert(client, file, now_ms))
     }
 
-    /// Applies a client's report that a hold, which protects an open file from eviction, was renewed, released or lost.
-    /// The report is ignored if the hold has ended or belongs to another client.
+    /// Applies a client's report about a file that it has opened: the file is still open, was closed, or has lost a
+    /// block. The report names the hold (the lease that protects the file from eviction). It is ignored if that hold
+    /// has ended or belongs to another client.
     pub fn update_hold(&mut self, client: ClientId, update: HoldUpdate, now_ms: u64) -> Vec<Effect> {
         let (HoldUpdate::Renewed(id) | HoldUpdate::Released(id) | HoldUpdate::Lost(id)) = update;
         let Some(file) = self.holds.file_of(client, id) else { return Vec::new() };
@@ -140,7 +141,8 @@ impl ScratchState {
         effects
     }
 
-    /// Forgets the attributes of a directory, unless a file, a write or a change is in it. Returns whether it did.
+    /// Forgets the attributes of a directory if it has no files, and no write or other change is in progress in it.
+    /// Returns whether they were forgotten.
     pub fn forget_unused_directory(&mut self, mount: MountId, store_path: &str) -> bool {
         let path = self.state.path_in(mount, store_path);
         let is_unused = path.is_none_or(|path| self.state.find_changeable(&path) == Ok(None));
@@ -165,8 +167,8 @@ impl ScratchState {
         self.unlinked.remove(&file).map(|ring| Effect::Forget { file, ring })
     }
 
-    /// Updates the LRU order for the files that `effects` remove. Returns only the effects that drop blocks, and
-    /// postpones those for files that are still open.
+    /// Takes the files that `effects` remove out of the LRU order, and returns the effects that free their blocks. If
+    /// such a file is still open, its blocks are freed at its last close instead. All other effects are discarded.
     fn settle(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         let mut drops = Vec::new();
         for effect in effects {

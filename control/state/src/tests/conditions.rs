@@ -1,5 +1,5 @@
-//! Tests how overwrites and renames change the preconditions for persisting files, and how conflicts with other
-//! programs are recorded.
+//! A file is persisted only if a precondition holds at its path in the under-store. These tests check how overwrites
+//! and renames change that precondition, and how conflicts with other programs are recorded.
 
 use super::*;
 

@@ -14,7 +14,8 @@ fn with_bucket() -> Fixture {
     fixture
 }
 
-/// Converts an intent to a deferred change. `source` is the version token of the object at its first path.
+/// Converts an `IntentBegin` command into the same change in deferred form, which the bucket applies later. `source` is
+/// the version token of the object that is renamed or deleted.
 fn deferred(intent: Change, source: Option<&[u8]>) -> Change {
     let Change::IntentBegin { mount, action, .. } = intent else { panic!("{intent:?}") };
     let versions = PriorVersions { source: source.map(<[u8]>::to_vec), target: None };

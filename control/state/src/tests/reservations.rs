@@ -1,5 +1,5 @@
-//! Tests that a path created with `O_EXCL` stays reserved when a failure aborts its write. Other hosts could once take
-//! such a path.
+//! Tests that a path created with `O_EXCL` stays reserved when a failure aborts its write. Regression: another host was
+//! able to create the path after the abort.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Scratch directories: which files are evicted, when their blocks go, and what a new leader still has.
+//! Tests scratch directories, which have no under-store: which files are evicted, when their blocks are dropped, and
+//! what survives a change of leader.
 
 use super::*;
 use citius_wire::{HOLD_TIMEOUT, HoldUpdate, SCRATCH_URI};
@@ -29,8 +30,8 @@ impl Scratch {
         scratch
     }
 
-    /// Applies a change to the replicated state, and lets the scratch state catch up. Returns the numbers of the files
-    /// whose blocks workers must drop.
+    /// Applies a change to the replicated state, and then updates `files`, the state of the scratch directory, to
+    /// match. Returns the numbers of the files whose blocks workers must drop.
     fn log(&mut self, change: Change) -> Vec<u8> {
         self.log.done(change);
         let mut effects = Vec::new();

@@ -65,7 +65,8 @@ fn a_directory_with_a_write_is_not_evicted() {
     assert_eq!(fixture.refused(of_bucket(BucketChange::Evict("d".to_owned()))), Status::FileBusy);
 }
 
-/// Another cluster makes a directory private, while this one puts a file into it.
+/// Two clusters share a bucket. One makes a directory private. The other adds a file to the directory, which updates
+/// the directory's modification time. Both changes must survive.
 #[test]
 fn a_new_time_does_not_undo_the_chmod_of_another_cluster() {
     let mut fixture = with_bucket();

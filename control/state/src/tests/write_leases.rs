@@ -1,4 +1,4 @@
-//! Tests of write leases, which let a mount change a tree without asking the master first.
+//! Tests of write leases, which let a FUSE mount change a directory tree without asking the master first.
 
 use super::*;
 use crate::WriteLease;

@@ -140,7 +140,8 @@ impl Driver {
             // The error can be ignored: if a signal interrupts the poll, the caller's loop polls again.
             let _ = poll(&mut polled, timeout.and_then(|time| Timespec::try_from(time).ok()).as_ref());
         }
-        // Unlike a store, a swap also acquires: this thread then sees the writes of all threads that have woken it.
+        // Use `swap` instead of `store` for its acquire ordering: this thread then sees the writes of all threads that
+        // have woken it.
         self.signal.swap(WOKEN, Ordering::SeqCst);
         if let Some(eventfd) = eventfd.filter(|_| !polled[sources.len()].revents().is_empty()) {
             let _ = rustix::io::read(eventfd, &mut [0; 8]);

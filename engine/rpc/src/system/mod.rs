@@ -1,4 +1,5 @@
 //! The runtime for client programs. It uses the system's clock and sockets, and works with any async executor or none.
+//! A *driver* is a thread's event loop, which waits for sockets and timers with `poll(2)`.
 //!
 //! ```text
 //! a future that has to wait ──inside block_on──► the driver of its own thread: no other thread takes part
@@ -59,7 +60,8 @@ impl Runtime for System {
     }
 }
 
-/// Runs a future on this thread, which also waits for the sockets and timers of [`System`] itself. Calls may be nested.
+/// Runs a future to completion on this thread. The same thread polls the sockets and timers of [`System`], so no other
+/// thread is needed. Calls may be nested.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     run(future, None, || false).expect("nothing stops it")
 }

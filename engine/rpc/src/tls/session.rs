@@ -8,7 +8,8 @@ use citius_wire::{ChannelBinding, Failure, Status};
 use core::ops::Range;
 use std::io::{self, IoSlice, Read as _, Write};
 
-/// Bytes that are encrypted for one system call: enough to outweigh its cost, few enough to stay in the CPU cache.
+/// The most bytes that are encrypted and sent with one system call. This is large enough to amortize the call, and
+/// small enough to stay in the CPU cache.
 const SEND_BYTES_MAX: usize = 256 << 10;
 /// The initial and the maximum size of the receive buffer. It starts small, because most connections of a master are
 /// idle, and grows whenever a receive fills it.
@@ -16,8 +17,8 @@ const RECEIVE_BYTES: Range<usize> = (2 << 10)..(256 << 10);
 /// The label for exporting the channel binding, as defined in RFC 9266.
 const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
-/// Encrypts and decrypts the bytes of a connection. Dropping it sends nothing, so a forked child cannot disturb its
-/// parent's session.
+/// Encrypts and decrypts the bytes of a connection. Dropping it sends no TLS close message. So a forked child can drop
+/// its copy without ending the parent's session.
 #[derive(Debug)]
 pub struct TlsSession {
     tls: rustls::Connection,

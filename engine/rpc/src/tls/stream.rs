@@ -10,7 +10,8 @@ use core::future::poll_fn;
 use core::task::{Context, Poll, ready};
 use std::io::{self, IoSlice};
 
-/// A socket, and its TLS session if it has one. After a send had to wait, the next one must begin with the same bytes.
+/// A socket, and its TLS session if it has one. If a send returns `Pending`, the next send must begin with the same
+/// bytes.
 ///
 /// Closing the socket ends the stream; TLS's `close_notify` is not used. Truncation is still detected, because every
 /// message states its length.
@@ -50,7 +51,7 @@ impl<S: Socket> Stream<S> {
     /// Runs the handshake of a new session.
     ///
     /// # Errors
-    /// `Broken`.
+    /// `Broken` if the connection breaks or the handshake fails.
     pub async fn with_handshake(mut socket: S, mut tls: Box<TlsSession>) -> Result<Self, Fault> {
         poll_fn(|context| {
             loop {

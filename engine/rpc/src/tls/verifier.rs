@@ -37,7 +37,7 @@ pub(super) fn check_chain(chain: &[CertificateDer<'_>], authorities: &[u8]) -> R
     verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], UnixTime::now(), algorithms)
 }
 
-/// Accepts any certificate whose key has signed the handshake. Clocks and host names therefore do not matter.
+/// Accepts any certificate whose key has signed the handshake. Its validity period and host names are not checked.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

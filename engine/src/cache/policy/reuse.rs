@@ -22,14 +22,14 @@ use super::{Item, Policy, weight};
 /// The share of the cached bytes for blocks that were read once. While they take more than `1 / ONCE_PARTS`, they are
 /// evicted before the blocks of the main queue.
 const ONCE_PARTS: u64 = 10;
-/// Blocks that are fetched again after an eviction get `1 / RETURNED_PARTS` of the cached bytes, so that their readers
-/// can finish them.
+/// The `returned` queue holds blocks that were fetched again after an eviction. It may take `1 / RETURNED_PARTS` of the
+/// cached bytes, so that a block is not evicted again while it is still being read.
 const RETURNED_PARTS: u64 = 50;
-/// While the queue of blocks that were fetched again after an eviction has at most this many, it may take a quarter of
-/// the cached bytes. That leaves room for the block being read and its read-ahead.
+/// While the `returned` queue has at most this many blocks, its limit is raised to a quarter of the cached bytes. That
+/// leaves room for the block being read and its read-ahead.
 const RETURNED_BLOCKS_MIN: usize = 6;
-/// The policy keeps the read history (*ghosts*) of evicted blocks that add up to this many times the tier's size. It
-/// helps only data sets within that size.
+/// Limits the read histories (*ghosts*) that are kept for evicted blocks. The total size of those blocks is at most
+/// this many times the capacity of the cache tier. The histories do not help with a larger data set.
 const GHOSTS_PER_TIER: u64 = 16;
 
 const ONCE: usize = 0;

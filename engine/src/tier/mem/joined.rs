@@ -1,4 +1,4 @@
-//! A joined file: one sealed memfd with all bytes of a file, whose ranges are the memory of its blocks.
+//! A joined file: one sealed memfd that holds a whole cached file. Each block is stored as a range of that memfd.
 //!
 //! ```text
 //!  JoinedFile   | block 0 | block 1 | block 2 |      has exactly the length of the file, and is shared by all shards
@@ -40,8 +40,8 @@ const SEAL_ATTEMPTS_MAX: usize = 20;
 /// From `asm-generic/fcntl.h`; the crate libc lacks it.
 const F_SETSIG: i32 = 10;
 
-/// One memfd that holds all blocks of a cached file. Once a `FilePart` exists, a `FilePart` must hold the last
-/// reference, or the pages are never returned to the cache.
+/// One memfd that holds all blocks of a cached file. Its pages are returned to the cache only by the `Drop` of a
+/// `FilePart` that holds the last reference. So no other reference may outlive the last `FilePart`.
 pub(crate) struct JoinedFile {
     /// The only open file description that the worker keeps of the sealed memfd. It is shared with the keeper process,
     /// which preserves it across restarts. The lock keeps a shard from reopening the memfd while another tests whether
@@ -255,7 +255,7 @@ impl Filler {
     pub(crate) fn append(&mut self, block: &[u8], crcs: &[u32]) -> io::Result<()> {
         let start = self.rest.start;
         assert!(start.is_multiple_of(PAGE_BYTES) && block.len() <= self.rest.len(), "{} bytes at {start}", block.len());
-        // SAFETY: the range lies within the memfd, which cannot shrink, and no part refers to it yet.
+        // SAFETY: the range lies within the memfd, which cannot shrink, and no `FilePart` refers to it yet.
         let target = unsafe { core::slice::from_raw_parts_mut(self.map.start().as_ptr().add(start), block.len()) };
         let sources = block.chunks(PAGE_BYTES).zip(crcs.chunks(PAGE_BYTES / SECTOR_BYTES));
         let pages = (start / PAGE_BYTES..(start + block.len()).div_ceil(PAGE_BYTES))
@@ -272,7 +272,7 @@ impl Filler {
         while let Err(error) = fs::fcntl_add_seals(&self.fd, SEALS_IMMUTABLE) {
             attempts.next().filter(|_| error == rustix::io::Errno::BUSY).ok_or(error)?;
         }
-        // Close the filler's descriptor, which would make the file count as in use.
+        // Close this writable descriptor. Otherwise `is_in_use` would mistake it for a client's.
         drop(self.fd);
         self.is_sealed.send_replace(true);
         Ok(())
@@ -316,7 +316,7 @@ fn fill<'a>(
 }
 
 fn advise(bytes: &mut [u8], advice: i32) -> io::Result<()> {
-    // SAFETY: the range is mapped, and no advice of this module changes its content.
+    // SAFETY: the range is mapped, and this module passes only `madvise` values that leave its content unchanged.
     let result = unsafe { libc::madvise(bytes.as_mut_ptr().cast(), bytes.len(), advice) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -330,8 +330,8 @@ fn is_open_elsewhere(fd: &OwnedFd) -> io::Result<bool> {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(()),
     };
-    // An open during the lease would send SIGIO, which kills the process. Ask for SIGURG instead, which is ignored by
-    // default.
+    // If somebody opens the file while this process holds the lease taken below, the kernel sends SIGIO, which would
+    // kill this process. Ask for SIGURG instead, which is ignored by default.
     control(F_SETSIG, libc::SIGURG)?;
     match control(libc::F_SETLEASE, libc::F_WRLCK) {
         Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).map(|()| false),

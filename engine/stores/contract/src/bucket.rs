@@ -67,7 +67,7 @@ pub trait Bucket: Send + Sync {
     /// The metadata of one version of an object. Tags are included only if the store reports a tag count in its HEAD
     /// response.
     ///
-    /// Budget: no request right after a stat of the object, otherwise one; and one more for tags.
+    /// Cost: one request, or none right after a stat of the object. Tags take one more request.
     ///
     /// # Errors
     /// `VersionChanged` if the object has another version.
@@ -92,9 +92,9 @@ pub trait Bucket: Send + Sync {
     /// earlier listing; if it is still current, one request is saved.
     async fn read_attributes(&self, directory: &StorePath, listed: Option<&Stat>) -> Result<Option<AttributeObject>>;
 
-    /// Reads the stored attributes of the bucket's directories above the mounted prefix, if this mount uses the hidden
-    /// attribute tree of a parent prefix. Returns one object for each directory, from the top down, with the name of
-    /// the child that leads towards the mount.
+    /// Reads the attributes of the directories above the mounted prefix. They exist only if this mount shares the
+    /// hidden attribute tree of a parent prefix. Returns one pair per directory, from the top down: the name of its
+    /// child on the way to the mount, and the content of its attribute object.
     async fn read_outer_attributes(&self) -> Result<Vec<(String, Bytes)>>;
 
     /// Writes the hidden object with the attributes of a directory's entries. `replaces` is the version that the object

@@ -1,7 +1,8 @@
 //! Key-value records that an under-store adapter needs to keep across restarts of the master.
 //!
 //! Most stores can simply be queried again after a restart. A store with Git-like revisions cannot: the mounted branch
-//! may have moved, and readers would get a mix of two revisions. So the masters keep its responses in their log.
+//! may point to a newer commit by then, and readers would get a mix of two revisions. So the masters keep such a
+//! store's responses in the Raft log.
 
 use std::sync::Arc;
 

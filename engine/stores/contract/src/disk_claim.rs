@@ -4,7 +4,7 @@
 //! run in another container. This process's writes in flight are added up, so that concurrent writes cannot each count
 //! on the same free space.
 //!
-//! Budget: one `fstat` and one `fstatfs` for each reservation. Neither reads a local disk.
+//! Each reservation costs one `fstat` and one `fstatfs`. Neither reads a local disk.
 
 use std::{collections::BTreeMap, io, os::fd::AsFd};
 
@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 /// metadata, a master's log grows to 48 MiB between two snapshots.
 const RESERVE_BYTES_MIN: u64 = 64 << 20;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
-/// The maximum number of inodes that are kept free for a master's log. Empty files take no bytes, but could use them
-/// up.
+/// The maximum number of inodes that are kept free for a master's log. Reserving bytes is not enough, because empty
+/// files could use up all inodes.
 const RESERVE_INODES_MAX: u64 = 1024;
 
 /// The bytes that this process is writing, by device.

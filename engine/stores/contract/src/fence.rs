@@ -169,7 +169,8 @@ impl UnansweredRequest {
         self.fence = None;
     }
 
-    /// Records that the connection or a gateway has failed. Nothing is in transit, but the server may still be at work.
+    /// Records that the request failed because of a broken connection or a gateway error. The request is no longer in
+    /// transit, but the server may still be executing it.
     pub(crate) fn break_off(mut self) {
         self.lifetime = Duration::ZERO;
     }

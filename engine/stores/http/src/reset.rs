@@ -2,7 +2,7 @@
 //!
 //! By default the kernel goes on sending what a closed socket has queued, also after its process has died. With
 //! `SO_LINGER` set to zero it drops that data. reqwest has no such option and hides its sockets, so a new connection is
-//! found among the descriptors of the process by its two addresses.
+//! found among the descriptors of the process by its local and remote addresses.
 
 use std::{
     net::SocketAddr,
@@ -31,8 +31,9 @@ pub(crate) fn reset_on_close<C: Connection>(connection: C) -> C {
         |found: Option<_>, wanted| found.and_then(|address| SocketAddr::try_from(address).ok()) == Some(wanted);
     let count = getrlimit(Resource::Nofile).current.map_or(DESCRIPTORS_MAX, |limit| limit.min(DESCRIPTORS_MAX));
     for number in 0..count as RawFd {
-        // SAFETY: A descriptor that is closed or belongs to others is only asked for its addresses, which changes
-        // nothing. The one that has both addresses belongs to `connection`, which keeps it open.
+        // SAFETY: The descriptor may be closed or belong to other code, but then it is only queried, which changes
+        // nothing. Only the socket whose local and remote addresses match is modified. It belongs to `connection`,
+        // which keeps it open.
         #[allow(unsafe_code)]
         let socket = unsafe { BorrowedFd::borrow_raw(number) };
         if is_address(getsockname(socket).ok(), info.local_addr())

@@ -3,7 +3,7 @@
 //! Configurations, code and tokenizers are small. They are always fetched whole, and verified before anybody gets a
 //! byte. Larger files are fetched by ranges.
 //!
-//! Budget: one request for a small file, and one for each range of a large one. Each file may add one redirect.
+//! Expected cost: one request for a small file, and one for each range of a large one. Each file may add one redirect.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;

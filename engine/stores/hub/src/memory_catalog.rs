@@ -1,4 +1,5 @@
-//! An in-memory catalog (the key-value cache of Hub metadata), used while a store is checked before it is mounted.
+//! An in-memory key-value cache (catalog) for Hugging Face Hub metadata. It is used while a store is being validated,
+//! before it is mounted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

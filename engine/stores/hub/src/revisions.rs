@@ -9,8 +9,8 @@
 //! A commit never changes, so nothing expires. If the catalog is full, the listings of the largest commit are evicted,
 //! so that walking a huge data set does not push out models that are being served. Pins are never evicted.
 //!
-//! Budget: the first use of a revision costs two requests and one Raft log entry. Listing costs one request and one log
-//! entry per 1,000 directory entries.
+//! Expected cost: the first use of a revision costs two requests and one Raft log entry. Listing costs one request and
+//! one log entry per 1,000 directory entries.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -45,7 +45,7 @@ pub(crate) struct Revisions {
 pub(crate) struct Revision {
     pub(crate) commit: String,
     pub(crate) modified_ms: i64,
-    /// The commit before the last update.
+    /// The commit to which the branch or tag was pinned before this one.
     previous: Option<String>,
 }
 
@@ -53,8 +53,8 @@ pub(crate) struct Revision {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Listed {
     pub(crate) entry: TreeEntry,
-    /// The commit from which the file is read. If an update leaves the file unchanged, it keeps its old commit and so
-    /// stays cached.
+    /// The commit from which the file is read. If the branch moves to a commit in which the file is unchanged, this
+    /// stays the old commit, so that the cached data remains valid.
     pub(crate) commit: String,
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the access token is added here, and only to requests that go to the Hub's own origin.
 //!
-//! Budget: each redirect counts against the Hub's rate limit, and a large model takes thousands of range requests. So a
-//! file's signed download URL is reused until it stops working.
+//! Each redirect counts against the Hub's rate limit, and a large model takes thousands of range requests. So a file's
+//! signed download URL is reused until it stops working.
 
 use std::num::NonZeroUsize;
 

@@ -27,8 +27,8 @@ impl TrafficMeter {
         traffic.failures += u64::from(has_failed);
     }
 
-    /// Counts bytes that a program has read. Reads from an already mapped block also count as rereads, because the
-    /// worker sees only the first mapping of a block.
+    /// Counts bytes that a program has read. Repeated reads of memory-mapped data are also added to `reread_bytes`.
+    /// They never reach the worker, so its counters miss them.
     pub fn count_read(&self, bytes: &ReadBytes) {
         let length = bytes.as_ref().len() as u64;
         let mut traffic = self.0.lock();

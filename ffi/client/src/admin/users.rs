@@ -24,7 +24,7 @@ impl AsyncClient {
     /// All users, by name.
     ///
     /// # Errors
-    /// `PermissionDenied` unless the caller is an administrator, as for all changes of users.
+    /// `PermissionDenied` unless the caller is an administrator. The calls that change users require that too.
     pub async fn users(&self) -> Result<Vec<User>, Error> {
         let mut all = Vec::<User>::new();
         loop {
@@ -53,7 +53,7 @@ impl AsyncClient {
         self.operate_access(AccessOperation::SetUser(user)).await.map(drop)
     }
 
-    /// Removes a user with all tokens. Files keep the name as their owner.
+    /// Removes a user and all of that user's tokens. The user's files still show the removed name as their owner.
     ///
     /// # Errors
     /// `NotFound`; `InvalidArgument` for the users that are built in.

@@ -123,7 +123,7 @@ impl<B: AsMut<[u8]> + Send + 'static> ReadQueue<B> {
             let _ = rustix::io::read(eventfd, &mut [0; 8]);
         }
         if state.entries == 0 {
-            // The queue is empty, so wake the other waiters: no completion will arrive for them.
+            // No reads are outstanding. Wake the other waiting threads, because no completion will arrive for them.
             has_completed.notify_all();
         }
         taken

@@ -38,7 +38,7 @@ impl ClientInner {
     }
 
     /// Sends a batch to the master and retries until it answers or the deadline passes. The deadline starts anew while
-    /// a delete or rename of the batch makes progress.
+    /// a delete or rename in the batch makes progress.
     #[boxed]
     pub(crate) async fn call_master(&self, batch: &Batch, deadline: &mut Deadline) -> Result<BatchReply, FailedCall> {
         let mut retry = Retry::new(*deadline, self);
@@ -128,7 +128,7 @@ impl ClientInner {
         }
     }
 
-    /// Returns version `epoch` of the workers' hash ring, from the cache or else from the master.
+    /// Returns the workers' hash ring with the given version number (`epoch`), from the cache or else from the master.
     pub(crate) async fn routes_of_epoch(&self, epoch: Epoch, deadline: Deadline) -> Result<Arc<Routes>, Error> {
         self.known_or_fetched(|| self.rings.of_epoch(epoch), epoch, deadline).await
     }
@@ -156,7 +156,7 @@ impl ClientInner {
         }
     }
 
-    /// Fetches version `epoch` of the workers' hash ring from the master, and caches it. Epoch 0 means the newest.
+    /// Fetches the workers' hash ring from the master, and caches it. `epoch` selects the version; 0 means the newest.
     pub(crate) async fn fetch_ring(&self, epoch: Epoch, deadline: Deadline) -> Result<Arc<Routes>, Error> {
         match self.execute(Operation::Ring { epoch }, deadline).await? {
             Outcome::Ring(ring) if epoch == Epoch(0) || ring.epoch == epoch => Ok(self.install_ring(*ring)),

@@ -20,8 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Instant;
 
-/// A client signs in again after a quarter of its token's lifetime. For comparison, Kubernetes replaces an ID token
-/// when a fifth of its lifetime is left.
+/// A client signs in again after `1 / RENEWAL_FRACTION` of its token's lifetime, which leaves time for retries.
 const RENEWAL_FRACTION: u32 = 4;
 /// How often to check whether a renewal is due. One long timer would not do, because timers stop while a machine is
 /// suspended.
@@ -109,7 +108,7 @@ impl Endpoint {
         block_on(identity.sign_in(master, &Config { interface: "", ..Config::default() }))
     }
 
-    /// Forwards a sign-in request that a server has received to the leader. `self` must have the cluster's token.
+    /// Lets a server pass a client's sign-in request on to the leader. `self` must have the cluster's token.
     ///
     /// # Errors
     /// As [`Endpoint::sign_in`].

@@ -4,7 +4,7 @@
 use citius_wire::Status;
 use core::time::Duration;
 
-/// How often one call may restart its upload, after a worker restart or another client's rename, before it fails.
+/// How many times one call may restart its upload, after a worker restart or another client's rename, before it fails.
 const LOST_WRITERS_MAX: u32 = 8;
 /// The first pause between retries during an outage. Each further pause doubles, up to `PAUSE_MAX`.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);

@@ -15,8 +15,8 @@ const SERIES_PROPERTY: &str = "appended-to";
 /// A chain of versions, each made by appending to the one before.
 #[derive(Clone, Copy)]
 pub(super) struct Series {
-    /// The version id of the chain's first version. It cannot identify the chain, because an object store may give
-    /// identical content the same version id.
+    /// The id of the version to which the first append was made. Two series can have the same root, because an object
+    /// store may give identical content the same version id.
     root: FileKey,
     /// The unique id of the series, computed by hashing the id of its first appending write.
     id: u64,
@@ -79,7 +79,8 @@ impl FileVersion {
         }
     }
 
-    /// Returns the id of the chain of appends that `write` continues, or starts, by appending to this version.
+    /// Returns the series id of the version that `write` makes by appending to this one. If this version belongs to no
+    /// series (chain of appends) yet, a new id is derived from `write`.
     pub(super) fn series_after(self, write: FileKey) -> u64 {
         self.series.unwrap_or_else(|| stable_hash("", &write.0))
     }
@@ -87,7 +88,8 @@ impl FileVersion {
 
 pub(super) struct Base {
     pub(super) version: FileVersion,
-    /// The version, opened lazily at the first read, because most files are closed right after they are published.
+    /// A handle for reading this version. It is opened only at the first read, because most newly written files are
+    /// closed without being read back.
     file: OnceCell<AsyncFile>,
 }
 

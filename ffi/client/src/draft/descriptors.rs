@@ -59,7 +59,8 @@ impl Draft {
         }
     }
 
-    /// As [`TrackedFile::newer_version`], but returns `None` if the draft's changes prevent switching versions.
+    /// As [`TrackedFile::newer_version`], but returns `None` if the draft cannot switch to another version. That is so
+    /// if it has changes other than appends, if it has a write in progress, or if the file was deleted.
     pub async fn newer_version(&mut self) -> Result<Option<AsyncFile>, Error> {
         if self.state.phase() > Phase::Appending || self.state.is_unlinked() || self.holds_path() {
             return Ok(None);

@@ -7,9 +7,10 @@
 //!  writer  ───────────▶                  has the result up to its position
 //! ```
 //!
-//! Sequential writes are streamed to the cluster's writer. Uploaded parts cannot be read back from an under-store, so
-//! the spool keeps a spare copy while it has room. If streamed bytes are overwritten, a new writer starts again from
-//! that copy. Without the copy, the file can still grow to any length.
+//! Sequential writes are streamed to the cluster through a *writer*. Uploaded parts cannot be read back from an
+//! under-store, so the spool keeps a spare copy while it has room. If streamed bytes are overwritten, a new writer
+//! starts again from that copy. If the spool runs out of room, the copy is dropped, and sequential writes can still
+//! continue.
 //!
 //! - `state` and `attempts` are pure state machines. The first handles changes and conflicts, the second retries.
 //! - `publishing` carries out their decisions: it opens a writer for the path, restarts it, and publishes the file.
@@ -27,9 +28,9 @@
 //!   fails with `Conflict`. The only exception is [`Draft::publish_output`].
 //! - A draft with a stable id never changes, or switches to, another file that has taken its path.
 //!
-//! Budget: a new file costs as much as a plain write by the client. A later publication transfers about the changed
-//! bytes if the bucket can copy the rest or the base is not persisted yet, and otherwise the whole file. A publication
-//! that only appends also costs a Raft log entry, which marks the new version as an append.
+//! Expected cost: a new file costs as much as a plain write by the client. A later publication transfers about the
+//! changed bytes if the bucket can copy the rest or the base is not persisted yet, and otherwise the whole file. A
+//! publication that only appends also costs a Raft log entry, which marks the new version as an append.
 
 mod attempts;
 mod base;
@@ -71,15 +72,15 @@ pub enum OpenMode {
     Create,
     /// The content of the file, which must exist.
     Existing,
-    /// The content of the file, or nothing if there is none.
+    /// The draft starts with the file's content, or empty if the file does not exist.
     ExistingOrCreate,
 }
 
 #[derive(Clone, Copy)]
 enum Owner {
     Program,
-    /// A FUSE mount with this id owns the draft. Its open descriptors can still write after a chmod, and the names of
-    /// its `O_EXCL` creates are reserved for this id.
+    /// The FUSE mount with this id owns the draft. As POSIX requires, the open file stays writable after a chmod. If it
+    /// was created with `O_EXCL`, the master reserves its name for this id.
     Mount(ClientId),
 }
 
@@ -94,7 +95,8 @@ pub struct Draft {
     writer: Option<Box<AsyncWriter>>,
     /// The attributes to set when the draft is next published.
     attributes: Attributes,
-    /// The attributes passed to [`Draft::create`]. Each writer of the new file is created with them.
+    /// The attributes passed to [`Draft::create`]. They are kept because a restarted upload of the new file needs them
+    /// again.
     created_with: Attributes,
     /// See [`Draft::keep_rights`].
     rights: Attributes,
@@ -219,8 +221,8 @@ impl Draft {
     }
 
     /// Delays the upload while the file has a [temporary name](AsyncClient::can_hold_back), by publishing it as
-    /// `async-through` instead of `cache-through`. That saves a copy in the bucket at the rename. The caller that
-    /// renames the file must then [wait](AsyncClient::wait_for_uploads) for the upload.
+    /// `async-through` instead of `cache-through`. A bucket can rename only by copying, so uploading after the rename
+    /// saves a copy. The caller that renames the file must then [wait](AsyncClient::wait_for_uploads) for the upload.
     pub fn hold_back_temporary(&mut self) {
         self.may_hold_back = self.options.write_type == WriteType::CacheThrough;
     }
@@ -294,9 +296,9 @@ impl Draft {
         self.spool.clear();
     }
 
-    /// Moves the unpublished appends to the end of `file`, another client's version, or to a new file if that is
-    /// `None`. The local spool file still has all of them: if their upload had begun, it would have locked other
-    /// writers out.
+    /// Moves the unpublished appends to the end of `file`, which is the version that another client has published. If
+    /// `file` is `None`, they start a new file. The appended bytes are all still in the local spool file. Their upload
+    /// cannot have begun, because it would have kept the other client from writing.
     fn rebase(&mut self, file: Option<AsyncFile>) -> Result<(), Error> {
         let appended = self.state.rebase(file.as_ref().map(AsyncFile::len));
         let old_spool = self.spool.take();
@@ -353,8 +355,8 @@ impl Draft {
                 start = self.stream_until_done(bytes, offset).await?;
                 if self.state.is_spooled() && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
                     // The spool is about to lose its full copy of the written bytes, after which the upload cannot be
-                    // restarted. So switch now to a plain upload, which a full worker journal or a refused server-side
-                    // copy cannot fail.
+                    // restarted. So switch now to a plain upload. The other kinds may need a restart, if a worker's
+                    // journal is full or the store refuses a server-side copy.
                     if self.restart_if_held_back().await || self.restart_if_reusing().await {
                         start = self.stream_until_done(bytes, offset).await?;
                     }

@@ -154,8 +154,9 @@ impl Draft {
         self.prepare_appends().await
     }
 
-    /// As [`Draft::publish_interim`], for a redirected standard output that is written at offsets. Later changes by
-    /// other clients cause no conflict: the draft's next writes overwrite their bytes, as on a local disk.
+    /// As [`Draft::publish_interim`], for a file that receives a program's standard output without `O_APPEND`, as in
+    /// `program > file`. If another client changes the file later, that is not a conflict. The draft's next writes
+    /// simply overwrite the bytes at their offsets, as on a local disk.
     ///
     /// # Errors
     /// As `publish_interim`.
@@ -290,8 +291,9 @@ impl Draft {
         }
     }
 
-    /// If the draft is an exclusive create on a mount, returns the mount's id, for which the master reserves the file's
-    /// name.
+    /// Handles the master's refusal to start a write with the terms `refused`. If another client has renamed or changed
+    /// the file, this updates the draft to the new path or version where possible. `Ok` means that the caller should
+    /// try again.
     #[boxed]
     async fn catch_up(&mut self, refused: &WriteTerms, refusal: Error) -> Result<(), Error> {
         if !matches!(refusal.status(), Status::NotFound | Status::VersionChanged) {
@@ -334,7 +336,7 @@ impl Draft {
             return Ok(());
         }
         match writer.set_properties(self.metadata.clone()).await {
-            // If there is no room for the metadata, publish the content without it.
+            // If the master's limit on stored metadata is reached, publish the content without the metadata.
             Err(error) if error.status() == Status::NoSpace => Ok(()),
             set => set,
         }
@@ -385,7 +387,9 @@ impl Draft {
         before_close: impl Fn(FileKey, u64),
         retries: &Retries,
     ) -> Result<(), Error> {
-        // Start the writer first: if another client has changed the file, there may be nothing left to publish.
+        // Start the writer before checking `is_dirty`. Starting it may switch the draft to another client's version,
+        // which can leave nothing to publish. For example, that client may have created the file that this empty draft
+        // was to create.
         self.writer().await?;
         if self.is_dirty() {
             self.stream_until(End::OfFile).await?;

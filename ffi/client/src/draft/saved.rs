@@ -1,5 +1,5 @@
-//! Saves a draft so that the next process of a mount can restore it. The writer dies with the old process, so a
-//! restored draft streams its content again from the spool.
+//! Saves a draft (the unpublished changes to an open file), so that a mount can restore it after a restart. A transfer
+//! to the cluster does not survive the restart, so the content is sent again from its local copy, the spool.
 
 use super::spool::Spool;
 use super::state::State;
@@ -73,10 +73,10 @@ impl SavedDraft {
 impl Draft {
     /// Saves the draft's changes for the mount's next process, together with `note`, opaque bytes from the caller.
     /// Returns the number that names the saved file. Returns `None` if there are no changes, there is no note, the
-    /// draft has failed, the spool lacks some of its content, or the file cannot be written.
+    /// draft has failed, some of its content has no local copy, or the file cannot be written.
     ///
-    /// The number changes whenever the draft gets a new base version. The caller must record the new number and base
-    /// before it removes the old saved file.
+    /// The number changes whenever the draft is based on a different version of the file. The caller must record the
+    /// new number and that version before it removes the old saved file.
     pub fn save(&mut self, note: impl FnOnce() -> Option<Vec<u8>>) -> Option<u64> {
         let is_needed = self.is_private() || self.spool.bytes() > 0;
         let has_lost_base = self.state.is_unlinked() && !self.spool.gaps(0..self.state.kept()).is_empty();
@@ -91,7 +91,8 @@ impl Draft {
         self.spool.save(header.map(|header| header.encode()).as_deref())
     }
 
-    /// Restores saved changes into a new draft, which must have the same base as the saved draft.
+    /// Restores saved changes into this new draft. It must start from the same file version to which the changes were
+    /// made.
     pub fn restore(&mut self, SavedDraft { header, spool }: SavedDraft) {
         self.state = header.state;
         self.attributes = header.attributes;
@@ -102,7 +103,8 @@ impl Draft {
         }
     }
 
-    /// Updates the draft for a publication that the previous process completed but did not record.
+    /// Marks the restored changes as published. Call this if the mount's previous process published them, but exited
+    /// before it could record that.
     ///
     /// # Errors
     /// As [`Draft::prepare_appends`]. The content is safe.
@@ -115,9 +117,9 @@ impl Draft {
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }
 
-    /// Reacquires the writer lease for a new file after the mount's process has restarted. For an exclusive create, the
-    /// master has kept the name reserved. Otherwise another host may have created the file meanwhile, which is resolved
-    /// when the draft is published.
+    /// Reacquires the writer lease for a new file after the mount's process has restarted. If the file was created with
+    /// `O_EXCL`, the master has kept its name reserved. Without `O_EXCL`, another host may have created the file
+    /// meanwhile. That conflict is resolved when the changes are published.
     ///
     /// # Errors
     /// As [`AsyncClient::create`](crate::AsyncClient::create). The draft stays usable.

@@ -18,7 +18,8 @@ const IN_MEMORY_BYTES_MAX: u64 = 1 << 20;
 /// The most memory that all spools of one `SpoolSpace` use together.
 const MEMORY_BYTES_MAX: u64 = 128 << 20;
 
-/// The disk space and memory that the spools of several drafts share. Cloning is cheap.
+/// A pool of local disk space and memory for spools, which buffer the unpublished writes of open files. Cloning is
+/// cheap.
 #[derive(Clone)]
 pub struct SpoolSpace {
     shared: Arc<Space>,
@@ -51,8 +52,8 @@ impl Space {
 pub(super) enum Need {
     /// The spool holds the only copy of the bytes.
     OnlyCopy,
-    /// The bytes can also be streamed to the cluster, so the local copy is optional. Such copies may fill only three
-    /// quarters of the spool space.
+    /// The bytes could be sent straight to the cluster, so keeping them locally is optional. They are accepted only
+    /// while a quarter of the spool space stays free.
     SpareCopy,
     /// The bytes are being moved from another offset of the spool. They are accepted even if the user or volume is now
     /// over its quota.
@@ -75,13 +76,14 @@ impl SpoolSpace {
         Self::new(std::env::temp_dir(), None)
     }
 
-    /// Creates a spool space of zero bytes, which is enough for files that are written sequentially and not read back.
+    /// Creates a spool space of zero bytes. Files that are written sequentially and not read back need none, because
+    /// their bytes go straight to the cluster.
     pub fn none() -> Self {
         Self::new(PathBuf::new(), Some(0))
     }
 
-    /// Returns a handle to the same space that saves drafts in `folder`, where the mount's next process can restore
-    /// them.
+    /// Returns a handle that shares this space's limits, but saves unpublished changes in `folder`. A restarted FUSE
+    /// server can restore them from there.
     ///
     /// # Errors
     /// If the folder is missing and cannot be created, or belongs to another user.
@@ -186,8 +188,8 @@ impl Spool {
         self.count_with(Usage::add);
     }
 
-    /// Writes the draft's state to the spool file, and returns the number that names the file. After a failed write, or
-    /// a call without a state, that file is never saved again.
+    /// Saves the draft's `state` in the spool file for use after a restart. Returns the number that names the file. If
+    /// the write fails or `state` is `None`, saving is permanently disabled for that file.
     pub(super) fn save(&mut self, state: Option<&[u8]>) -> Option<u64> {
         let Some(state) = state else {
             self.file.iter_mut().for_each(SpoolFile::drop_name);

@@ -1,5 +1,6 @@
-//! The file behind a spool. A named spool file also stores the draft's state, so that the next process of a mount can
-//! restore the draft.
+//! The file behind a spool. A spool holds the unpublished writes of an open file (a draft). Its file is either
+//! anonymous or *named*. A named file also stores the draft's state and a log of the written ranges, so that the mount
+//! can restore the draft after a restart.
 //!
 //! ```text
 //!  0                                              4 KiB                     64 MiB
@@ -7,11 +8,11 @@
 //!  entry:  | start u64 | end u64 |    a range that was written; an end of 2^64 - 1 truncates at the start
 //! ```
 //!
-//! The first page is written last, and a killed process has written either all of the page or none of it. The page
-//! holds the number of valid log entries and the newest entry, so sequential writes do not grow the log. Nothing is
-//! synced, because a mount does not survive a reboot.
+//! A save writes the first 4 KiB page last. That write is atomic even if the process is killed. The page holds the
+//! number of valid log entries and the newest entry, so sequential writes do not grow the log. Nothing is synced,
+//! because a mount does not survive a reboot.
 //!
-//! Budget: saving costs one create and one unlink per draft, and one write of the first page per change.
+//! Cost: saving takes one create and one unlink per draft, and one write of the first page per change.
 
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -29,7 +30,8 @@ const PAGE_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 16;
 const STATE_START: usize = 8 + ENTRY_BYTES + 2;
 const CONTENT_START: u64 = 64 << 20;
-/// The capacity of the log, about four million entries. A draft with more separate writes is no longer saved.
+/// The capacity of the log of written ranges, about four million entries. A draft that needs more is no longer saved
+/// for a restart of the mount.
 const ENTRIES_MAX: u64 = (CONTENT_START - PAGE_BYTES as u64) / ENTRY_BYTES as u64;
 const TRUNCATION: u64 = u64::MAX;
 
@@ -77,7 +79,8 @@ pub(super) struct SpoolFile {
     name: Option<Name>,
 }
 
-/// The name and log state of a named spool file. Dropping it removes the file unless the file has been saved.
+/// The extra state of a spool file that can outlive the process: its file name and its log of written ranges. Dropping
+/// this removes the file, unless the file has been saved.
 struct Name {
     folder: Arc<DraftFolder>,
     number: u64,
@@ -168,8 +171,8 @@ impl SpoolFile {
         }
     }
 
-    /// Truncates the content. A named file keeps the bytes until the next save, because the last saved state needs
-    /// them.
+    /// Truncates the content. If the file is saved for a restart of the mount, the bytes stay on disk until the next
+    /// save, because the last saved state still refers to them.
     pub(super) fn truncate(&mut self, length: u64) -> io::Result<()> {
         let Some(name) = &mut self.name else { return self.file.set_len(CONTENT_START + length) };
         name.unlogged.push(length..TRUNCATION);
@@ -202,7 +205,8 @@ impl SpoolFile {
         Some(self.name.insert(name).number)
     }
 
-    /// Stops saving this file for the mount's next process, and unlinks it if it has never been saved.
+    /// Disables further saves of this file. If it has never been saved, it is also unlinked, because a restarted mount
+    /// would have nothing to restore from it.
     pub(super) fn drop_name(&mut self) {
         self.name = None;
     }

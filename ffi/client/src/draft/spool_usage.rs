@@ -1,7 +1,6 @@
 //! Divides the local spool space fairly among its *holders*: the users of a mount, or the CSI volumes of a node.
 //!
-//! Each holder's quota follows the rule of [`citius_wire::FairShare`], although a holder need not be a user of the
-//! cluster.
+//! Quotas are computed by [`citius_wire::FairShare`], the rule that the cluster applies to its own users.
 
 use citius_wire::LimitUse;
 use core::cmp::Reverse;
@@ -15,7 +14,8 @@ const LISTED_HOLDERS_MAX: usize = 5;
 /// The user or volume whose spool quota a draft uses.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
-    /// Root on a shared mount, or the only user of a spool space. May use all of the free space.
+    /// A user without a quota, who may use all of the free space: root on a shared mount, or the user of a spool space
+    /// that is not shared.
     Administrator,
     User(u32),
     Volume(Arc<str>),
@@ -40,8 +40,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Whether `holder` can use `amount` more within its fair share of `limit`. Zero always fits, so a user who is over
-    /// quota can still overwrite bytes.
+    /// Whether `holder` can use `amount` more within its fair share of `limit`. An `amount` of 0 always fits. So a user
+    /// who is over quota can still overwrite spooled bytes, which takes no new space.
     pub(super) fn has_room(&self, holder: &Holder, amount: u64, limit: u64) -> bool {
         amount <= self.share(holder, limit).saturating_sub(self.held_by(holder))
     }

@@ -2,7 +2,7 @@
 //! lengths and offsets, and does no I/O.
 //!
 //! ```text
-//!            append            write at an offset, cut        cut to nothing
+//!            append            write at offset, resize        truncate to 0
 //!  Clean ───────────▶ Appending ──────────────────▶ Editing ─────────────────▶ Replacing
 //!    ▲ └─▶ Emptied ───────────────────────── any change ─────────────────────────▶ │
 //!    └──────────────────────────── a publication, from any phase ──────────────────┘
@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Invariants, which [`State::validate`] checks:
-//! - `intact <= kept <= length`, and a draft without a base keeps nothing.
+//! - `intact <= kept <= length`. `intact` counts the unchanged bytes at the start of the base, and `kept` the bytes of
+//!   the base that were not truncated. Without a base, both are 0.
 //! - A draft that has only appended has all of its base intact.
 
 use crate::error::Error;
@@ -30,8 +31,8 @@ const UNSTREAMED_BYTES_MAX: u64 = 4 << 20;
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Clean,
-    /// The file was truncated to zero while already empty. There is nothing to publish, but the next change replaces
-    /// the file.
+    /// An already empty file was truncated to zero. That leaves nothing to publish. But it shows that the program wants
+    /// to overwrite the file, so the next change moves the draft to `Replacing`.
     Emptied,
     /// The draft has only appended, so its changes can be applied to any version.
     Appending,
@@ -48,13 +49,14 @@ pub(super) enum Origin {
     Exclusive,
     /// The file is new, and another client may be creating it at the same time.
     New,
-    /// The draft appends to whichever file is at the path. If that file disappears and has no stable id to follow, the
-    /// appended bytes become a new file at the path.
+    /// The draft appends to whichever file is at the path. If that file disappears, and the draft has no stable id with
+    /// which to find it after a rename, the appended bytes become a new file at the path.
     Joined,
     /// The draft will become the next version of an existing file.
     Existing,
-    /// Like `Existing`, for a redirected standard output that the mount has published in the background. Changes by
-    /// other clients cause no conflict: as on a local disk, writes go to their offsets in the current version.
+    /// Like `Existing`, but a program's standard output is redirected to the file, and the mount has already published
+    /// it in the background. Changes by other clients cause no conflict: as on a local disk, writes go to their offsets
+    /// in the current version.
     Output,
 }
 
@@ -68,7 +70,7 @@ enum Order {
     /// Streaming has stopped, for example after an out-of-order write. The bytes wait in the spool until the draft is
     /// published.
     Scattered,
-    /// The file was deleted, so the written bytes stay in the spool.
+    /// The file was deleted while open. It will never be published, so the written bytes stay in the local spool.
     Unlinked,
 }
 
@@ -80,7 +82,8 @@ pub(super) enum Step {
     Idle,
     Changing,
     Publishing,
-    /// See [`Draft::publish_interim`](super::Draft::publish_interim).
+    /// The content so far is being published while the file stays open. See
+    /// [`Draft::publish_interim`](super::Draft::publish_interim).
     PublishingInterim,
     Failed(Error),
 }
@@ -97,11 +100,12 @@ pub(super) struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Spool,
-    /// The bytes go to the spool. They overwrite bytes that were already streamed, so the writer must start again.
+    /// The bytes go to the spool. They overwrite bytes that were already streamed, so streaming to the cluster must
+    /// start over.
     RewindAndSpool,
-    /// The bytes go to the spool if it has room, and to the writer otherwise.
+    /// The bytes go to the local spool if it has room. Otherwise they are streamed to the cluster.
     SpoolOrStream,
-    /// The bytes go to the writer, with a spare copy in the spool.
+    /// The bytes are streamed to the cluster, and a spare copy goes to the local spool.
     Stream,
 }
 
@@ -121,7 +125,7 @@ pub(super) enum Refusal {
     NotSpooled,
 }
 
-/// The file that a new writer finds at the draft's path.
+/// The file that is at the draft's path when the draft starts a write to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,
@@ -129,7 +133,7 @@ pub(super) enum Found {
     OtherVersion { length: u64 },
 }
 
-/// How a draft proceeds with the file that its writer has found at the path.
+/// How a draft proceeds once it knows which version of the file, if any, is now at its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Proceed,
@@ -232,7 +236,8 @@ impl State {
         matches!(self.step, Step::PublishingInterim)
     }
 
-    /// Keeps the draft dirty after a publication that was not durable enough, so that it is published again.
+    /// Marks the draft as needing another publication. This is used after an interim publication with a less durable
+    /// write type than the draft's own.
     pub(super) fn stay_dirty(&mut self) {
         self.advance(Phase::Appending);
     }
@@ -340,14 +345,15 @@ impl State {
         Ok(if must_rewind { Resize::RewindAndCutSpool } else { Resize::CutSpool })
     }
 
-    /// Whether the changes are valid only on top of the base. If so, the write is conditional on the base version.
+    /// Whether the changes are valid only on top of the version that the draft started from. If so, the write is
+    /// conditional on that version.
     pub(super) fn needs_base(&self) -> bool {
         self.phase == Phase::Editing && self.kept > 0
     }
 
     /// Decides whether the draft may replace the file that is now at its path. Publishing must not lose another
-    /// client's changes, unless this draft has truncated the file to zero, or is a redirected output (`Origin::Output`)
-    /// that overwrites the same offsets.
+    /// client's changes. There are two exceptions. A draft that has truncated the file to zero replaces everything. A
+    /// redirected standard output (`Origin::Output`) overwrites whatever is at the offsets that it wrote.
     pub(super) fn meet(&self, found: Found, has_stable_id: bool) -> Verdict {
         let can_move = self.phase <= Phase::Appending;
         match found {
@@ -387,7 +393,8 @@ impl State {
         self.length = self.length.max(base_length);
     }
 
-    /// Marks the draft as an [`Origin::Output`] until the next publication or change of length.
+    /// Marks the draft as a program's redirected standard output ([`Origin::Output`]), until the next publication or
+    /// change of length.
     pub(super) fn make_output(&mut self) {
         if self.has_base() {
             self.origin = Origin::Output;
@@ -407,7 +414,8 @@ impl State {
         self.phase = self.phase.max(Phase::Editing);
     }
 
-    /// Drops all changes and switches to a base of this length, or to no base. The running call is not affected.
+    /// Drops all changes and starts over from a file version of `base_length` bytes, or from no file if it is `None`.
+    /// Keeps `step`, the record of the operation in progress.
     pub(super) fn reset(&mut self, base_length: Option<u64>) {
         let order = if self.is_unlinked() { Order::Unlinked } else { Order::Ascending { end: 0 } };
         *self = Self { order, step: core::mem::take(&mut self.step), ..Self::clean(base_length) };

@@ -1,5 +1,6 @@
-//! Streams a draft's content to its writer in file order. Where possible, long ranges that are unchanged from the
-//! previous version (the base) are copied on the server side instead of being sent.
+//! Sends the content of a draft (an open file with local changes), in file order, to the writer that creates the file's
+//! next version. Where possible, long ranges that are unchanged from the previous version (the base) are copied on the
+//! server side instead of being sent.
 
 use super::{CHUNK_BYTES, Draft};
 use crate::{AsyncFile, Error};
@@ -7,8 +8,8 @@ use citius_rpc::boxed;
 use citius_wire::{PATCH_BYTES_MAX, PATCH_RANGES_MAX};
 use core::ops::Range;
 
-/// The usual part size of a multipart upload. Copied ranges start at a multiple of it, because the bytes up to the next
-/// part boundary would otherwise have to be read.
+/// The usual part size of a multipart upload. Server-side copies start at a multiple of it. A copy that started inside
+/// a part would have to read the bytes that fill up that part.
 const PART_BYTES: u64 = 8 << 20;
 /// How far ahead one search for the next changed byte looks.
 const SEARCH_BYTES_MAX: u64 = 1 << 30;
@@ -44,8 +45,8 @@ impl Draft {
         self.writer.as_ref().is_some_and(|writer| writer.has_reused()) && core::mem::take(&mut self.may_reuse)
     }
 
-    /// Aborts the writer if it has copied bytes from the previous version, so that the next writer sends all bytes.
-    /// Returns whether it was aborted.
+    /// Aborts the write of the new version if it has reused bytes of the previous version instead of sending them. The
+    /// restarted write then sends all bytes. Returns whether the write was aborted.
     pub(super) async fn restart_if_reusing(&mut self) -> bool {
         let has_reused = self.end_reusing();
         if has_reused {
@@ -61,8 +62,8 @@ impl Draft {
         }
     }
 
-    /// Tries to patch or copy the next bytes from the base instead of sending them. Returns whether the writer has
-    /// advanced.
+    /// Tries to avoid sending the next bytes, by patching or copying them from the file's previous version (the base).
+    /// Returns whether the writer has advanced.
     #[boxed]
     async fn reuse_base(&mut self, end: End) -> Result<bool, Error> {
         let Some(base) = self.file.content().await?.filter(|_| self.can_start_over()).cloned() else {
@@ -86,7 +87,8 @@ impl Draft {
         let start = self.streamed();
         let gaps = self.spool.gaps(start..end.min(self.state.kept()).min(start + SEARCH_BYTES_MAX));
         let gap = gaps.into_iter().next().filter(|gap| gap.start == start && start.is_multiple_of(PART_BYTES))?;
-        // Round down to a part boundary, so that the next copy is aligned. At the end of the base, no copy follows.
+        // Round down to a part boundary, so that the next copy is aligned. That is unnecessary if the range reaches the
+        // end of the bytes kept from the previous version, because no copy follows.
         let end = if gap.end == self.state.kept() { gap.end } else { gap.end - gap.end % PART_BYTES };
         (end - start >= PART_BYTES).then_some(start..end)
     }

@@ -21,7 +21,7 @@ pub struct TrackedFile {
     stable_id: Option<StableId>,
     /// The version that is read. `None` until a new file is published.
     pub(super) base: Option<Base>,
-    /// See [`TrackedFile::take_moved`].
+    /// Whether the file was found moved or deleted since the last [`TrackedFile::take_moved`].
     has_moved: bool,
     /// Whether the file may be evicted because it was last written as `must-cache`, like all files in scratch
     /// directories.
@@ -134,8 +134,8 @@ impl TrackedFile {
     }
 
     /// Updates the path after the caller has renamed the file. `was_current` says whether the tracked version was the
-    /// latest one. If so, the file is reopened, because version keys depend on the path. Otherwise, reads that miss the
-    /// cache report the file as changed.
+    /// latest one. If so, the file is reopened, because version keys depend on the path. If it was not the latest, the
+    /// old version stays tracked, and reads that miss the cache report that the file has changed.
     #[boxed]
     pub async fn follow_rename(&mut self, path: String, was_current: bool) {
         self.path = path;
@@ -166,8 +166,9 @@ impl TrackedFile {
         none_if_missing(self.client.identify(&self.path).await)
     }
 
-    /// Replaces `ended`, a stable id that the master no longer knows. This succeeds only if the id may simply have
-    /// expired, and the tracked version is still at the path.
+    /// Replaces `ended`, a stable id that the master no longer knows. The master drops its oldest ids when it has too
+    /// many. The id is replaced only if it is old enough to have been dropped that way, and the tracked version is
+    /// still at the path.
     #[boxed]
     async fn renew_stable_id(&mut self, ended: StableId) -> Result<bool, Error> {
         let newer = self.id_at_path().await?.filter(|newer| ended.may_have_expired_by(*newer));

@@ -13,8 +13,8 @@ impl Draft {
         self.state = State::created(false);
     }
 
-    /// Writes only to the local spool. Returns false if that is not possible, for example because the spool is full or
-    /// streaming has begun. The caller must then use [`Draft::write`].
+    /// Writes only to the local buffer (the spool). Returns false if that is not possible, for example because the
+    /// spool is full or the file is already being sent to the cluster. The caller must then use [`Draft::write`].
     pub fn write_to_spool(&mut self, bytes: &[u8], offset: Option<u64>) -> bool {
         let start = offset.unwrap_or(self.length());
         let progress = Progress { streamed: 0, spooled_bytes: 0 };
@@ -30,7 +30,7 @@ impl Draft {
         is_written
     }
 
-    /// Makes the publication of this draft fail instead of replacing an existing file.
+    /// Forbids overwriting: publishing this file will fail if another file exists at its path.
     pub fn keep_from_replacing(&mut self) {
         self.state.make_exclusive();
     }
@@ -84,8 +84,8 @@ impl Draft {
     /// As `try_to_publish`, but writes as `cache-through`, for a file that does not fit into the workers' journals.
     ///
     /// # Errors
-    /// Always `NoSpace`, so that the caller does not mistake an error of the under-store for a refusal of the file's
-    /// name.
+    /// Every failure is reported as `NoSpace`. With the under-store's own status, the caller could wrongly conclude
+    /// that the file cannot be created under this name.
     pub async fn try_to_store(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         let own = core::mem::replace(&mut self.options.write_type, WriteType::CacheThrough);
         let stored = self.try_to_publish(before_close).await;

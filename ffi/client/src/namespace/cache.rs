@@ -1,7 +1,8 @@
 //! The metadata that a client has cached under leases, as a pure state machine. `citius_wire` describes the protocol.
 //!
-//! Answers and recalls arrive on different connections, in any order. So an answer is cached only if nothing was
-//! recalled since its request began, which is checked with a [`Ticket`].
+//! The master *recalls* a lease to make the client drop a cached directory. Answers and recalls arrive on different
+//! connections, so an outdated answer can arrive after its recall. An answer is therefore cached only if no recall has
+//! arrived since its request began. A [`Ticket`] checks this.
 
 use super::watch::{Lease, Watches};
 use crate::error::Error;
@@ -15,14 +16,14 @@ use std::time::{Duration, Instant};
 
 /// How long a client waits before it requests a directory lease again after the master has refused one.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The threshold for refreshing cached open results in bulk. Once this many opens in a directory have hit an expired
-/// result, each further one also refreshes up to [`RENEWALS_MAX`] other files.
+/// How many opens in a directory must find their cached result expired before bulk refreshing starts. Each further such
+/// open then also refreshes the results of up to [`RENEWALS_MAX`] other files.
 const EXPIRED_OPENS_MIN: u32 = 8;
-/// Raises the threshold for a bulk refresh in large directories, because the refresh scans all cached results. It
-/// requires one open with an expired result for every this many cached results.
+/// Delays bulk refreshing in large directories, because starting it scans all their cached results. The number of opens
+/// that found an expired result must reach the number of cached results divided by this value.
 const ANSWERS_PER_EXPIRED_OPEN: usize = 256;
-/// The most cached open results that one batch refreshes. Each takes an open and a lease request, and the master would
-/// hand a larger batch to another thread.
+/// The most cached open results that one batch refreshes. Each takes two operations: a lease request and an open. The
+/// limit keeps the batch small enough for the master to answer without handing it to another thread.
 const RENEWALS_MAX: usize = 32;
 /// After this many consecutive stats in a directory were each followed by an open, further stats in it also open
 /// the file, which saves a round trip.
@@ -87,7 +88,8 @@ struct Session {
     id: SessionId,
     acknowledged: u64,
     live_until: Instant,
-    /// Until this time the master may wait for the client to acknowledge recalls, so the client must keep polling.
+    /// The client must keep polling until this time, because the master may still recall a lease and wait for the
+    /// client's acknowledgement.
     awaited_until: Instant,
 }
 
@@ -160,8 +162,8 @@ impl MetadataCache {
         Lookup::Miss(Ticket { generation: self.generation, asked_at: now })
     }
 
-    /// Records a stat that missed the cache, and predicts whether an open of the file will follow, as it often does on
-    /// a mount.
+    /// Records a stat that missed the cache, and predicts whether an open of the file will follow. That sequence is
+    /// common on a FUSE mount.
     pub(super) fn expects_open(&mut self, path: &NamespacePath) -> bool {
         let (parent, name) = key(Query::Stat, path);
         let Some(directory) = self.directories.get_mut(parent) else { return false };
@@ -192,14 +194,16 @@ impl MetadataCache {
             .take(RENEWALS_MAX)
             .flat_map(|sibling| parent.join(&sibling))
             .collect();
-        // Drop the names that the program has already reopened, so that they do not stay queued until its next pass.
+        // Drop names that need no refresh from the end of the queue. Otherwise they could stay queued until the program
+        // rereads the directory.
         while expired.pop_if(|sibling| sibling == name || !is_expired(sibling)).is_some() {}
         (!paths.is_empty()).then_some(paths)
     }
 
-    /// Caches the master's reply after a miss, unless a recall may have overtaken it, it includes an unpersisted file,
-    /// or it is too large. `leased` is `None` if the master refused the lease, which suspends caching in that directory
-    /// for a while.
+    /// Caches the master's reply after a miss. The reply is not cached if it is too large, if it includes an
+    /// unpersisted file, or if anything was invalidated since the request began.
+    ///
+    /// `leased` is `None` if the master refused the lease. Caching in that directory is then suspended for a while.
     pub(crate) fn record(
         &mut self,
         query: Query,
@@ -231,8 +235,8 @@ impl MetadataCache {
         (answer.entries().first() == Some(info)).then(|| self.watches.add(directory, *until))
     }
 
-    /// Turns the master's grant into a directory lease for an external cache. Returns `None` if a recall may have
-    /// overtaken the grant.
+    /// Turns the master's grant into a lease that lets another cache, such as the kernel's, keep a directory. Returns
+    /// `None` if anything was invalidated since the request began, because the grant may already have been recalled.
     pub(super) fn watch_directory(&mut self, path: &NamespacePath, ticket: Ticket, grant: LeaseGrant) -> Option<Lease> {
         (ticket.generation == self.generation).then(|| {
             self.enter_session(grant.session, ticket.asked_at);
@@ -250,8 +254,8 @@ impl MetadataCache {
         self.session.as_ref().is_some_and(|session| now < session.live_until)
     }
 
-    /// Handles a failed poll of the master. If the session has expired, its leases are void, so all leases given to
-    /// external caches are recalled.
+    /// Handles a failed poll of the master. If the session has expired, its leases are void. This then recalls all
+    /// leases that were passed on to other caches, such as the kernel's.
     pub(super) fn on_failed_poll(&mut self, now: Instant) {
         if !self.is_live(now) {
             self.watches.recall_all();

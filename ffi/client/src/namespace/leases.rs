@@ -1,7 +1,7 @@
 //! Reads metadata through the cache, and keeps the lease session with the master alive.
 //!
-//! Budget: a hit costs no system call. A miss costs one round trip, in which the request for the lease precedes the
-//! read; a listing costs one more. While there are hits, a background task sends about three polls a second.
+//! Cost: a hit takes no system call. A miss takes one round trip, which carries the lease request and then the read. A
+//! listing takes one more. While there are hits, a background task polls the master about three times a second.
 
 use super::cache::{Answer, Lookup, MetadataCache, Query, Ticket};
 use crate::client::ClientInner;
@@ -32,8 +32,8 @@ impl ClientInner {
         lookup
     }
 
-    /// Starts polling the master for lease recalls, unless polling is already running. Called after giving a lease to
-    /// an external cache.
+    /// Starts polling the master for lease recalls, unless polling is already running. Called after passing a lease on
+    /// to another cache, such as the kernel's.
     pub(super) fn poll_for_watches(&self) {
         let must_poll = self.metadata.lock().start_watching();
         if must_poll {
@@ -41,8 +41,8 @@ impl ClientInner {
         }
     }
 
-    /// Starts the task that polls for recalls. If it cannot start, the session never becomes live and every call asks
-    /// the master.
+    /// Starts the task that polls the master for lease recalls. The cache may be used only while polls succeed, so if
+    /// the task cannot start, every call asks the master.
     fn spawn_poller(&self) {
         let runtime = self.config.runtime;
         let poll = poll_recalls(Arc::clone(&self.metadata), Arc::clone(&self.masters), runtime);

@@ -10,7 +10,7 @@ use citius_wire::{FileInfo, Flags, LeaseGrant, List, ListPage, NamespacePath};
 use futures::{Stream, stream};
 use std::sync::Arc;
 
-/// A listing is not cached if more pages follow after this many entries.
+/// The client gives up caching a listing that is still incomplete after this many entries.
 const CACHED_ENTRIES_MAX: usize = 10_000;
 
 /// The entries of a directory, in the order of their names. In each entry, `path` is only the name.

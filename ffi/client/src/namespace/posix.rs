@@ -90,8 +90,9 @@ impl AsyncClient {
         }
     }
 
-    /// Returns the current path of the file with a stable id. `None` if the file was deleted or replaced by a rename,
-    /// or a million newer ids exist. Renames that bypass Citius are not followed.
+    /// Returns the current path of the file with a stable id. `None` if the file was deleted or replaced by a rename.
+    /// Also `None` if the id was forgotten: the master keeps only the newest million. Renames that bypass Citius are
+    /// not followed.
     ///
     /// # Errors
     /// Any status that the master returns.

@@ -1,7 +1,8 @@
 //! Provides metadata leases for caches outside the client, such as the kernel's dentry and attribute caches for a FUSE
 //! mount.
 //!
-//! The client does not see the hits of such a cache, so it renews its session until the last of these leases has ended.
+//! The client cannot tell whether such a cache is still in use, because cache hits never reach it. So it keeps renewing
+//! its session with the master until the last of these leases has ended.
 
 use super::cache::{Lookup, Query};
 use super::parse_path;
@@ -89,10 +90,10 @@ impl AsyncClient {
         Some(lease)
     }
 
-    /// Requests a lease that lets the caller cache a directory listing fetched after this call. Fetch that listing with
-    /// a limit on its entries, which makes it bypass the client's own cache. No lease is granted while the directory is
-    /// changing, or if its mount has a sync interval of 0. The result is also `None` if the client's own cache has the
-    /// listing or is disabled.
+    /// Requests a lease that lets the caller cache a directory listing fetched after this call. Set a maximum number of
+    /// entries when fetching that listing, because such a listing bypasses the client's own cache. No lease is granted
+    /// while the directory is changing, or if its mount has a sync interval of 0. The result is also `None` if the
+    /// client's own cache has the listing or is disabled.
     ///
     /// # Errors
     /// Any status that the master returns.

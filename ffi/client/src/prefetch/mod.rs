@@ -1,8 +1,8 @@
 //! Prefetches other small files of a directory when a reader has to wait for the under-store. The `siblings` module
 //! chooses the files. Errors are ignored, and show up when a file is read.
 //!
-//! Budget: a cached read reads the clock twice, and each small file costs one table lookup. Prefetching starts only
-//! after reads have had to wait.
+//! The overhead is two clock readings for each cached read, and one table lookup for each small file. Prefetching
+//! starts only after reads have had to wait.
 
 mod siblings;
 

@@ -1,4 +1,5 @@
-//! Decides which files of one directory to prefetch. This module does no I/O.
+//! Decides which files of one directory to prefetch. This module does no I/O. A read is *slow* if it took at least
+//! `SLOW_READ_MIN`, which suggests a cache miss.
 //!
 //! - Ordered access is assumed after five slow reads in ascending name order. While the reader skips no files, the next
 //!   files are prefetched, as many as it has read since the pattern was detected.
@@ -55,8 +56,8 @@ pub(super) struct Siblings {
     is_listing: bool,
     window_bytes: u64,
     last_name: String,
-    /// The number of slow reads while no pattern was known. `ascending_waits` counts the latest ones in ascending name
-    /// order.
+    /// The number of slow reads while no pattern was known. `ascending_waits` counts the slow reads in the current run
+    /// of ascending file names.
     waits: usize,
     ascending_waits: usize,
     /// How often each pattern turned out wrong. Each failure doubles the number of slow reads needed to try that
@@ -177,7 +178,7 @@ impl Siblings {
         }
         let size = if passed == 1 { window(&self.files, order.score, self.window_bytes) } else { 0 };
         let next = order.requested..size.min(order.requested + room);
-        // Wait until several files are due, so that they share one call to the master.
+        // Prefetch in batches, so that several files share one call to the master.
         (next.len() > size / 8 || !next.is_empty() && next.end == self.files.len()).then(|| {
             order.requested = next.end;
             Action::Load(self.files.range(next).map(|file| file.name.clone()).collect(), LoadReason::Upcoming)

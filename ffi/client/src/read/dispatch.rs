@@ -20,11 +20,12 @@ use citius_wire::{Access, Epoch, Failure, Handle, Owner, Persistence, Ring, Stat
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
-/// A single request may use a shared connection if its reply is at most this long. Sharing costs a copy of the reply.
+/// A request that is sent alone may share a connection with other calls if its reply is at most this long. Longer
+/// replies avoid sharing, because it costs an extra copy in memory.
 const SMALL_REPLY_BYTES_MAX: usize = 128 << 10;
-/// A request for an extra copy of a block (`Target::Copy`) may use the remaining time divided by this number. Its
-/// worker may have to copy the whole block first, so the rest of the time is kept for falling back to the block's
-/// owner.
+/// A request to a worker that does not own the block (`Target::Copy`) times out after the remaining time divided by
+/// this number. That worker may be slow, because it may have to fetch the whole block first. The shorter timeout leaves
+/// time to ask the block's owner instead.
 const COPY_TIME_PART: u32 = 2;
 
 /// Which shard handles a request.
@@ -34,8 +35,8 @@ pub(crate) enum Target {
     Block(u32),
     /// A specific shard of a worker. The request is dropped if its worker left the ring.
     Shard(WorkerId, u16),
-    /// A worker that is asked for an extra copy of the block. The request is tried once, and its failure does not fail
-    /// the call.
+    /// A worker that does not own the block, and is asked to serve it from an extra cached copy. The request is tried
+    /// once, and its failure does not fail the call.
     Copy(WorkerId, u32),
 }
 
@@ -181,7 +182,8 @@ fn assign<R: ShardRequest>(routes: &Routes, version: &Version, requests: &mut [T
     for tracked in requests.iter_mut().filter(|tracked| !tracked.is_done) {
         tracked.is_in_flight = false;
         tracked.request.choose_target(routes, version);
-        // Fall back to the owner if the attempt at an extra copy has failed, or the copy's worker has left the ring.
+        // If the request was meant for a worker with an extra copy of the block, and that worker has failed to serve it
+        // or has left the ring, fall back to the block's owner.
         let has_no_copy = |target: Target| target.is_copy() && target.shard(routes, version).is_none();
         if tracked.is_at_copy || has_no_copy(tracked.request.target()) {
             tracked.is_done = !tracked.request.turn_to_owner(version);
@@ -224,10 +226,11 @@ impl Attempt<'_> {
     }
 
     /// Sends requests that all have the same target shard, and records their errors in `self.outcome`. Connection
-    /// errors are ignored if the target is an extra copy.
+    /// errors are ignored for a `Target::Copy`, because the block's owner can still be asked.
     async fn run_pipeline<R: ShardRequest>(&self, requests: &mut [Tracked<R>]) {
         let mut deadline = self.deadline;
-        // Leave time for falling back to the owner. Map requests are exempt, because they have their own time limit.
+        // This worker does not own the block, so leave time to ask the owner if it fails. Requests to memory-map a
+        // block are exempt, because they have their own time limit.
         if requests[0].is_at_copy && !R::LOCAL_ONLY {
             deadline = self.client.deadline_after(deadline.remaining().unwrap_or_default() / COPY_TIME_PART);
         }
@@ -326,7 +329,8 @@ impl Attempt<'_> {
     /// Waits for the head of a reply, and returns the id of its request.
     ///
     /// # Errors
-    /// `TimedOut` as soon as the worker is silent and has left the ring; as [`Channel::receive`].
+    /// As [`Channel::receive`]. Fails with `TimedOut` before the deadline if the worker does not answer and has left
+    /// the ring.
     async fn receive(
         &self,
         channel: &mut Channel,
@@ -359,8 +363,9 @@ impl Attempt<'_> {
             let epoch = ring.epoch;
             client.install_ring(*ring);
             if version.is_in_memory_only() {
-                // The worker rejects the ring epoch recorded for this file only if the file's blocks have moved. Reopen
-                // the file to get its new epoch.
+                // A memory-only file is located with the ring version (epoch) recorded for it, not with the newest
+                // ring. A worker rejects that epoch only if the file's blocks have moved, so reopen the file to get its
+                // new epoch.
                 version.renew(client, access, deadline).await?;
             }
             if version.routes(client, deadline).await?.epoch() <= routes.epoch() {
@@ -395,8 +400,8 @@ impl Attempt<'_> {
                 version.renew(client, access, deadline).await.map_err(|error| retry.root_cause(error))?;
             }
             if outcome.is_peer_unreachable && version.is_in_memory_only() {
-                // The worker may have held the only copy. The master then reports the data as lost, which ends the
-                // retries.
+                // The unreachable worker may have held the only copy, so reopen the file. If the master reports the
+                // data as lost, that error ends the retries.
                 version.renew(client, access, deadline).await.map_err(|error| retry.root_cause(error))?;
             } else if outcome.is_peer_unreachable {
                 client.fetch_ring(Epoch(0), deadline).await.map_err(|error| retry.root_cause(error))?;
@@ -419,7 +424,7 @@ struct Outcome {
     capability_expired: Option<Error>,
     /// An error that is retried after a pause.
     retryable: Option<Error>,
-    /// Set with `retryable` if a peer could not be reached: its worker may have left the ring.
+    /// Set together with `retryable` if a worker could not be reached. That worker may have left the ring.
     is_peer_unreachable: bool,
     /// The error of an idle connection that turned out to be broken. It is retried on a new connection.
     broken_idle: Option<Error>,

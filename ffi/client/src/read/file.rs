@@ -241,9 +241,11 @@ impl AsyncFile {
             .await
     }
 
-    /// Like [`AsyncFile::view`], but only if an ordinary read would map the block too: the worker is local, the read
-    /// type allows caching, the range is not small, and the block is cached or much of it is needed. Returns `None`
-    /// otherwise, or if the worker has no room for the block. The caller should then fall back to a read.
+    /// Like [`AsyncFile::view`], but returns `None` if mapping would not pay off, or if the worker has no room for the
+    /// block. The caller should then fall back to a read.
+    ///
+    /// The rule is the same as for ordinary reads. The worker must be local, the read type must allow caching, and the
+    /// range must not be small. Also, the block must be cached already, or much of it must be needed.
     ///
     /// If `length` reaches into later blocks, they are mapped ahead.
     ///
@@ -343,7 +345,7 @@ impl fmt::Debug for AsyncFile {
 }
 
 impl FileState {
-    /// The current version, which is the last in the list and nearly always also the first.
+    /// The newest version that this handle has opened. Nearly always the handle has opened only one.
     pub(crate) fn current(&self) -> &Version {
         let mut version = &self.first;
         while let Some(next) = version.replacement.get() {
@@ -417,8 +419,8 @@ impl FileState {
                 _ if self.follow(version, &error, retry).await => Ok(()),
                 Status::VersionChanged => self.reopen(version, error, retry).await,
                 Status::DataLost => self.replace_lost_version(version, error, deadline).await,
-                // `NotFound` may mean that this memory-only file was replaced: the master then also discards the ring
-                // that located its blocks.
+                // `NotFound` may mean that this memory-only file was replaced. Its blocks are located with the hash
+                // ring recorded for the file, and the master discards that ring when the file is replaced.
                 Status::NotFound if version.is_in_memory_only() => {
                     self.replace_lost_version(version, error, deadline).await
                 }
@@ -477,8 +479,9 @@ impl FileState {
             return self.replace(version, next, true);
         }
         match version.open_moved(&self.client, retry.deadline()).await {
-            // The path and version are still current, so the worker may have merged this read with a fetch that began
-            // before an earlier rename. Retry if the under-store confirms that the version is unchanged.
+            // The master reports the same path and version, yet the read failed. The worker may have joined the read to
+            // a fetch that began before a rename, and so used the old path. Retry if the under-store confirms that the
+            // version is unchanged.
             Some(next) if (next.handle_key(), &next.path) == (version.handle_key(), &version.path) => {
                 self.client.stale_versions.insert(&version.path, version.key());
                 let stored = Version::open(&self.client, &version.path, retry.deadline()).await;
@@ -532,8 +535,9 @@ impl FileState {
         }
     }
 
-    /// Reads from mapped blocks of a pinned version. Returns `None` unless all requested bytes are mapped, or if
-    /// `should_stop` says so before a long copy.
+    /// Reads from memory-mapped blocks. Returns `None` if the handle is not pinned to its version yet, or if some
+    /// requested bytes are not mapped. It also calls `should_stop` before each long copy, and returns `None` if that is
+    /// true.
     ///
     /// This is the warm path: for verified bytes it only loads atomics, takes read locks without waiting, and copies.
     pub(crate) fn read_warm(

@@ -3,7 +3,8 @@
 //! No client call waits for these reports. One background task sends the updates for all files, and ends after the last
 //! file is closed.
 //!
-//! Budget: at most one request per [`REPORT_INTERVAL`], unless there are more than `UPDATES_PER_REQUEST_MAX` updates.
+//! The task sends at most one request per [`REPORT_INTERVAL`], unless there are more than `UPDATES_PER_REQUEST_MAX`
+//! updates.
 
 use crate::client::ClientInner;
 use citius_rpc::Runtime;

@@ -14,8 +14,8 @@ use citius_wire::units::SECTOR_BYTES;
 use core::ops::Range;
 
 impl AsyncFile {
-    /// Returns a view of up to `length` bytes of one block, if the block is mapped, or is fully cached on this host and
-    /// worth mapping.
+    /// Returns a view of up to `length` bytes of one block. If the block is not mapped yet, tries to map it, provided
+    /// that it is fully cached on this host and is not too small. Returns `None` if the block stays unmapped.
     pub async fn view_if_cached(&self, offset: u64, length: usize) -> Option<View> {
         let version = self.0.pinned();
         let length = version.block_end(offset).checked_sub(offset)?.min(length as u64) as usize;
@@ -27,9 +27,9 @@ impl AsyncFile {
         self.view_without_read_ahead(offset, length).map(|(view, _)| view)
     }
 
-    /// Reads the start of a range with one request. Returns at most `length` bytes and at most 1 MiB, and stops at the
-    /// end of the block. Workers fetch ahead within the range. Pins the handle to the file's current version, as
-    /// [`AsyncFile::len`] does.
+    /// Reads the first piece of `range` with one request. `range` is everything that the caller plans to read. Returns
+    /// at most `length` bytes and at most 1 MiB, and stops at the end of the block. Workers fetch ahead within the
+    /// range. Pins the handle to the file's current version, as [`AsyncFile::len`] does.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].

@@ -12,8 +12,9 @@ use rustix::fd::OwnedFd;
 use rustix::fs::{SealFlags, fcntl_get_seals, fstat};
 
 impl AsyncClient {
-    /// Asks this host's worker, if there is one, to *join* large cached files from now until it restarts: to keep each
-    /// in a single memfd, as [`AsyncFile::descriptor`] requires. Returns when the files cached so far are joined.
+    /// Asks this host's worker, if there is one, to *join* large cached files. Joining moves all blocks of a file into
+    /// one memfd, as [`AsyncFile::descriptor`] requires. The worker keeps doing so until it restarts. Returns when the
+    /// files cached so far are joined.
     ///
     /// # Errors
     /// If the master or that worker does not answer within [`Config::timeout`](crate::Config::timeout).
@@ -56,8 +57,8 @@ impl AsyncFile {
         answered.pop().and_then(|request| request.descriptor).ok_or_else(not_local)
     }
 
-    /// Like [`AsyncFile::read_mapped`] without the copy, for bytes of one block. A forked process must not use this
-    /// view.
+    /// Like [`AsyncFile::read_mapped`], but returns a view of the bytes instead of copying them. The bytes must be in
+    /// one block. A forked process must not use this view.
     pub fn view_mapped(&self, offset: u64, length: usize) -> Option<View> {
         let (view, touch) = self.view_without_read_ahead(offset, length)?;
         self.0.note_mapped_read(self.0.pinned(), offset..offset + view.len() as u64, touch);

@@ -1,5 +1,6 @@
 //! Defines the order in which a read tries workers. Besides a block's owner, other workers may cache an extra copy of
-//! it. If reading such a copy fails, the read falls back to the owner at once.
+//! it. A read may first try such a copy on its own host. A busy owner may also redirect the read to another worker
+//! (`Holder`). If reading a copy fails, the read falls back to the owner at once.
 //!
 //! ```text
 //!  OwnHost ──fails──▶ Owner ──redirects──▶ Holder ──fails──▶ OwnerAfterAll
@@ -29,13 +30,13 @@ impl Route {
     /// Adapts the caller's read mode to the worker that this route leads to.
     pub(crate) fn mode(self, mode: ReadMode) -> ReadMode {
         match (self, mode) {
-            // A refetch is sent unchanged. A worker with a corrupt extra copy drops the copy, and then refuses the
-            // read.
+            // `Refetch` means that the reader has found a checksum mismatch, and is sent unchanged on every route. A
+            // worker with a corrupt extra copy drops the copy, and then refuses the read.
             (_, ReadMode::Refetch) => mode,
             (Self::OwnHost(_), _) => ReadMode::IfCopied,
             (Self::Holder(_), _) => ReadMode::Copy,
-            // Use `Promote` to avoid a second redirect, because the owner always serves such reads itself. It also
-            // moves the block into memory, which suits a block with many readers.
+            // The owner has already redirected this read once. It never redirects a `Promote` read, so use that mode.
+            // `Promote` also moves the block into memory, which suits a block with many readers.
             (Self::OwnerAfterAll, _) => ReadMode::Promote,
             (Self::Owner, _) => mode,
         }

@@ -132,8 +132,10 @@ impl ShardRequest for ReadRequest<'_> {
     }
 }
 
-/// A request to map a block into this process. `mapped` stays `Ok(None)` if the mode is [`MapMode::Resident`] and the
-/// block is not fully cached, if a specifically targeted worker has left the ring, or if a [`Target::Copy`] fails.
+/// A request to map a block into this process. `mapped` stays `Ok(None)` in three cases:
+/// - The mode is [`MapMode::Resident`], and the block is not fully cached.
+/// - The request is for one specific worker, which has left the hash ring.
+/// - The request is for a copy of the block ([`Target::Copy`]), and fails.
 pub(crate) struct MapRequest {
     pub(crate) index: u32,
     pub(crate) mode: MapMode,

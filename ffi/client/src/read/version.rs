@@ -25,11 +25,13 @@ pub(crate) struct Version {
     pub(crate) path: NamespacePath,
     pub(crate) info: FileInfo,
     pub(crate) properties: Properties,
-    /// The read type given at open. It defaults to the client's read type, and then to the mount's.
+    /// Says whether and how reads fill the cache. If the open did not specify it, the client's setting applies, or else
+    /// the mount's.
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
     pub(crate) is_in_bucket: bool,
-    /// Protects the file from eviction while it is open. Only files in scratch directories have a hold.
+    /// Protects the file from eviction while it is open. Set only for files in scratch directories, which exist only in
+    /// the cache.
     pub(crate) hold: Option<Hold>,
     pub(crate) slots: SlotTable,
     /// Whether data or metadata of this version was returned to the caller. From then on, reads return this version's
@@ -44,8 +46,8 @@ pub(crate) struct Version {
     access: Mutex<ReadAccess>,
 }
 
-/// The signed capability that authorizes reads, and the epoch of the ring that locates the file's blocks. Renewed when
-/// the capability expires or the blocks move.
+/// The signed capability that authorizes reads, and the version (epoch) of the hash ring that maps the file's blocks to
+/// workers. Renewed when the capability expires or the blocks move.
 #[derive(Clone)]
 pub(crate) struct ReadAccess {
     pub(crate) capability: Arc<[u8]>,
@@ -130,7 +132,7 @@ impl Version {
     }
 
     pub(crate) fn block_count(&self) -> u32 {
-        // `from_opened` has checked that the count fits.
+        // `from_opened` has checked that the count fits in a `u32`.
         block_count(self.info.length, self.info.block_bytes) as u32
     }
 
@@ -142,9 +144,10 @@ impl Version {
         self.slots.get(index).is_some_and(|slot| slot.is_mapped())
     }
 
-    /// Whether a small file should stay packed with others in a shared memfd after this many reads, because mapping it
-    /// would waste worker memory. Packed scratch files always stay, because there are too many to give each its own
-    /// memfd.
+    /// Whether a small file should still be read without `mmap`, after this many reads. A worker packs small files into
+    /// a shared memfd, and must move a file to a memfd of its own before it can be mapped. That wastes memory if the
+    /// file is rarely read. Packed files of scratch (cache-only) directories are never moved, because there are too
+    /// many.
     pub(crate) fn should_stay_packed(&self, reads: u32) -> bool {
         let first_block_bytes = self.block_length(0);
         wastes_memory(first_block_bytes, reads) || self.hold.is_some() && is_packed(first_block_bytes as usize)
@@ -164,8 +167,8 @@ impl Version {
         self.access.lock().clone()
     }
 
-    /// Whether the file exists only in the cache (`must-cache`). Its blocks are then located with the ring version
-    /// recorded for the file, not with the newest ring.
+    /// Whether the file exists only in the cache (`must-cache`). Its blocks stay where they were written. So they are
+    /// located with the version of the hash ring recorded for the file, not with the newest one.
     pub(crate) fn is_in_memory_only(&self) -> bool {
         !matches!(self.access.lock().persistence, Persistence::Persisted | Persistence::Pending)
     }
@@ -180,8 +183,8 @@ impl Version {
         self.may_be_copied().then(|| routes.local_copier(self.place, index))?
     }
 
-    /// Returns the ring that maps this version's blocks to workers: the ring recorded for a memory-only file, and
-    /// otherwise one at least as recent as the open.
+    /// Returns the hash ring that maps this version's blocks to workers. A memory-only file needs exactly the ring
+    /// version that the master named at the open. Other files can also use a newer one.
     pub(crate) async fn routes(&self, client: &ClientInner, deadline: Deadline) -> Result<Arc<Routes>, Error> {
         let (epoch, persistence) = {
             let access = self.access.lock();
@@ -194,8 +197,8 @@ impl Version {
         routes.map_err(|error| error.with_path(&self.path))
     }
 
-    /// The live shards that may hold blocks of this version. A memory-only file keeps the ring that it was written
-    /// with, so workers that have left since are filtered out.
+    /// The live shards that may hold blocks of this version. The blocks of a memory-only file are located with the hash
+    /// ring from when it was written. That ring may list workers that have left since, and those are filtered out.
     pub(crate) async fn live_shards(
         &self,
         client: &ClientInner,
@@ -208,14 +211,14 @@ impl Version {
         Ok(live.flat_map(|member| (0..member.shards).map(|shard| (member.worker, shard))).collect())
     }
 
-    /// Opens the path again, and returns the result if it is this file after it was persisted, recomputed or copied to
-    /// other workers.
+    /// Reopens a file that was unpersisted when it was opened. Returns the new `Version` if the content is the same,
+    /// but has since been persisted, recomputed or copied to other workers.
     pub(crate) async fn open_persisted(&self, client: &ClientInner, deadline: Deadline) -> Option<Self> {
         if self.info.persistence == Persistence::Persisted {
             return None;
         }
-        // Open before comparing keys: the open waits for a recomputation, and the recomputed file may be persisted at
-        // any moment afterwards.
+        // Open first, and only then ask whether the two version keys name the same content. The open may wait for a
+        // lost file to be recomputed. The key can change then, and again when the file is persisted.
         let next = Self::open(client, &self.path, deadline).await.ok()?;
         if next.key() == self.key() {
             return (self.info.persistence == Persistence::MemoryOnly && !next.is_in_memory_only()).then_some(next);
@@ -252,8 +255,8 @@ impl Version {
     }
 }
 
-/// Whether the master confirms that two version keys name the same content, because the file was only persisted or
-/// recomputed in between.
+/// Whether the master confirms that two version keys name the same content. A file can get a new key without new
+/// content when it is persisted, or recomputed after a loss.
 #[boxed]
 pub(crate) async fn is_same_content(
     client: &ClientInner,

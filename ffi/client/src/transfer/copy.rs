@@ -66,8 +66,9 @@ impl AsyncClient {
             .await
     }
 
-    /// As [`AsyncClient::copy_to`], but the bytes and the metadata pass through this program. A cached source needs no
-    /// download, and the copy is cached as its write type says.
+    /// As [`AsyncClient::copy_to`], but this client reads and writes the content and metadata itself, instead of asking
+    /// the under-store to copy them. A cached source needs no download. The target's write type decides whether the
+    /// copy is cached.
     ///
     /// # Errors
     /// As [`AsyncClient::copy_by_reading`].
@@ -94,8 +95,8 @@ impl AsyncClient {
         }
     }
 
-    /// As [`AsyncClient::copy_with_attributes`], but the data always passes through this program, so the copy is
-    /// cached as its write type says.
+    /// As [`AsyncClient::copy_with_attributes`], but this client always reads and writes the data itself, instead of
+    /// asking the under-store to copy it. The target's write type decides whether the copy is cached.
     ///
     /// # Errors
     /// `Aborted` if the copy was cancelled. Otherwise as [`AsyncFile::read_at`] and [`AsyncClient::write_file`].
@@ -168,8 +169,8 @@ async fn append_file(
     from: &AsyncFile,
     on_progress: impl Fn(u64) -> bool,
 ) -> Result<(), Error> {
-    // Do not call `len`: it would pin a version that may already be replaced, whereas the first read can switch to the
-    // new one.
+    // Do not call `from.len()`. It ties the handle to the version that was opened, which may have been overwritten
+    // since. Without that call, the first read can still switch to the new version.
     let chunk_bytes = || from.0.current().info.length.saturating_add(1).min(CHUNK_BYTES) as usize;
     let mut buffer = vec![0; chunk_bytes()];
     loop {

@@ -1,4 +1,4 @@
-//! Loads many files into the memory of their workers.
+//! Loads many files into the memory of the workers. Each block goes to its *owner*, the worker to which it hashes.
 //!
 //! ```text
 //! paths ──many per call──► master: opened ──► blocks ──a bounded number at once──► their owners ──► each file is reported
@@ -32,10 +32,10 @@ const SPREADING_BLOCKS_MAX: usize = 4;
 /// Selects the workers into which a file is loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadScope {
-    /// The owner of each block.
+    /// Load each block only into the worker to which it hashes (its owner).
     Owners,
-    /// The owner of each block, and one worker on every other host. A file that is not persisted fails with
-    /// `Unsupported`.
+    /// Load each block into the worker to which it hashes, and into one worker on every other host. A file that is not
+    /// persisted fails with `Unsupported`.
     Everywhere,
 }
 

@@ -18,8 +18,8 @@ pub enum Uploads {
     /// All files that await upload, except uncommitted job output in staging directories such as `_temporary`.
     #[default]
     Committed,
-    /// All files that await upload. A file uploaded from a job's staging directory has to be copied in the under-store
-    /// when the job commits it.
+    /// All files that await upload, including uncommitted job output. Uploading that early has a cost: the job's commit
+    /// renames the files, which then have to be copied within the under-store.
     All,
 }
 
@@ -36,9 +36,9 @@ impl AsyncClient {
         self.backlog(Operation::Backlog { path: path.to_string(), until_ms: u64::MAX }).await
     }
 
-    /// As [`AsyncClient::start_persist`], and waits until these files and the pending `async-through` files there are
-    /// in their under-store. It does not wait for files that are closed later, or that are deleted or moved away
-    /// meanwhile.
+    /// Like [`AsyncClient::start_persist`], but then waits until the `must-cache` and `async-through` files at and
+    /// below `path` have reached their under-store. It does not wait for files that are closed later, or that are
+    /// deleted or moved away meanwhile.
     ///
     /// Waits without a time limit while nothing fails.
     ///
@@ -91,7 +91,8 @@ impl AsyncClient {
         self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, on_progress).await
     }
 
-    /// Whether the upload of a file should wait for its rename, because it has a temporary name and is in a bucket.
+    /// Whether the upload of a file should be delayed until the file is renamed. This applies to temporary names in a
+    /// bucket: such a file is likely to be renamed, and a bucket can rename only by copying.
     ///
     /// # Errors
     /// Any status that the master returns.

@@ -53,8 +53,8 @@ impl AsyncClient {
         mark.is_none() || mark != self.eviction_mark().await
     }
 
-    /// Asks the workers how much of these files is cached now. Only the owner of each block is counted. Files that
-    /// cannot be opened, such as deleted ones, count as not cached.
+    /// Asks the workers how much of these files is cached now. A block counts only if it is cached on the worker to
+    /// which the hash ring assigns it. Files that cannot be opened, such as deleted ones, count as not cached.
     ///
     /// # Errors
     /// If the master or a worker does not answer.

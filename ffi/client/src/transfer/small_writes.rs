@@ -7,8 +7,8 @@ use futures::future::join_all;
 
 /// The most files that are written at the same time.
 const FILES_MAX: usize = 256;
-/// The most bytes written at the same time, unless a single file is larger. A worker must be able to publish them
-/// before the staged writes expire, even over a slow link.
+/// The most bytes written at the same time, unless a single file is larger. Unfinished uploads to the under-store
+/// expire, so a worker must be able to finish this much in time, even over a slow link.
 const BYTES_MAX: usize = 4 << 20;
 
 impl AsyncClient {

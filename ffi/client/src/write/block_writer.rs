@@ -1,8 +1,8 @@
 //! Writes one block of a file, through memory mapped from a local worker or over a socket.
 //!
 //! A worker drops an unfinished block when its connection ends, so a block uses one connection from start to end.
-//! Normally each block has its own connection. Beyond [`OWN_CONNECTIONS_MAX`] blocks share connections, so that
-//! thousands of open files do not exhaust the program's descriptors or the worker's connections.
+//! Normally each block has its own connection. Once [`OWN_CONNECTIONS_MAX`] blocks are unfinished, further blocks share
+//! connections, so that thousands of open files do not exhaust the program's descriptors or the worker's connections.
 
 use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
@@ -35,12 +35,14 @@ pub(super) struct Target<'a> {
 pub(super) type FailedAttempt = (Fault, bool);
 
 impl Target<'_> {
-    /// Whether so many blocks are unfinished that writers must be sparing with connections.
+    /// Whether further blocks should share connections. Each unfinished block normally has its own, so this is true
+    /// when many blocks are unfinished.
     pub(super) fn is_crowded(&self) -> bool {
         Arc::strong_count(&self.client.unfinished_blocks) > OWN_CONNECTIONS_MAX
     }
 
-    /// Gets a connection to a shard, and attaches the file's write capability to it.
+    /// Gets a connection to a shard, and a handle for writing the file on that connection. The file's capability proves
+    /// to the worker that this client may write.
     pub(super) async fn attach(
         &self,
         owner: Owner,
@@ -88,8 +90,8 @@ impl Target<'_> {
     }
 }
 
-/// A block that is being written sequentially. If it is dropped unsealed, its connection is closed as soon as no other
-/// block uses the connection.
+/// A block that is being written sequentially. If it is dropped before `seal` has completed it, its connection is
+/// closed as soon as no other block uses the connection.
 pub(super) struct BlockWriter {
     channel: Checkout,
     /// The worker's first shard, which can tell whether the worker is out of memory.
@@ -200,7 +202,8 @@ impl BlockWriter {
     /// Tells the worker that the block is complete (seals it), and returns the block's length.
     pub(super) async fn seal(mut self, client: &ClientInner) -> Result<u32, Error> {
         self.flush(client, client.transfer_deadline()).await?;
-        // Allow more time for an unmapped block: the worker may have spilled it to disk, and must then wait for memory.
+        // Allow more time for a block that was sent over the socket. The worker may have spilled it to disk, and must
+        // then wait for free memory before it can seal the block.
         let deadline = if self.is_mapped() { client.deadline() } else { client.transfer_deadline() };
         // Unmap first, because the worker does not seal a block that can still be written.
         self.mapped = None;
@@ -224,7 +227,7 @@ impl BlockWriter {
         race(self.channel.send_with_payload(&write, bytes), watch_memory(client, &self.first_shard, deadline)).await
     }
 
-    /// Receives replies until at most `outstanding_max` write requests are left without one.
+    /// Receives replies until at most `outstanding_max` write requests are still unanswered.
     #[boxed]
     async fn receive_replies(
         &mut self,

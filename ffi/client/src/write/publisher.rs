@@ -2,8 +2,8 @@
 //! block 0 has this role. The client reports each sealed (complete) block in order, or names a file to copy. The
 //! publisher *stages* the data, which means uploading it invisibly, until the client asks it to publish the file.
 //!
-//! Only a few blocks may be staged at the same time. The writer waits when there are more, so it is never further ahead
-//! of the store than that. All requests can be repeated: a publisher that has already staged a block, or copied or
+//! Only a few block uploads may be outstanding at a time. The writer waits when there are more, so it cannot get far
+//! ahead of the store. All requests can be repeated: a publisher that has already staged a block, or copied or
 //! published the file, confirms it again.
 
 use crate::cluster::retry::Retry;
@@ -15,7 +15,7 @@ use citius_wire::{Closing, CopiedRange, Failure, Handle, Owner, Publish, Publish
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How often to check whether a silent worker is still in the ring.
+/// How often to check whether a worker that has not answered is still an active member of the cluster.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The connection to the worker that uploads the file, and the blocks that this worker has not uploaded yet.
@@ -23,7 +23,7 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Publisher {
     channel: Option<(Checkout, Handle)>,
     /// The complete blocks whose upload is not confirmed yet, in order. A block without a request id still has to be
-    /// reported to the publisher.
+    /// reported to the worker that uploads the file.
     staging: VecDeque<StagingBlock>,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Monitors a server-side copy, which has no time limit. Fails once `should_continue` returns false or the worker
-    /// has left the ring.
+    /// is no longer an active member of the cluster.
     async fn watch_copy<T>(&self, should_continue: &impl Fn() -> bool) -> Result<T, Fault> {
         let runtime = self.target.client.config.runtime;
         let mut checked_at = runtime.now();
@@ -72,7 +72,8 @@ impl<'a> Attempts<'a> {
 }
 
 impl Publisher {
-    /// Asks the publisher to upload a completed block to the under-store. Waits while too many uploads are outstanding.
+    /// Asks the publisher (the worker that uploads the file) to upload a completed block to the under-store. Waits
+    /// while too many uploads are outstanding.
     pub(super) async fn stage(
         &mut self,
         target: Target<'_>,
@@ -81,8 +82,8 @@ impl Publisher {
         copied: Vec<CopiedRange>,
     ) -> Result<(), Error> {
         self.staging.push_back(StagingBlock { index, length, copied, id: None });
-        // When many files are open, wait for the staging to finish and release the connection, so that connections do
-        // not run out.
+        // When many files are open, wait for all block uploads to finish and release the connection, so that
+        // connections do not run out.
         let is_crowded = target.is_crowded();
         let mut attempts = Attempts::new(target)?;
         let unstaged_max = if is_crowded { 0 } else { STAGES_OUTSTANDING_MAX };
@@ -156,7 +157,7 @@ impl Publisher {
         attempts.target.before_retry(&mut attempts.retry, attempts.owner, failed).await
     }
 
-    /// Asks the publisher to upload the blocks that it has not been told of yet, and waits until at most `unstaged_max`
+    /// Asks the worker to upload the blocks that it has not been told of yet, and waits until at most `unstaged_max`
     /// uploads are unconfirmed. Returns the connection and the file's handle on it.
     async fn receive_staged(
         &mut self,
@@ -174,8 +175,9 @@ impl Publisher {
     }
 }
 
-/// Adds a warning to a publish error that the file may have been written anyway, if an earlier attempt got no reply.
-/// The worker may have published the file and then restarted.
+/// Adjusts the error of a request to publish a file, if an earlier attempt got no reply. That attempt may have
+/// succeeded, for example just before the worker restarted. The error then says that the file may have been written
+/// anyway.
 pub(super) fn with_doubt(error: Error, is_interrupted: bool) -> Error {
     match error.status() {
         Status::InvalidArgument | Status::NotFound if is_interrupted => Error::new(

@@ -1,4 +1,5 @@
-//! Closes a small file with one round trip to each worker that gets it: the request has all of its content.
+//! Writes and closes a small file with a single request to each worker that must store it. The request carries the
+//! whole content.
 //!
 //! Every attempt sends everything again, so the file survives a broken connection.
 
@@ -11,8 +12,8 @@ use crate::write::replication;
 use citius_rpc::{Deadline, Fault, Usage, race};
 use citius_wire::{Closing, Owner, Published, Put, WriteType};
 
-/// Sends a small file to the workers that its write type requires. If the file was published, the reply has its new
-/// key.
+/// Sends a small file to the workers that its write type requires. If a worker also wrote the file to its under-store,
+/// the reply has the `FileKey` of that stored version.
 pub(super) async fn put(target: Target<'_>, content: Vec<u8>, closing: Closing) -> Result<Published, Error> {
     let Target { client, routes, created } = target;
     let owner = routes.owner(created.place, 0).ok_or_else(no_worker_for_file)?;

@@ -10,11 +10,13 @@ use core::time::Duration;
 
 /// The backoff between retries while another writer holds the path's writer lease.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
-/// The longest that a new write waits for the overdue upload of the file's previous version.
+/// If new versions of a file keep cancelling its upload, the next write pauses so that one upload can finish. This is
+/// the longest pause.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AsyncClient {
-    /// Repeats a change while another writer has its path, for at most [`Config::timeout`](crate::Config::timeout).
+    /// Retries a change while another writer has the same path open, for at most
+    /// [`Config::timeout`](crate::Config::timeout).
     ///
     /// # Errors
     /// The last error of the change.
@@ -35,8 +37,9 @@ impl AsyncClient {
         }
     }
 
-    /// Aborts a new writer, and waits until the previous version of its file has been uploaded to the under-store. A
-    /// timeout is not an error.
+    /// Aborts a new writer, and waits until the previous version of its file has been uploaded to the under-store. Each
+    /// new version cancels the upload of the previous one, so a file that is rewritten constantly would otherwise never
+    /// be uploaded. A timeout is not an error.
     #[boxed]
     pub(super) async fn give_way_to_upload(&self, writer: AsyncWriter) {
         let path = writer.path().clone();

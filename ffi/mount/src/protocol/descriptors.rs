@@ -1,8 +1,8 @@
 //! Inspects `/proc` to find the descriptors that a process has for a file. FUSE reports all closes alike, so it cannot
 //! tell the last close from the close of a duplicate, such as a shell makes for `>` or NumPy for `tofile`.
 //!
-//! Budget: one hop to a blocking thread, one system call for each descriptor of the process, and three more for each
-//! that has a path.
+//! Cost: one switch to a blocking thread, and one system call per descriptor of the process. Each descriptor that
+//! refers to a path takes three more.
 
 use crate::tree::{Close, CloseQuestion, NodeId};
 use core::time::Duration;
@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 /// The time limit for reading `/proc`. It prevents a deadlock: a process that closes files in `execve` may hold a lock
 /// that `/proc` needs until the close is answered.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most descriptors that are searched for a duplicate. A longer search would usually cost more than publishing the
-/// file.
+/// On a close, the process's descriptors are searched for another one of the same file, to avoid publishing the file
+/// too early. The search is skipped above this many descriptors, where it would usually cost more than publishing.
 const DESCRIPTORS_MAX: usize = 256;
 /// Standard output and standard error.
 const OUTPUTS: [&str; 2] = ["fdinfo/1", "fdinfo/2"];

@@ -7,8 +7,8 @@ use crate::tree::{LOG_CHECK_INTERVAL, LogKind, NodeId};
 use std::sync::Arc;
 
 impl Server {
-    /// Publishes open log files as they become due, and never returns. Each publication runs as its own task, because
-    /// cancelling it would lose the file's buffered writes.
+    /// Periodically uploads log files that programs keep open, so that other clients see the new lines. Never returns.
+    /// Each upload runs as its own task, because cancelling it would lose the file's buffered writes.
     pub(super) async fn publish_logs(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(LOG_CHECK_INTERVAL).await;

@@ -187,7 +187,8 @@ impl Reply {
         (ENTRY_BYTES + DIRENT_BYTES + name.len()).next_multiple_of(8)
     }
 
-    /// Appends a `fuse_attr`. A directory has one link, which tells `find` that its subdirectories are not counted.
+    /// Appends a `fuse_attr`. Directories report a link count of 1, which tells `find` not to infer the number of
+    /// subdirectories from it.
     fn stat(self, Entry { inode_number, metadata, links, .. }: &Entry) -> Self {
         let times = [metadata.accessed_ns, metadata.modified_ns, metadata.changed_ns];
         self.u64s(&[*inode_number, metadata.length, metadata.length.div_ceil(512)])
@@ -259,9 +260,9 @@ impl Device {
         if Self::is_unmounted(&self.0)? { Ok(()) } else { sent }
     }
 
-    /// Drops the kernel's cached attributes of a node. If `pages` is true, it also drops the cached content, which
-    /// blocks until the node's reads and writes are answered. Returns whether the kernel knows the node. If it does, it
-    /// ignores the attributes in all replies that are in flight.
+    /// Drops the kernel's cached attributes of a node. The kernel then also ignores the node's attributes in replies
+    /// that are in flight. If `pages` is true, the cached content is dropped too, which blocks until the node's reads
+    /// and writes are answered. Returns whether the kernel knows the node.
     pub(crate) fn invalidate(&self, node: NodeId, pages: bool) -> bool {
         let range = Reply::default().u64s(&[node.0, if pages { 0 } else { u64::MAX }, 0]);
         self.send(NOTIFY_INVALIDATE_INODE, 0, &range).is_ok()

@@ -11,8 +11,9 @@
 //!   standard output.
 //! - `logs` periodically publishes log files that programs keep open.
 //!
-//! The protocol is our own code because no library can take over a live mount and also pass files through: fuser
-//! insists on `INIT`, and fuse-backend-rs lacks passthrough.
+//! No FUSE library is used, because none supports both passthrough and taking over a live mount. The `fuser` crate
+//! requires an `INIT` request, which the kernel sends only to a mount's first server. `fuse-backend-rs` lacks
+//! passthrough.
 
 mod descriptors;
 mod interrupts;

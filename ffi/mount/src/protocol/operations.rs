@@ -32,8 +32,8 @@ const MORE_FEATURES: u32 = 1 << 30;
 const FEATURE_EXPIRE_ONLY: u32 = 1 << 3;
 const FEATURE_DIRECT_IO_ALLOW_MMAP: u32 = 1 << 4;
 const FEATURE_PASSTHROUGH: u32 = 1 << 5;
-/// The stacking depth declared for passthrough. Backing files are not on a stacked file system, and a depth of 1 still
-/// allows overlayfs on top of the mount.
+/// The `max_stack_depth` for FUSE passthrough. A depth of 1 is enough, because the backing files are not on a stacked
+/// file system such as overlayfs. It also leaves room for overlayfs on top of this mount.
 const STACK_DEPTH: u32 = 1;
 /// The most background requests, such as read-ahead and releases, that the kernel keeps in flight.
 const BACKGROUND_REQUESTS_MAX: u16 = 256;
@@ -178,8 +178,8 @@ impl Server {
         let purpose = if flags & GETATTR_HAS_HANDLE == 0 { StatPurpose::Inquiry } else { StatPurpose::Length };
         let entry = match vfs.metadata(request.node, purpose).await {
             Err(error) if error.errno() != Errno::STALE => return Err(error),
-            // The kernel retries only once after `ESTALE`, and this is that retry. Its lookup has just found the node,
-            // so return the known attributes instead of failing again.
+            // After `ESTALE`, the kernel looks the path up again and retries, but only once. This is that retry, so
+            // another error would reach the program. Return the attributes known from that lookup instead.
             Err(_) if self.retries.has_just_found(request) => vfs.known_entry(request.node),
             entry => entry.inspect_err(|_| self.retries.note_refusal(request)),
         };
@@ -484,9 +484,11 @@ impl Server {
         Ok(entries.iter().fold(Reply::default(), |reply, entry| reply.listed(entry, self.timeouts)))
     }
 
-    /// Drops pages of an older file version from the kernel's cache. For a file that uses locks, it first stores the
-    /// last byte in the page cache, which forces the kernel to adopt the new length. A `GETATTR` reply is not enough:
-    /// the kernel ignores it if an invalidation overtakes it, and reads would then stop at the old length.
+    /// Drops pages of an older file version from the kernel's cache.
+    ///
+    /// If programs lock the file, this first stores its last byte in the page cache, which forces the kernel to adopt
+    /// the new length. Reporting the length in a `GETATTR` reply is not enough. The kernel ignores that reply if an
+    /// invalidation arrives while it is in flight, and reads would then stop at the old length.
     pub(super) async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
         let refresh = async {
             if let Some((offset, byte)) = self.vfs.last_locked_byte(node).await {
@@ -516,9 +518,9 @@ impl Server {
     }
 }
 
-/// Converts the flags of an open. Write-only handles bypass the page cache, because they cannot read their bytes back.
-/// Handles with `O_SYNC` or `O_DSYNC` use the cache anyway: only then does the kernel send a single fsync for a write
-/// that takes several requests.
+/// Converts the flags of an open. Write-only handles bypass the page cache, because they never read from it. Handles
+/// with `O_SYNC` or `O_DSYNC` are the exception. A large write takes several FUSE requests: with the cache it is synced
+/// once at the end, and without it after every request.
 fn open_flags(flags: OFlags, request: &Request, attempt: Attempt) -> OpenFlags {
     OpenFlags {
         can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),

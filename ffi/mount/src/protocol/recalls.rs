@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
-/// The most directories whose names are dropped at the same time. Each takes a thread.
+/// The maximum number of directories whose entries are invalidated in the kernel's cache at once. Each takes a thread.
 pub(crate) const DIRECTORIES_MAX: usize = 16;
 /// How often to check for expired leases.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,8 +27,9 @@ pub fn can_die_in_recall() -> bool {
 }
 
 impl Server {
-    /// Lets the kernel cache metadata for the duration of a lease. A lost recall can leave that cache stale for up to
-    /// `SESSION_TERM`, so leases stay off if the configured attribute timeout is shorter.
+    /// Lets the kernel cache metadata until the master recalls (revokes) the lease on it. If the master's message is
+    /// lost, the cache can be stale for up to `SESSION_TERM`. So leases stay off if the configured attribute timeout is
+    /// shorter.
     pub(crate) fn enable_leases(&self) {
         if self.wants_leases && self.timeouts.attributes >= citius_wire::SESSION_TERM {
             self.vfs.enable_leases();
@@ -55,8 +56,8 @@ impl Server {
     /// Invalidates names and their attributes in the kernel's cache, in the background. `names` must be grouped by
     /// directory.
     pub(crate) fn drop_names(self: &Arc<Self>, names: Vec<LeasedName>) {
-        // Without leases there is nothing to drop: cached names expire by themselves, even if the kernel keeps the
-        // directory's listing.
+        // If this mount does not use metadata leases, no invalidation is needed. The kernel's cached names then time
+        // out by themselves, even if it keeps the directory's listing.
         if names.is_empty() || !self.wants_leases {
             return;
         }
@@ -71,17 +72,22 @@ impl Server {
         });
     }
 
-    /// Invalidates the attributes of a node, and returns whether the kernel knows the node. A node that was already
-    /// refreshed is skipped: a late notification would make the kernel ignore that a locked file has shrunk, and pad a
-    /// read with zeros.
+    /// Invalidates a node's attributes in the kernel's cache, and returns whether the kernel knows the node.
+    ///
+    /// The node is skipped if the kernel has already dropped its leased attributes. A second invalidation would make
+    /// the kernel ignore an attribute reply that is in flight. It could then miss that a locked file has shrunk, and
+    /// pad a read with zeros.
     fn recall_attributes(&self, node: NodeId) -> bool {
         let _notifying = self.recalling.lock();
         self.vfs.is_refreshed(node) || self.device.invalidate(node, false)
     }
 
-    /// Expires names in the kernel's cache now, and recently cached ones again after `REPEAT_INTERVAL`. `unknown` holds
-    /// the nodes that the kernel did not know at the first invalidation, and only their attributes are dropped again.
-    /// Doing so for other nodes would make the kernel ignore an attribute reply that a read is waiting for.
+    /// Expires names in the kernel's cache. Recently cached names are expired again after `REPEAT_INTERVAL`, because a
+    /// reply that was in flight may have put them back.
+    ///
+    /// The second pass also drops the attributes of the nodes in `unknown`, which the kernel did not know at the first
+    /// invalidation. It leaves other nodes' attributes alone, because the kernel might otherwise ignore an attribute
+    /// reply that a read is waiting for.
     async fn expire_twice(self: Arc<Self>, mut names: Vec<LeasedName>, unknown: Arc<HashSet<NodeId>>) {
         self.expire_names(names.clone(), None).await;
         names.retain(|name| name.age < REPEAT_INTERVAL);

@@ -1,8 +1,8 @@
 //! Serves a mount until it is unmounted, or until it is asked to make way for the next server.
 //!
-//! One thread reads and starts all requests, so they queue for the locks of the `Vfs` in the kernel's order. That keeps
-//! a release, which no program waits for, ahead of later calls. A request that has to wait, or copies many bytes,
-//! continues as a task.
+//! One thread reads and starts all requests, so they queue for the locks of the `Vfs` in the kernel's order. So later
+//! calls cannot overtake a FUSE `RELEASE`, which the kernel sends asynchronously after a close. A request that has to
+//! wait, or copies many bytes, continues as a task.
 //!
 //! If a lookup, stat, open or small read is the only running request, it stays on the reader thread until it completes
 //! or the next request arrives. That saves waking two other threads.
@@ -49,7 +49,8 @@ pub struct ServerConfig {
     pub root: NamespacePath,
     /// The write type, which says where a file's data is when `close` returns.
     pub write_type: WriteType,
-    /// Whether the upload of a `cache-through` file with a temporary name is delayed until the file is renamed.
+    /// Whether a file whose name looks temporary is uploaded only after it is renamed. This applies to the write type
+    /// `cache-through`, which otherwise uploads a file before `close` returns.
     pub holds_back_temporary: bool,
     /// Whether new files, mkdirs and deletes are acknowledged locally and sent to the cluster later; see
     /// [`Config`](crate::Config::writes_back).
@@ -60,8 +61,8 @@ pub struct ServerConfig {
     pub attribute_timeout: Duration,
     /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
     pub wants_passthrough: bool,
-    /// Whether the kernel caches names until their lease is recalled. See
-    /// [`can_die_in_recall`](crate::can_die_in_recall).
+    /// Whether the kernel caches a directory's entries until the master revokes this mount's lease on that directory.
+    /// See [`can_die_in_recall`](crate::can_die_in_recall).
     pub wants_leases: bool,
     /// How the programs on the mount get their permissions.
     pub callers: Callers,
@@ -73,7 +74,8 @@ pub struct Server {
     pub(crate) callers: Callers,
     pub(crate) vfs: Vfs,
     pub(crate) device: Device,
-    /// A second descriptor of /dev/fuse, which is watched for new requests while a call waits on the reader thread.
+    /// A second descriptor of /dev/fuse. While the thread that reads requests is waiting for a call to finish, it
+    /// watches this descriptor for new requests.
     requests: Watched,
     /// See [`Session::number`].
     pub(crate) number: Option<String>,
@@ -98,8 +100,8 @@ struct Calls {
     own_work: usize,
     /// Whether all further requests are left to the next server.
     is_closed: bool,
-    /// Whether the server is winding down. It starts no `OwnWork`, and accepts only requests that running work may be
-    /// waiting for.
+    /// Whether the server is shutting down. It then starts no background work, and accepts only requests that running
+    /// work may be waiting for.
     is_draining: bool,
 }
 
@@ -132,8 +134,8 @@ impl RunningCall {
 impl Calls {
     fn admits(&self, opcode: Opcode) -> bool {
         use Opcode::{Read, Write};
-        // During shutdown, still accept reads and writes if a running call may invalidate a file's page cache, because
-        // the invalidation waits for them.
+        // A running call may invalidate a file's page cache, which blocks until the file's pending reads and writes are
+        // answered. So while such a call runs, accept reads and writes even during shutdown.
         let may_drop_pages =
             || self.running.values().any(|call| !call.is_waiting && !matches!(call.opcode, Read | Write));
         !self.is_closed
@@ -142,9 +144,9 @@ impl Calls {
 }
 
 impl Server {
-    /// Prepares to serve a new mount, or takes one over. The client must not serve another mount, because it holds the
-    /// mount's locks and leases. `drafts_dir` is a folder for the changes of open files, the same for each server of
-    /// the mount. It is created if it is missing.
+    /// Prepares to serve a new mount, or takes one over from a previous server process. Each mount needs its own
+    /// `client`, because locks and leases belong to the client. `drafts_dir` stores the unpublished changes of open
+    /// files, and must stay the same across restarts. It is created if it is missing.
     ///
     /// # Errors
     /// If the mount cannot be taken over.
@@ -225,7 +227,8 @@ impl Server {
             let too_old =
                 |error| io::Error::other(format!("cannot take the mount over, which needs Linux 6.9: {error}"));
             server.device.resend().map_err(too_old)?;
-            // A kernel that can resend requests can also expire names, which leases need.
+            // Metadata leases need a kernel that can expire cached directory entries on request. The resend has
+            // succeeded, so this kernel is new enough.
             server.enable_leases();
         }
         Ok(server)
@@ -297,8 +300,8 @@ impl Server {
         self.close_when(|| !self.vfs.has_unsaved_drafts()).await;
     }
 
-    /// As [`Server::retire`], for a process that cannot wait. Changes that are not saved locally are published to the
-    /// cluster, so that programs can keep writing under the next server.
+    /// As [`Server::retire`], for a process that cannot wait. The next server can restore only changes that are saved
+    /// locally. All others are published to the cluster now, so that programs can keep writing after the restart.
     ///
     /// # Errors
     /// If a file's changes are lost. The program that writes the file gets `EIO`.
@@ -343,8 +346,8 @@ impl Server {
         ended.await.map_err(io::Error::other)?
     }
 
-    /// Reads and starts requests until the mount is idle. Budget: a read for each request, and a poll before each
-    /// sleep.
+    /// Reads and starts requests until the mount is idle. This costs one `read` for each request, and a `poll` before
+    /// each sleep.
     fn read_requests(self: &Arc<Self>) -> io::Result<()> {
         // Pre-fault the buffer. If the process were killed during a page fault in it, the request being copied would
         // fail with EIO instead of going to the next server.
@@ -484,8 +487,8 @@ impl Server {
         })
     }
 
-    /// Waits until `can_end` holds and the next server could repeat all running requests, and then stops accepting
-    /// requests.
+    /// Stops accepting requests as soon as `can_end` returns true and all running requests are safe to abandon. The
+    /// kernel resends abandoned requests to the next server process.
     pub(crate) async fn close_when(&self, can_end: impl Fn() -> bool) {
         let try_to_close = || {
             let mut calls = self.calls.lock();

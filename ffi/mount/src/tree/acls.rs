@@ -1,7 +1,7 @@
 //! Exposes POSIX ACLs as Linux extended attributes, and computes the permissions of new files and directories.
 //!
-//! Budget: the kernel asks for the ACL in most permission checks. That costs a request to the master only if `stat` has
-//! reported that the file has an ACL.
+//! Expected cost: the kernel asks for the ACL in most permission checks. That costs a request to the master only if
+//! `stat` has reported that the file has an ACL.
 
 use super::metadata::{PERMISSIONS, now_ns};
 use super::path_locks::Access;
@@ -73,8 +73,8 @@ impl Vfs {
         file.publish().await?;
         let change = match kind {
             AclKind::Access => AclChange { access: replace_by(new), ..AclChange::default() },
-            // The cluster treats a directory without a mode as open to all, so also store the mode that this mount
-            // shows for it.
+            // This directory has no stored mode, so the cluster treats it as open to all. Along with the default ACL,
+            // store the mode that this mount shows, so that the change does not make the directory appear open.
             AclKind::Default
                 if self.client().stat(&path).await?.attributes.and_then(|set| set.mode).is_none() && !shown.has_acl =>
             {
@@ -122,8 +122,8 @@ impl Vfs {
                     Some(group).filter(|group| !is_inherited && user.is_in(group) && group != user.primary_group());
                 (attributes.owner, attributes.group) = (None, group);
             }
-            // Set owner, group and mode explicitly. Otherwise the entry would inherit them from a directory that other
-            // users may write to.
+            // Set owner, group and mode explicitly. An entry without its own takes those of its directory, which might
+            // let other users write to it.
             None if may_inherit => {
                 (attributes.owner, attributes.group) = (Some(config.users.name(metadata.uid)), Some(group));
                 attributes.mode.get_or_insert(metadata.mode & PERMISSIONS);
@@ -164,8 +164,9 @@ impl Vfs {
         self.keep_givable(&mut attributes).await.map(|()| (attributes, acl))
     }
 
-    /// Returns permissions for a new file that are no wider than those in `metadata`. The group bits are limited to the
-    /// bits for others, unless the new file gets the same group and the old file has no ACL.
+    /// Returns permissions for a new file that are no wider than those in `metadata`. The group bits are kept only if
+    /// the new file gets the same group and the old file has no ACL. Otherwise they could apply to additional users, so
+    /// the group gets no more than the bits for others.
     pub(super) async fn rights_like(&self, metadata: Metadata) -> Result<Attributes> {
         let mut rights = metadata.to_attributes(&self.config);
         self.keep_givable(&mut rights).await?;
@@ -205,8 +206,9 @@ impl Vfs {
         })
     }
 
-    /// Returns the permissions of a node, from the cache if they are recent or the node has lost its name. Returns
-    /// `None` if the master does not find the path, or if a nameless node has none cached.
+    /// Returns the permissions of a node. Uses the cached ones if they are recent, or if the node no longer has a path,
+    /// as after an unlink. Returns `None` if the master does not find the path, or if there is neither a path nor a
+    /// cached value.
     async fn permissions(&self, id: NodeId) -> Result<Option<Arc<Permissions>>> {
         let (known, changed_ns) =
             self.nodes.lock().get(id).map(|node| (node.permissions.clone(), node.record.metadata.changed_ns))?;
@@ -242,8 +244,8 @@ fn id_of(tag: &AclTag, config: &Config) -> u32 {
     }
 }
 
-/// Parses an ACL in Linux's xattr format. Ids that occur in the `old` ACL keep their names, even if this host does not
-/// know them.
+/// Parses an ACL in Linux's xattr format. That format has numeric ids, but the cluster stores names. Each id is first
+/// matched against the entries of the `old` ACL, which preserves the names that this host does not know.
 fn decode(value: &[u8], old: Option<&Acl>, config: &Config) -> Option<Acl> {
     let with_id = |id| {
         old.into_iter()

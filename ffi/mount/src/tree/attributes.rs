@@ -156,8 +156,9 @@ impl Vfs {
         let is_foreign = file.is_of_another_user()?;
         let mut must_publish = false;
         if (change.uid.is_some() || change.gid.is_some() || locks_out) && self.restricted_user().await?.is_some() {
-            // Ignore a uid or gid that `stat` already reports, as `cp -a` and tar set it again. Such an id may be a
-            // placeholder for an owner or group whose name this host does not know, and must not overwrite that name.
+            // Ignore a chown to the uid or gid that `stat` already reports. `cp -a` and tar make such calls. The
+            // reported id may be a placeholder for an owner or group whose name this host does not know, and must not
+            // overwrite that name.
             let shown = file.record()?.metadata;
             (change.uid, change.gid) =
                 (change.uid.filter(|id| *id != shown.uid), change.gid.filter(|id| *id != shown.gid));

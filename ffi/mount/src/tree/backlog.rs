@@ -45,8 +45,8 @@ impl Vfs {
         Ok(wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?)
     }
 
-    /// Records that a path changes. The write-back queue then treats the name as taken, and `wait_for_backlog` covers
-    /// the path. Call this for each path that changes.
+    /// Call this for each path that changes. The write-back queue then stops assuming that no file has this name, and
+    /// `wait_for_backlog` also waits for this path.
     pub(super) fn note_change(&self, path: &str) {
         self.queue().note_name(path);
         if self.is_async() || self.holds_back() && is_temporary_path(path) {

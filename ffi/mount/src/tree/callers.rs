@@ -157,8 +157,8 @@ impl Vfs {
         Ok(Some(user).filter(|user| !user.is_superuser()))
     }
 
-    /// Checks that the caller may write a path, by sending an empty change of attributes. The master allows that to the
-    /// owner and to users with write access, and names them in its audit log.
+    /// Checks that the caller may write a path, by sending an empty change of attributes. The master accepts it only
+    /// from the owner and from users with write access, and records the caller in its audit log.
     pub(super) async fn authorize_write(&self, path: &str) -> Result<()> {
         let is_checked = self.config.kernel_checks_modes && !self.config.acts_for_callers;
         if is_checked || self.restricted_user().await?.is_none() {
@@ -170,8 +170,9 @@ impl Vfs {
         }
     }
 
-    /// On a multi-user mount, waits until the just-closed new files of a directory are published. Otherwise the
-    /// directory's modification time could appear to change by itself later, after another user's lookup.
+    /// On a multi-user mount, waits until the just-closed new files of a directory are committed to the cluster. Each
+    /// commit updates the directory's modification time. Without the wait, a caller could get the old time, and later
+    /// see it change for no apparent reason when another user's lookup refreshes it.
     pub(super) async fn wait_for_closed_files(&self, directory: Option<NodeId>) {
         let Some(directory) = directory.filter(|_| self.config.acts_for_callers) else { return };
         let is_closed = |Node { record, is_closing, .. }: &&Node| {
@@ -197,8 +198,9 @@ impl Vfs {
         }
     }
 
-    /// Whether the node's cached metadata may still be shown to the caller. As in the kernel, writing a file does not
-    /// invalidate the metadata of its directory.
+    /// Whether the node's cached metadata may still be shown to the caller. The master must have allowed that recently,
+    /// and the node must be unchanged since. A directory counts as changed only if its ctime differs, so writing to a
+    /// file in it does not count.
     pub(super) fn is_viewer(&self, node: &Node) -> bool {
         let is_unchanged = |viewer: &Viewer| match node.record.metadata.kind() {
             FileType::Directory => node.record.metadata.changed_ns == viewer.changed_ns,
@@ -248,8 +250,8 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Asks the master to authorize an open that it would otherwise never check. That happens if the open is served
-    /// from unpublished local content, or if its writes may be published as another user.
+    /// Asks the master whether the caller may open the file. The master would not otherwise see this user's access if
+    /// the open is served from unpublished local content, or if its writes may be published as another user.
     pub(super) async fn authorize(&mut self, flags: OpenFlags) -> Result<()> {
         let vfs = self.vfs;
         let record = self.record()?;
@@ -258,8 +260,9 @@ impl Editor<'_> {
             return Ok(());
         }
         let Some(path) = vfs.path((self.id, None)) else {
-            // The node has lost its name, so the master cannot check read access. If the kernel is retrying this open
-            // after `ESTALE`, refuse another user's file here, unless the caller is root.
+            // The node no longer has a path, as after an unlink, so the master cannot check read access. Refuse the
+            // open here if it is the kernel's retry after `ESTALE` and the file is open as another user. Root is
+            // exempt.
             let is_refused = flags.is_retry() && is_foreign && vfs.caller.uid != ROOT_UID;
             return match vfs.last_path(self.id).filter(|_| flags.may_change()) {
                 _ if is_refused => Err(Errno::ACCESS.into()),
@@ -307,7 +310,8 @@ impl Editor<'_> {
             }
             Err(error) => return Err(error),
         }
-        // Read through the caller's open from now on, because the other user may lose read access first.
+        // From now on, read with the file that the caller has opened. The other user might lose read access while the
+        // caller still has it.
         if let Some(open) = &mut *self.open
             && let Some(version) = open.tracked().version()
             && version.is(&allowed).await
@@ -319,14 +323,15 @@ impl Editor<'_> {
 
     /// Ties the open file to the stable id (an id that survives renames) of the file now at its path.
     ///
-    /// It first checks that the user who has the file open may read the one at the path. Even with equal bytes that may
-    /// be a different file, and its later versions may be fetched with other users' permissions.
+    /// It first checks that the user who has the file open may read the one at the path. The path may now hold a
+    /// different file, even if the bytes are equal. Without the check, this user could read later versions of that
+    /// file, fetched with other users' permissions.
     async fn identify_for_own_user(&mut self) -> Result<Standing> {
         let standing = self.revalidate(Occasion::Open).await?;
         let Some(open) = self.open.as_mut().filter(|_| standing == Standing::Current) else { return Ok(standing) };
         open.tracked_mut().identify().await?;
         self.update_node();
-        // Check again, because another file may have taken the path before the id was assigned.
+        // Check again, because another file may have taken the path before `identify` fetched the stable id.
         self.revalidate(Occasion::Open).await
     }
 }

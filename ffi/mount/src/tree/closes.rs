@@ -3,7 +3,8 @@
 //! linked or unlocked. Closes by shells and child processes that did not write publish nothing. Nor does closing a
 //! duplicated descriptor, if the process is known to still have the file open.
 //!
-//! The kernel sends FUSE `RELEASE` asynchronously, so two cases would otherwise reach other hosts too late:
+//! The kernel reports the release of a handle (FUSE `RELEASE`) asynchronously, so the program does not wait for it. In
+//! two cases, the mount acts earlier so that other hosts see the change in time:
 //! - A file that was only created or emptied is published when its opener closes its last descriptor.
 //! - If a memory mapping outlives its descriptor, any write of its pages may be the last. So before the mount answers
 //!   such a write, it tells the master that a close is coming, which makes opens on other hosts wait.
@@ -29,7 +30,8 @@ const ANNOUNCEMENT_INTERVAL: Duration = CLOSE_NOTICE.checked_div(4).expect("it i
 pub enum Close {
     /// The process that has opened the file has no descriptor of it left.
     Last,
-    /// The opener still has a descriptor of the file, or another process is closing it.
+    /// The closing process is not the one that opened the file, or it still has a writable descriptor of the file. Also
+    /// used when the remaining descriptors do not matter.
     InPassing,
     /// The closing process still has another writable descriptor for the same inode on this mount, as after `dup`.
     OfDuplicate,
@@ -54,16 +56,15 @@ pub enum CloseQuestion {
 pub(super) enum Publication {
     /// A program has caused the publication, for example by a close or an fsync.
     Requested,
-    /// The periodic publication of a log file that stays open is due.
+    /// A log file that stays open is published periodically, and the next publication is due.
     Interim,
-    /// The periodic publication is due for a file that is a process's redirected standard output, written without
-    /// `O_APPEND`.
+    /// Like `Interim`, but the file is a process's redirected standard output, written without `O_APPEND`.
     OfOutput,
 }
 
 impl Vfs {
-    /// Returns what `flush` needs to know about the closing process, or `None` if the kind of close makes no
-    /// difference.
+    /// Returns what the caller must find out about the closing process's descriptors before it calls `flush`. Returns
+    /// `None` if they do not affect whether this close publishes the file.
     pub fn question_of_close(&self, id: NodeId, handle: Handle, owner: u64) -> Option<CloseQuestion> {
         let nodes = self.nodes.lock();
         let node = nodes.get(id).ok().filter(|node| handle.can_write() && node.record.stage != Stage::Queued)?;
@@ -153,8 +154,8 @@ impl Vfs {
         published.and(unlocked)
     }
 
-    /// Publishes the new, empty files that still count as open after an unmount. They exist because the kernel discards
-    /// the `RELEASE` requests that it has not sent yet.
+    /// Publishes the new, empty files that still count as open after an unmount. Such files remain because, at an
+    /// unmount, the kernel discards the `RELEASE` requests that it has not sent yet.
     pub async fn finish(&self) -> Result<()> {
         self.publish_where(|record| record.version.is_none() && record.metadata.length == 0).await
     }
@@ -248,7 +249,7 @@ impl Editor<'_> {
     }
 
     /// Stores the file's permissions with its unpublished changes. If another host renames or deletes the file,
-    /// publishing creates a new file at the path, which must not be accessible to more users than the old one.
+    /// publishing creates a new file at the path. The new file must not be accessible to more users than the old one.
     async fn keep_rights(&mut self) -> Result<()> {
         let record = self.record()?;
         if record.version.is_some() && record.metadata.has_permissions {

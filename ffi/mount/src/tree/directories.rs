@@ -1,9 +1,10 @@
 //! Directory listings. Entries are ordered by a hash of their names, which is also their `readdir` offset. So a reader
 //! neither misses nor repeats an entry when the directory changes, or when another process takes the mount over.
 //!
-//! Sorting by hash needs all entries. To answer sooner, a large directory is *split* at the end of an early page of the
-//! master's listing: the entries up to that name (the *head*) are returned first. The split name is kept as long as the
-//! node exists. A bit in each offset shows whether the reader started before the split, and so which order it needs.
+//! Sorting by hash needs all entries. To answer sooner, a large directory is *split* in two parts, which are sorted
+//! separately. The *head* has the first pages of the master's listing, and is returned before the *tail* has arrived.
+//! The name that divides them is kept as long as the node exists. A reader that began before the directory was split
+//! still needs the unsplit order, so a bit in each offset tells which order it belongs to.
 //!
 //! A listing under a metadata lease is cached both here and in the kernel. Each open checks the lease, so it never gets
 //! an outdated listing. The kernel has one cache for all handles of a directory, so only handles with the same lease
@@ -90,7 +91,8 @@ struct LeasedListing {
     lease: Lease,
     asked_at: Stamp,
     listing: OnceLock<Arc<Listing>>,
-    /// Whether the kernel's cache has been refilled under this lease, and so holds no older listing.
+    /// Whether the kernel's cached listing of the directory was discarded and refilled after this lease was granted. If
+    /// so, the kernel holds no older listing.
     is_in_kernel: AtomicBool,
     /// Whether the listing has files that are not in the under-store yet. Metadata leases do not cover such files, so
     /// the listing cannot be reused.
@@ -118,8 +120,9 @@ struct Unfinished {
 }
 
 impl Listing {
-    /// Whether a `readdir` at `offset` can continue from this listing. The listing must have the following entries, and
-    /// be sorted as the one that produced the offset: as a whole, or in a head and a tail.
+    /// Whether a `readdir` at `offset` can continue from this listing. The listing must have the entries after
+    /// `offset`. It must also be in the same order as the listing that produced the offset: a large directory may be
+    /// sorted in two separate parts instead of as a whole.
     fn continues(&self, offset: u64) -> bool {
         let has_order = offset <= PARENT_OFFSET || self.is_split == (offset & IN_SPLIT != 0);
         has_order && (self.rest.is_none() || self.by_offset.last_key_value().is_some_and(|(last, _)| offset < *last))

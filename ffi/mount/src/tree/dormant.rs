@@ -21,8 +21,8 @@ pub(super) struct Dormant {
 }
 
 impl Dormant {
-    /// Converts a node to its compact form. Returns `None` if the node is in use, has lost its name, or has state that
-    /// the compact form cannot hold.
+    /// Converts a node to its compact form. Returns `None` if the node is in use, is no longer in any directory, or has
+    /// state that the compact form cannot hold.
     pub(super) fn of(node: &Node) -> Option<Self> {
         let record = &node.record;
         let is_in_use = record.handles > 0 || record.backing.is_some() || Arc::strong_count(&node.content) > 1;

@@ -105,7 +105,7 @@ impl Editor<'_> {
         handle.check(self.vfs.nodes.lock().get(self.id)?)
     }
 
-    /// Sets the node's open file, which uses the permissions of `user`.
+    /// Makes `open` the node's open file, and records that it is accessed with the permissions of `user`.
     pub(super) fn begin(&mut self, user: &Vfs, open: OpenFile) {
         *self.open = Some(open);
         drop(user.nodes.lock().update(self.id, |node| node.record.file_uid = user.caller.uid));

@@ -14,7 +14,7 @@ use citius_client::{Attributes, Draft, FILE_BYTES_MAX, Status, Time, TrackedFile
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
-/// The smallest file that the under-store is asked to copy. Shorter files are copied faster through the cache.
+/// The minimum file size for a server-side copy in the under-store. Smaller files are copied faster through the cache.
 const STORE_COPY_BYTES_MIN: u64 = 1 << 20;
 const WRITE_RIGHTS: u32 = 0o222;
 
@@ -25,8 +25,8 @@ pub struct Write<'a> {
     pub bytes: &'a [u8],
     /// The offset in the file, or `None` to append.
     pub offset: Option<u64>,
-    /// The lock owner id of the writing process, whose close publishes the bytes. If it is unknown, any close of a
-    /// writable handle publishes them.
+    /// Identifies the writing process by its FUSE lock owner id. The bytes are published when that process closes the
+    /// file. If this is `None`, any close of a writable handle publishes them.
     pub author: Option<u64>,
     /// The thread that writes.
     pub thread: u32,
@@ -48,8 +48,8 @@ impl Vfs {
         file.authorize(flags).await?;
         if let Err(error) = file.prepare_open(flags).await {
             if flags.can_write {
-                // Disable FUSE passthrough for the file before the kernel retries this open. A reader that started
-                // passthrough in between would lock the writer out.
+                // Disable FUSE passthrough for the file before the kernel retries this open. Otherwise a reader could
+                // open it in passthrough mode first, and it could then not be opened for writing.
                 self.nodes.lock().mark_mutable(id);
             }
             return Err(error);
@@ -76,8 +76,8 @@ impl Vfs {
         }
         let (metadata, attributes) = self.describe_new(&path, FileType::RegularFile, &new).await?;
         let mut draft = self.new_file(&path);
-        // Bypass the write-back queue for a file opened with `O_APPEND`: a log stays open for long, and other hosts may
-        // append to it too.
+        // Bypass the write-back queue for a file opened with `O_APPEND`. It is typically a log file, which stays open
+        // for long and to which other hosts may append too.
         let claim = if flags.appends { None } else { self.claim_name(new.parent, &path).await? };
         self.note_change(&path);
         match claim {
@@ -150,7 +150,7 @@ impl Vfs {
         if write.call.is_none() && !expects_close { file.announce_close().await } else { Ok(()) }
     }
 
-    /// Has the under-store copy all of a file into a new, empty file, and publishes the copy. Returns the length, or
+    /// Asks the under-store to copy a whole file into a new, empty file, and publishes the copy. Returns the length, or
     /// fails with `EOPNOTSUPP` if the caller should read and write instead.
     pub async fn copy(&self, from: NodeId, to: NodeId, handle: Handle, bytes_max: u64) -> Result<u64> {
         let ([_, path], _guard) = self.lock_paths([(from, None), (to, None)], Access::Use).await;
@@ -179,8 +179,8 @@ impl Vfs {
     }
 }
 
-/// Maps to `EEXIST` the errors which mean that another host is writing the name, or has created a directory there since
-/// the lookup.
+/// Converts an error to `EEXIST` if another host has taken the name. That host is either writing a file there, or has
+/// created a directory there since the lookup.
 pub(super) fn exists_if_busy(error: citius_client::Error) -> Error {
     match error.status() {
         Status::FileBusy | Status::Conflict | Status::IsADirectory => Errno::EXIST.into(),
@@ -210,7 +210,7 @@ impl Editor<'_> {
     }
 
     /// Fails with `EROFS` if the file's under-store is read-only. Programs expect that from `open`, but the cluster
-    /// would report it only at publication.
+    /// would report it only later, when the written data is committed.
     async fn check_writable(&mut self) -> Result<()> {
         let Some(mount) = self.tracked()?.content().await?.map(|file| file.info().mount) else { return Ok(()) };
         let is_read_only = self.vfs.store_mount(mount).await?.is_some_and(|mount| mount.is_read_only);
@@ -238,11 +238,11 @@ impl Editor<'_> {
             (Standing::Current, _) => Ok(()),
             (_, Attempt::First | Attempt::Unknown) => Err(Errno::STALE.into()),
             (Standing::Replaced, Attempt::Last) if !flags.is_appender() => Err(Errno::STALE.into()),
-            // Use the version that is already open. Either it was current when the kernel looked the path up, or it is
-            // being reopened through a descriptor.
+            // The path no longer has this version, but the version is still open here, so use it. That is correct:
+            // either it was current when the kernel looked the path up, or the program is reopening a file descriptor.
             _ if length.is_some() => Ok(()),
-            // The file has vanished from its path again during the kernel's retry, as in log rotation, so create a new
-            // one. That assumes `O_CREAT`, which the kernel does not pass on but nearly all appenders set.
+            // The kernel is already retrying this open, and the file has vanished since its lookup, as in log rotation.
+            // Create a new one. That assumes `O_CREAT`, which the kernel does not pass on but nearly all appenders set.
             _ if flags.is_appender()
                 && let Some(path) = vfs.last_path(self.id) =>
             {
@@ -276,8 +276,9 @@ impl Editor<'_> {
             vfs.nodes.lock().change(self.id, |node| node.record.metadata.touch())?;
         }
         let is_dirty = self.opened()?.is_dirty();
-        // If another host's appends have shifted the local unpublished ones, record that before adding the handle. The
-        // new handle has not seen the old offsets, so it must not count as a stale reader.
+        // If another host has appended first, this host's unpublished appends have moved to higher offsets. Record that
+        // before adding the handle. The new handle has not seen the old offsets, so it must not count as a stale
+        // reader.
         self.note_rebase()?;
         vfs.nodes.lock().update(self.id, |node| {
             let record = &mut node.record;

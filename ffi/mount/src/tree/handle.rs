@@ -1,4 +1,6 @@
-//! FUSE file handles. The 64 bits of a handle encode how the file was opened:
+//! FUSE file handles. The 64 bits of a handle encode how the file was opened. In a writable handle, bits 3 to 31 hold
+//! the node's *epoch*, a counter that changes when unpublished writes are lost. In a read-only handle, they hold the id
+//! of the open *call*.
 //!
 //! ```text
 //!  63         32 31          3      2           1          0
@@ -78,13 +80,15 @@ pub enum Attempt {
     /// The first attempt. The kernel may have found the node in its name cache, so the node may be outdated.
     #[default]
     First,
-    /// The open arrived just after a restart of the FUSE server, so the previous process may already have answered it
-    /// with `ESTALE`. It is treated like a first attempt, but gets `ESTALE` only if that is unavoidable.
+    /// Either the first or the second attempt: the FUSE server has just restarted, and does not know whether the
+    /// previous process answered this open with `ESTALE`. A second `ESTALE` would reach the program, so it is returned
+    /// only if the node is outdated, and not for a mere change of length.
     Unknown,
-    /// The kernel's retry, on the node that its new lookup has just found.
+    /// The second attempt. The first got `ESTALE`, so the kernel has just looked the path up again and found this node.
     AfterLookup,
-    /// The open will probably not be repeated, but the node may be outdated. Either a bind mount or `/proc/PID/fd` led
-    /// to it without a lookup, or a permission check has used up the kernel's retry.
+    /// The node may be outdated, but the kernel has probably used its one retry, so `ESTALE` would reach the program.
+    /// Either the retry reached the same node without a lookup (through a bind mount or `/proc/PID/fd`), or the first
+    /// `ESTALE` was the answer to a permission check.
     Last,
 }
 

@@ -1,10 +1,10 @@
 //! Tracks the names and attributes that the kernel caches under a metadata lease, and must drop when the master recalls
 //! the lease.
 //!
-//! A recall is acknowledged before the kernel's caches are dropped. The other order could deadlock: dropping a name
-//! needs the kernel's lock on the directory, which the call that waits for the acknowledgement may hold. So `stat` can
-//! be out of date for a moment. Close-to-open consistency is not affected, because each open reaches the mount and
-//! checks the version, and missing names are not cached.
+//! A recall is acknowledged before the kernel's caches are dropped. The other order could deadlock. A system call may
+//! hold the kernel's lock on a directory while it waits for the acknowledgement, and dropping a name needs that same
+//! lock. So `stat` can be out of date for a moment. Close-to-open consistency is not affected, because each open
+//! reaches the mount and checks the version, and missing names are not cached.
 
 use super::nodes::{Node, Stamp};
 use super::{Entry, NodeId, Vfs};
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 pub struct LeasedName {
     /// The directory that contains the name.
     pub parent: NodeId,
-    /// The name.
+    /// The name of the entry within `parent`.
     pub name: String,
     /// The node that the name resolved to.
     pub node: NodeId,
@@ -42,8 +42,8 @@ struct LeasedDirectory {
     entries: HashMap<NodeId, Arc<Terms>>,
     /// The lease details of the entry added last, kept so that all entries of one listing share an allocation.
     last_terms: Arc<Terms>,
-    /// When the kernel was last given any entry of the directory. It is the fallback for dormant (compacted) nodes,
-    /// which do not store their own time.
+    /// When the kernel was last given any entry of the directory. Nodes that have not been used lately are stored in a
+    /// compact form without such a timestamp, and use this one instead.
     told_at: Instant,
     prune_at: usize,
 }
@@ -172,8 +172,9 @@ impl Vfs {
         Entry { leased_for: lease.until() - now, ..entry }
     }
 
-    /// Returns a node's cached metadata if a valid lease covers it and it has not changed locally. This saves a request
-    /// to the master when the kernel refreshes the access time after a first read.
+    /// Returns a node's cached metadata if a valid lease covers it and it has not changed locally. After the first read
+    /// of a file, the kernel asks for its attributes again to get the new access time. This method answers that without
+    /// a request to the master.
     pub(super) fn leased_entry(&self, node: &Node) -> Option<Entry> {
         let now = self.lease_time();
         let directories = self.leases.by_directory.lock();

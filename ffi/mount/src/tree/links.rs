@@ -1,10 +1,10 @@
-//! Emulates hard links. `link` may make a copy, so this module reports a file and its copies as one inode until any of
-//! them changes.
+//! Emulates hard links. The mount may implement `link` by copying the file. This module then reports a file and its
+//! copies as one inode until any of them changes.
 //!
 //! Programs that use a hard link as a lock check that both names have the same inode number and two links. Other
 //! programs assume that files with the same inode number have the same content. So all names get their own numbers back
-//! as soon as one is opened for writing, replaced, deleted or forgotten. Until then, the kernel may not cache their
-//! metadata.
+//! as soon as one is opened for writing, replaced, deleted or dropped from the kernel's inode cache. Until then, the
+//! kernel may not cache their metadata.
 
 use citius_wire::FileKey;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! As in NFS, locks also synchronize the content. Taking a lock switches to the newest version, and releasing a lock
 //! publishes the buffered writes. Writes made under locks that were lost are never published.
 //!
-//! Budget: one entry in the master's log per lock change, plus one per locked file every five seconds for renewal.
+//! Each lock change costs one entry in the master's log. Renewals add one entry per locked file every five seconds.
 
 use super::editor::Editor;
 use super::nodes::Node;
@@ -80,7 +80,8 @@ impl Vfs {
         file.has_left().await?;
         file.set_locks(with(&before, wanted)).await?;
         let revalidated = match file.catch_up(&before, wanted).await {
-            // Fail, because a lock promises the newest version, and a passthrough handle cannot switch to it.
+            // A program that takes a lock must see the newest version. With FUSE passthrough, the handle is tied to the
+            // old version, so the call must fail.
             Ok(Standing::Replaced) => Err(Errno::STALE.into()),
             revalidated => revalidated,
         };
@@ -89,8 +90,8 @@ impl Vfs {
         }
         revalidated?;
         file.note_rebase()?;
-        // Treat the handle as newly opened, so that it gets no `ESTALE` for bytes that another host's appends have
-        // shifted. A program that takes a lock expects the content to have changed.
+        // Another host's appends may have moved local appends to higher offsets, which gives existing readers `ESTALE`.
+        // A program that takes a lock expects changed content, so treat its handle as newly opened.
         self.nodes.lock().update(id, |node| node.moved_appends.note_open(handle))
     }
 
@@ -153,8 +154,9 @@ impl Vfs {
         Ok(())
     }
 
-    /// Returns the client that holds a file's locks at the master. The master treats different users as different
-    /// holders, so the user who took the first lock holds all of them until none is left.
+    /// Returns the client through which this mount locks a file at the master. Each user has a separate client, but all
+    /// of the mount's locks on a file must go through the same one. So the client of the user who took the first lock
+    /// is used until all are released.
     async fn client_of_locks(&self, id: NodeId, is_held: bool) -> core::result::Result<AsyncClient, Error> {
         let choose = |Node { record, .. }: &mut Node| {
             record.locks_uid = if is_held { record.locks_uid } else { self.caller.uid };
@@ -220,8 +222,8 @@ impl Editor<'_> {
     }
 
     async fn publish_writes(&mut self) -> Result<()> {
-        // The set of writing processes (`authors`) can be empty for a dirty file, because an open can create or
-        // truncate a file without any write. So check both.
+        // Check `is_dirty` as well as `authors`, the processes that have written. An open that creates or truncates the
+        // file makes it dirty without any write.
         let is_dirty = self.open.as_ref().is_some_and(|open| open.is_dirty());
         if is_dirty || !self.vfs.nodes.lock().get(self.id)?.authors.is_empty() {
             self.publish().await?;

@@ -1,9 +1,10 @@
 //! Decides when to publish a log file that stays open. A log is a file that is only appended to, or that is the
-//! standard output or error of its writer. Other files are never published on a timer, because a partial checkpoint
-//! must not become visible.
+//! standard output or error of its writer. Other files are never published on a timer, because a half-written file,
+//! such as a model checkpoint, must not become visible.
 //!
-//! A longer log is published less often, because each upload sends the whole file. A file that grows so fast that its
-//! wait never ends is probably a dump or a download, and is published only at its close.
+//! A longer log is published less often, because each upload sends the whole file. If a file grows fast enough, its
+//! interval grows faster than time passes, so it is published only when it is closed. Such a file is probably a dump or
+//! a download.
 
 use super::closes::Publication;
 use super::nodes::Node;
@@ -17,7 +18,8 @@ use std::time::Instant;
 /// these intervals, so publishing starts within 30 s.
 pub const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WAIT_MIN: Duration = Duration::from_secs(15);
-/// The wait before a log is published grows by one second for this many bytes of its length.
+/// Longer log files are published less often: each time a file grows by this many bytes, the interval grows by one
+/// second.
 const BYTES_PER_SECOND: u64 = 1 << 20;
 /// Publishing a log file blocks the program's writes. If it takes longer than the normal publishing interval divided by
 /// this number, it counts as slow, and the next interval is doubled.
@@ -78,14 +80,15 @@ impl Log {
         }
     }
 
-    /// Records that the file has no unpublished changes, which resets its timer.
+    /// Records that the file has no unpublished changes. This resets the timer for its periodic publication.
     pub(super) fn note_clean(&mut self) {
         self.new_bytes = NewBytes::Unnoticed;
     }
 }
 
 impl Vfs {
-    /// Returns the possible log files whose unpublished bytes have waited long enough.
+    /// Returns the open files that are due for periodic publication. For `LogKind::Output`, the caller must still check
+    /// that the file is a standard output or error.
     pub fn due_logs(&self) -> Vec<(NodeId, LogKind)> {
         let mut nodes = self.nodes.lock();
         let written: Vec<_> = nodes.open().filter(|node| !node.authors.is_empty()).map(|node| node.record.id).collect();
@@ -98,7 +101,8 @@ impl Vfs {
         written.into_iter().filter_map(|id| Some((id, nodes.update(id, look_at).ok()??))).collect()
     }
 
-    /// Publishes an open log file, if its timer is still expired and its write pattern still matches `kind`.
+    /// Publishes an open log file that `due_logs` has returned. Does nothing if the file is no longer due, or is no
+    /// longer written in the way that `kind` describes.
     pub async fn publish_log(&self, id: NodeId, kind: &LogKind) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         // The program may have closed the log meanwhile.
@@ -123,8 +127,8 @@ impl Vfs {
         published
     }
 
-    /// Whether an open log file has waited long enough to be published. Changes that have no saved local copy are never
-    /// due, because a failed attempt would lose them.
+    /// Whether an open log file has waited long enough to be published. Always false if its changes are not saved on
+    /// the local disk, because a failed publication would then lose them.
     fn is_due(&self, node: &Node) -> bool {
         let wait = node.usual_wait() * (1 << node.log.setbacks.min(DOUBLINGS_MAX));
         let has_waited = matches!(node.log.new_bytes, NewBytes::Since(since) if self.age(since) >= wait);

@@ -127,7 +127,8 @@ pub struct Entry {
     /// another is renamed over it.
     pub links: u32,
     /// Whether the kernel may cache the metadata. This is false while the file has unpublished changes, is an emulated
-    /// hard link, or has readers whose bytes were shifted by another host's appends (see `moved_appends`).
+    /// hard link, or has stale readers. A reader is stale if it has read local appends, and another host's appends were
+    /// then inserted before them (see `moved_appends`).
     pub is_cacheable: bool,
     /// How long the kernel may cache the name and metadata, unless the master recalls the lease. It is zero without a
     /// lease.
@@ -251,8 +252,8 @@ impl Vfs {
         };
         self.inherit_lease().await;
         let aborted = futures::future::join_all(self.predecessors.iter().copied().map(abort)).await;
-        // Replace the previous client's id in the saved state last, so that the next server process repeats the aborts
-        // if this one dies first.
+        // Only now overwrite the previous process's client id in the saved state. If this process dies earlier, the
+        // next one still finds that id, and can abort that client's writes.
         self.nodes.lock().saved().save_header(self.holder, self.root.client.id());
         aborted.into_iter().collect()
     }

@@ -1,12 +1,13 @@
-//! Protects readers when another host's appends get in front of unpublished appends that they have already read.
+//! Protects readers when concurrent appends from two hosts change the offsets of bytes that were already read.
 //!
 //! The processes of a mount see its appends before they are published. If another host publishes its appends first, the
 //! local bytes move behind the other host's. A reader that has seen the local bytes would then skip some bytes and
 //! repeat others, so its reads from that offset on get `ESTALE`.
 //!
-//! The mount cannot refuse reads that the page cache serves, so newer readers bypass the cache while stale readers
-//! exist. Mappings and writers can still fill the cache, so the kernel may not cache the file's length either. It then
-//! asks for the length, naming the handle, before each read that reaches the end of the file.
+//! The mount cannot refuse a read that the page cache serves. So while stale readers exist, newer readers bypass the
+//! cache, to avoid filling it. Memory mappings and writers can still fill it, so the kernel is also told not to cache
+//! the file's length. The kernel must then ask for the length before each read that reaches the end of the file. That
+//! request names the handle, so the mount can recognize a stale reader.
 
 use super::Handle;
 use super::saved::{Record, Usage};
@@ -16,18 +17,19 @@ use std::collections::HashSet;
 
 #[derive(Default)]
 pub(super) struct MovedAppends {
-    /// The offset at which the unpublished appends start, if the kernel has seen any of their bytes.
+    /// The offset at which this mount's unpublished appends start. It is set once any of their bytes were exposed to
+    /// the kernel, and so possibly to a reader.
     shown_from: Option<u64>,
-    /// The lowest offset at which another host's appends have shifted local ones. It is kept while any reader from
-    /// before the shift is open.
+    /// The lowest offset at which another host's appends were inserted before this mount's unpublished ones. It is kept
+    /// until all readers from before that insertion have closed the file.
     moved_from: Option<u64>,
-    /// The readers that have opened or locked the file since its appends were last shifted, and so are not stale.
+    /// The readers that have opened or locked the file since `moved_from` was last set. They are not stale.
     later_readers: HashSet<Handle>,
 }
 
 impl MovedAppends {
-    /// Returns the state to use after a server restart. It assumes the worst: the kernel has seen all unpublished
-    /// appends, and if they were shifted, all readers are stale.
+    /// Returns the state to use after a server restart. It assumes the worst: all unpublished appends may have been
+    /// read. If another host's appends were inserted before them, all readers count as stale.
     pub(super) fn inherited(record: &Record) -> Self {
         Self {
             shown_from: record.version.filter(|_| record.is_private).map(|base| base.length),
@@ -71,8 +73,8 @@ impl MovedAppends {
         }
     }
 
-    /// Refuses a read up to the offset `end` if it reaches bytes that another host's appends have shifted since the
-    /// handle was opened.
+    /// Refuses a read that ends at `end` if it includes bytes that have moved since the handle was opened. Bytes move
+    /// when another host's appends are inserted before this mount's unpublished ones.
     pub(super) fn check_read(&self, handle: Handle, end: u64) -> Result<()> {
         if self.moved_from.is_none_or(|from| end <= from) || handle.can_write() || self.later_readers.contains(&handle)
         {

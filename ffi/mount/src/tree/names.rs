@@ -92,8 +92,9 @@ impl Vfs {
         let is_real = async || Result::Ok(self.stat_if_there(&path).await?.ok_or(Errno::STALE)?.own.link.is_some());
         if !is_real().await? {
             let target = self.read_link_file(&path).await;
-            // After a failure, check again whether this is a real symbolic link. A link is stored as a plain file until
-            // it is persisted to a local-folder under-store. If that has just happened, the open followed the link.
+            // Citius stores a new link as a plain file that contains the target. Persisting it to a local-folder
+            // under-store turns it into a real symbolic link. If that has just happened, the read above followed the
+            // link and may have failed. So after a failure, check again.
             if target.is_ok() || !is_real().await? {
                 return target;
             }
@@ -308,8 +309,8 @@ impl Vfs {
 
     async fn follow_move(&self, moved: Vec<MovedFile>) {
         for MovedFile { id, path, is_current } in moved {
-            // Skip files that were closed meanwhile, which can happen because the paths of older versions are not
-            // locked.
+            // Skip files that were closed during the rename. That can happen to a node that still reads a replaced
+            // version of a file, because the rename's path locks do not cover such nodes.
             if let Ok(mut file) = self.edit(id).await
                 && let Ok(tracked) = file.tracked()
             {
@@ -379,8 +380,9 @@ impl Vfs {
         }
         let mut file = self.edit(entry.node).await?;
         if file.has_left().await? {
-            // The file is no longer at its path. Return it only if this call was resent after a restart, and the
-            // previous server process had already deleted the file.
+            // The open file is no longer at this path, so this removal normally does not affect it. The exception is a
+            // call that was resent after a restart, when the previous server process has already deleted the file. Then
+            // return the file, so that the caller marks it as deleted.
             let is_gone = file.tracked()?.path().is_none();
             return Ok(Some(file).filter(|_| change.has_reached(0) && is_gone));
         }
@@ -413,8 +415,9 @@ impl Vfs {
         }
         let older = self.nodes.lock().older_versions((parent, name));
         for id in older {
-            // Mark older open versions as deleted too, unless they have a stable id. Another host may have renamed
-            // those before this delete, so they ask the master for their path by that id.
+            // Mark older versions that are still open as deleted too. Skip those with a stable id (an id that survives
+            // renames). Another host may have renamed such a file before this delete, and the master can tell its
+            // current path from the id.
             if let Ok(mut file) = self.edit(id).await
                 && let Some(open) = file.open.as_mut().filter(|open| open.tracked().stable_id().is_none())
             {
@@ -460,9 +463,10 @@ impl Editor<'_> {
     }
 
     /// Publishes a file before a rename or link. Fails if writes to the file were lost, because many programs ignore
-    /// the result of `close` and would rename an incomplete file into place. The call keeps failing while the file is
-    /// open for writing, and fails once more afterwards. For a directory, it fails once if a file below it has lost
-    /// writes.
+    /// the result of `close` and would rename an incomplete file into place.
+    ///
+    /// While the file is open for writing, every call reports the loss. After that, only the next call does, so a retry
+    /// succeeds. For a directory, lost writes to a file below it are likewise reported by only one call.
     async fn publish_for_new_name(&mut self) -> Result<()> {
         let has_failed = self.vfs.nodes.lock().update(self.id, |node| {
             let has_failed = node.record.has_failed;

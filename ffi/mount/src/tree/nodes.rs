@@ -90,8 +90,9 @@ pub(super) struct Node {
     pub(super) is_refreshed: Cell<bool>,
     /// The logical time of the last local change to the node or, for a directory, to one of its entries.
     pub(super) changed_at: Stamp,
-    /// The version, and any explicitly set time, from which the node's times were taken. The times are kept until this
-    /// changes, because a listing and a stat can report different times for the same object.
+    /// The file version, and any explicitly set time, from which the node's timestamps were taken. The timestamps are
+    /// refreshed only when one of the two changes. They would otherwise flip back and forth, because a listing and a
+    /// stat can report different times for the same object.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     /// The handles through which the file is being executed.
     pub(super) executions: Vec<Handle>,
@@ -110,9 +111,10 @@ pub(super) struct Node {
     /// Whether a FUSE `RELEASE` is publishing the file's changes, typically for the last writable handle. The program's
     /// `close` has already returned.
     pub(super) is_closing: bool,
-    /// Whether a writable descriptor is known to be open, so that a close will follow its writes.
+    /// Whether a writable descriptor is known to be still open, so that the mount can count on another `close` call.
     pub(super) expects_close: bool,
-    /// When other hosts were last told to wait for the file's close.
+    /// When the master was last told that the file may have been closed with unpublished changes. The master then
+    /// briefly delays other clients' opens, so that they see those changes.
     pub(super) announced_at: Option<Instant>,
     pub(super) opened_at: Option<Instant>,
     /// When the open file was last compared with the newest version.
@@ -127,8 +129,8 @@ pub(super) struct Node {
     /// The lock owner ids of the processes that have written, and whose close publishes the file. `None` stands for any
     /// process.
     pub(super) authors: HashSet<Option<u64>>,
-    /// The owners whose last `fcntl` lock came through a read-only handle, with that handle. Releasing the handle ends
-    /// their locks.
+    /// Maps a lock owner id to the read-only handle through which it took its last `fcntl` lock. Releasing that handle
+    /// releases the owner's locks.
     pub(super) read_lockers: HashMap<u64, Handle>,
     /// On a multi-user mount, the users whom the master has allowed to see this node's metadata within the attribute
     /// timeout.
@@ -162,15 +164,16 @@ impl Node {
         }
     }
 
-    /// Records that the node's unpublished changes have been rebased onto a newer version from another host.
+    /// Records that another host has published a newer version of the file, and that the local unpublished changes now
+    /// apply on top of that version.
     pub(super) fn note_rebase(&mut self) {
         self.record.has_stale_pages = true;
         self.moved_appends.note_rebase(self.record.handles > self.record.writers);
         self.record_stale_readers();
     }
 
-    /// Records, for a server restart, whether any open reader has seen bytes that another host's appends have since
-    /// shifted.
+    /// Records whether the file has stale readers, so that a restarted server knows. A reader is stale if it has read
+    /// local appends, and another host's appends were then inserted before them.
     pub(super) fn record_stale_readers(&mut self) {
         self.record.usage = match self.moved_appends.has_stale_readers() {
             true => Usage::Overtaken,
@@ -312,8 +315,8 @@ impl Nodes {
         self.enter_child(record.id, record.place.as_ref());
     }
 
-    /// Compacts old, unused nodes to their dormant form. `update` does that too, but some calls unpack nodes without
-    /// ever calling it.
+    /// Saves memory by packing old, unused nodes into a compact form. `update` does that too, but some operations
+    /// unpack nodes and never call `update`.
     pub(super) fn sweep(&mut self) {
         self.table.sweep(SWEEP_STEPS_MAX);
     }
@@ -533,8 +536,9 @@ impl Nodes {
         let Some(Node { record, .. }) = self.table.get(id).filter(|_| id != NodeId::ROOT) else {
             return false;
         };
-        // Keep the node of a newer version while that of an older one exists. The kernel sends one `FORGET` when it
-        // first sees the new node, and removing the node then would change the file's inode number.
+        // Versions of a file have separate nodes that share an inode number. Keep the newer node while an older one
+        // exists: if it were removed and created again, it would find the number taken and get another. The lookup
+        // count does not protect it, because the kernel sends a `FORGET` when it first sees the new node.
         let is_successor = || record.place.is_some() && self.with_number(id.inode_number()).any(|other| other != id);
         record.lookups == 0
             && record.handles == 0

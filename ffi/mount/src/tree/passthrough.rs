@@ -3,9 +3,9 @@
 //!
 //! The kernel requires all handles of a node to use the same backing file, or none. So the first open determines
 //! whether the node uses passthrough. If it does, the node shows the same content until its last handle is closed, even
-//! if a newer version is published. A writer that truncates the file to zero gets a new node, if the kernel can still
-//! retry its call. Any other writer gets `ETXTBSY`, because the readers could neither see its changes nor be told of
-//! them.
+//! if a newer version is published. An open that truncates the file to zero gets `ESTALE`, which makes the kernel look
+//! the name up again and retry on a new node. This works only if the kernel has not used up its retry. Any other writer
+//! gets `ETXTBSY`, because the readers could neither see its changes nor be told of them.
 
 use super::editor::Editor;
 use super::metadata::now_ns;
@@ -24,8 +24,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 const DATABASE_MARKS: [(usize, &[u8]); 3] = [(0, b"SQLite format 3\0"), (16, &LMDB_MAGIC), (24, &LMDB_MAGIC)];
 const LMDB_MAGIC: [u8; 4] = 0xBEEF_C0DE_u32.to_ne_bytes();
 const HEADER_BYTES: usize = 32;
-/// A file that was appended to within this time counts as a log. It is excluded from FUSE passthrough, so that readers
-/// such as `tail -f` see later appends.
+/// A file that was appended to within this time counts as a log. It is excluded from FUSE passthrough, which serves an
+/// immutable copy, so readers such as `tail -f` would miss later appends.
 const LOG_AGE_MS_MAX: u64 = 3_600_000;
 
 /// The kernel's id for a FUSE passthrough backing file. It stays valid across a restart of the mount's server.
@@ -62,7 +62,8 @@ pub(super) fn refusal_of_change() -> Error {
 }
 
 impl Editor<'_> {
-    /// Decides whether a new handle uses passthrough. Fails with `ESTALE` if the open must be retried on another node.
+    /// Decides whether a new handle uses passthrough. A truncating open cannot use a node that is already in
+    /// passthrough mode. It fails with `ESTALE`, so that the kernel retries it on a new node (inode).
     pub(super) async fn choose_backing(&mut self, flags: OpenFlags) -> Result<()> {
         let record = self.record()?;
         match self.opened()? {
@@ -82,8 +83,8 @@ impl Editor<'_> {
         }
     }
 
-    /// If the node uses passthrough, moves its name to a new node, while existing readers keep the old one. It then
-    /// fails with `ESTALE`, so that the kernel retries the call on the new node.
+    /// If the node uses passthrough, points the file's name at a new node and returns `ESTALE`, so that the kernel
+    /// retries the call there. Existing readers keep the old node.
     pub(super) fn leave_to_readers(&self) -> Result<()> {
         let record = self.record()?;
         if record.backing.is_none() {

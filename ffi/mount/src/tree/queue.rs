@@ -1,5 +1,6 @@
-//! The changes that a mount with write-back has acknowledged and not sent yet, and the write lease that allows this.
-//! This module reads no clock and does no I/O.
+//! The write-back queue of a mount: changes that were acknowledged to programs, but not yet sent to the master. Queuing
+//! requires a write lease, which lets this mount change some directory trees locally. The diagram shows the states of
+//! that lease. This module reads no clock and does no I/O.
 //!
 //! ```text
 //!            a first tree          recalled, lost or idle           all is sent
@@ -27,16 +28,16 @@ use std::time::Instant;
 const REST: Duration = Duration::from_secs(1);
 /// The longest that a queued change is held back while new changes keep arriving. It equals ext4's commit interval.
 const DELAY_MAX: Duration = Duration::from_secs(5);
-/// The limit on the total length of queued files, because another host that recalls the lease must wait until all are
-/// sent. A file that does not fit is streamed to the cluster while it is written.
+/// The limit on the total length of queued files. It bounds the wait of another host that needs these paths, because
+/// the queue must be flushed first. A file that does not fit is streamed to the cluster while it is written.
 const BYTES_MAX: u64 = 2 << 30;
 /// The most changes in the write-back queue; further calls wait for room. Each queued file uses a file descriptor, and
 /// another host that recalls the lease must wait until all are sent.
 const CHANGES_MAX: u64 = 4096;
 /// The most files in a *run*, a group of queued files that are sent to the workers in parallel.
 const RUN_MAX: usize = 32;
-/// How long the cached names of a directory are trusted. A limit is needed because changes that bypass Citius do not
-/// recall the lease.
+/// How long the cached names of a directory are trusted. They must expire, because the mount is not told about changes
+/// that are made directly in the under-store.
 const KNOWN_FOR: Duration = Duration::from_secs(30);
 /// How long write-back stays off for a directory after its lease was refused or recalled.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -69,7 +70,7 @@ pub(super) enum Stage {
     Direct,
     /// The file is new and unknown to the master. Only the write lease keeps other hosts from taking its name.
     Unannounced,
-    /// The file is closed and waits in the queue, which counts as one of its handles.
+    /// The file is closed and waits in the queue. Its queue entry counts as an open handle.
     Queued,
 }
 
@@ -78,8 +79,8 @@ pub(super) enum Stage {
 pub(super) enum Need {
     Nothing,
     Listing,
-    /// A write lease must first be taken, or extended to the directory. Holds the lease's number and the request to
-    /// send to the master.
+    /// A write lease must first be taken, or extended to the directory. The fields are the lease's number and the
+    /// request to send to the master.
     Lease(u64, WriteLeaseStep),
     /// Changes in the directory cannot be queued now.
     Impossible,
@@ -111,7 +112,7 @@ struct Directory {
 
 struct Waiting {
     queued: Queued,
-    /// The offset of the change's copy in the state file that is kept for a server restart.
+    /// The offset at which this change is saved in the mount's state file, so that it survives a server restart.
     slot: usize,
     /// When the change was queued. `None` if the previous process queued it.
     joined: Option<Instant>,
@@ -119,7 +120,8 @@ struct Waiting {
     bytes: u64,
 }
 
-/// The write-back queue and its lease. All times come from the runtime's lease clock.
+/// The write-back queue and its write lease. All times come from `Runtime::lease_time`, which keeps running while the
+/// machine is suspended.
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: VecDeque<Waiting>,
@@ -172,8 +174,8 @@ impl Queue {
         self.last
     }
 
-    /// Returns the sequence number up to which changes must be sent before another one fits into the queue, or 0 if
-    /// there is room. It is rounded up, so that a full queue frees a whole batch of `RUN_MAX` at once.
+    /// If the queue is full, returns the sequence number of the last change that must be sent to make room. Otherwise
+    /// returns 0. The number is rounded up to a multiple of `RUN_MAX`, so that room is freed in batches.
     pub(super) fn last_without_room(&self) -> u64 {
         (self.last + 1).saturating_sub(CHANGES_MAX).next_multiple_of(RUN_MAX as u64)
     }
@@ -251,7 +253,7 @@ impl Queue {
     }
 
     /// Whether a queued file can be renamed within the queue. It must be the newest change, and sending must not have
-    /// begun. The cluster then skips one state of the tree, but never sees a state that did not exist.
+    /// begun. The cluster then never sees the old name, and the rename overtakes no other change.
     pub(super) fn can_rename(&self, id: NodeId) -> bool {
         self.waiting.back().is_some_and(|Waiting { queued, .. }| {
             matches!(queued.change, Change::Publish(file) if file == id) && queued.number > self.begun
@@ -275,7 +277,8 @@ impl Queue {
         renamed
     }
 
-    /// Cancels the queued attribute changes of a directory, after it turns out that another host created the directory.
+    /// Cancels the queued attribute changes of a directory that another host turns out to have created. This keeps them
+    /// from overwriting that host's attributes.
     pub(super) fn spare_attributes(&mut self, path: &str) {
         for Waiting { queued, .. } in self.waiting.iter_mut().filter(|waiting| waiting.queued.path == path) {
             if let Change::SetAttributes(attributes) = &mut queued.change {
@@ -407,8 +410,8 @@ impl Queue {
         }
     }
 
-    /// Adds a name to the cached listing of its directory, so that it no longer counts as free. Call this before
-    /// anything may be created at the path.
+    /// Marks a name as taken, by adding it to the cached listing of its directory. Call this before anything may be
+    /// created at the path.
     pub(super) fn note_name(&mut self, path: &str) {
         self.names_beside(path).map(|names| names.insert(split(path).1.to_owned()));
     }

@@ -47,9 +47,9 @@ impl Vfs {
         }
     }
 
-    /// Estimates how many bytes a closing handle has read from the kernel's page cache. If the kernel sent no read
-    /// while the file was open, the handle is assumed to have read all bytes given to the kernel earlier. Otherwise,
-    /// and for writable or passthrough handles, the result is 0.
+    /// Estimates how many bytes a closing handle has read from the kernel's page cache. The mount never sees those
+    /// reads. If no FUSE read arrived while the file was open, the handle is assumed to have read everything that
+    /// earlier FUSE reads put into that cache. Otherwise, and for writable or passthrough handles, the result is 0.
     pub fn bytes_read_in_kernel(&self, id: NodeId, handle: Handle) -> u64 {
         let is_served =
             |node: &&Node| !handle.can_write() && !node.kernel_pages.has_missed && node.record.backing.is_none();
@@ -61,7 +61,8 @@ impl Vfs {
             .map_or(0, |node| node.kernel_pages.given_bytes.min(node.record.metadata.length))
     }
 
-    /// Fails with `ESTALE` if another host's appends have shifted bytes that this handle may already have read.
+    /// Fails with `ESTALE` if this handle may have read unpublished appends that have since moved to higher offsets,
+    /// because another host appended first.
     pub fn check_reader(&self, id: NodeId, handle: Handle) -> Result<()> {
         self.nodes.lock().get(id)?.moved_appends.check_read(handle, u64::MAX)
     }
@@ -97,8 +98,9 @@ impl Vfs {
         }
     }
 
-    /// Refuses a read of bytes that another host's appends have shifted. Also records a read of unpublished appends,
-    /// because they may be shifted later.
+    /// Refuses a read of bytes whose offsets have changed while the handle was open. This host's unpublished appends
+    /// move to higher offsets if another host appends first. Also records a read of such appends, because they may move
+    /// later.
     fn check_read(&self, id: NodeId, handle: Option<Handle>, open: &OpenFile, end: u64) -> Result<()> {
         let mut nodes = self.nodes.lock();
         let Some((handle, appends)) = handle.zip(nodes.moved_appends(id)) else { return Ok(()) };
@@ -111,8 +113,8 @@ impl Vfs {
 }
 
 impl Editor<'_> {
-    /// Makes a first read, and returns whether the version just opened is gone from its under-store. If so, the next
-    /// open gets the new version.
+    /// Reads from the start of the file to test whether the version just opened is gone from its under-store. If so,
+    /// the next open gets the new version.
     pub(super) async fn is_replaced_in_store(&mut self) -> Result<bool> {
         let Some(file) = self.opened()?.published().await?.cloned() else { return Ok(false) };
         let info = file.info();

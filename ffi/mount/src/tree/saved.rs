@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A slot of 512 bytes holds a serialized `Record`, unless its flags name another type. A shorter slot holds a dormant
-//! node.
+//! node: one that the kernel has not used lately, and that is kept in a compact form.
 //!
 //! No slot crosses a page, so a process that is killed has written all of it or nothing. A node that moves gets its
 //! new slot before it frees the old one. Empty pages are given back to the system.
@@ -62,7 +62,7 @@ pub(super) struct UserClient {
 pub(super) enum Unanswered {
     /// The last request that has changed a name in a directory. The kernel allows one such call at a time.
     Naming { call: u64, request: Request },
-    /// The cluster write that is publishing a file's buffered changes.
+    /// The write that is sending a file's buffered changes to the cluster as a new version.
     Publication { write: FileKey, length: u64 },
 }
 
@@ -84,8 +84,8 @@ pub(super) enum Usage {
     Plain,
     /// The file is used like a log or a database, whose readers must see changes.
     Mutable,
-    /// Like `Mutable`, and some readers have seen bytes that another host's appends have since shifted; see
-    /// `moved_appends`.
+    /// Like `Mutable`, but some readers have a stale view. They read this host's unpublished appends. Then another host
+    /// appended first, which moved those bytes to later offsets. See `moved_appends`.
     Overtaken,
 }
 
@@ -187,8 +187,8 @@ impl Record {
 pub(super) struct SavedNodes {
     file: File,
     slots: Slots,
-    /// For each large directory that is listed in two parts, the last name of the first part and the slot where that
-    /// name is saved. See `directories`.
+    /// To answer sooner, `readdir` returns the first part of a large directory before it has fetched the rest. For each
+    /// such directory, this holds the last name of the first part, and the slot where it is saved. See `directories`.
     splits: HashMap<NodeId, (String, usize)>,
 }
 
@@ -301,7 +301,8 @@ impl SavedNodes {
         slot
     }
 
-    /// For a large directory that is listed in two parts, returns the last name of the first part.
+    /// If `readdir` returns the first part of this large directory before fetching the rest, returns that part's last
+    /// name.
     pub(super) fn split_of(&self, directory: NodeId) -> Option<&str> {
         self.splits.get(&directory).map(|(name, _)| name.as_str())
     }
@@ -366,7 +367,8 @@ impl SavedNodes {
     }
 }
 
-/// Splits a slot into its 16-bit header and its content. A free slot may be truncated anywhere by the end of the file.
+/// Splits a slot into its 16-bit header and its content. If the state file ends before the header is complete, the slot
+/// counts as free.
 fn split_slot(bytes: &[u8]) -> Option<(u16, &[u8])> {
     let (head, rest) = bytes.split_first_chunk().unwrap_or((&[0; 2], &[]));
     let head = u16::from_le_bytes(*head);

@@ -4,8 +4,8 @@
 //! until the cluster accepts or refuses it, and a file whose name is refused is stored under another name. Refusals
 //! usually mean that another host made changes while this one was unreachable.
 //!
-//! Budget: consecutive files are created in one batch, and share one sync of the workers' journals. Each change then
-//! costs one entry in the master's log. The entries are written one after another, which preserves their order.
+//! Expected cost: consecutive files are created in one batch, and share one sync of the workers' journals. Each change
+//! then costs one entry in the master's log. The entries are written one after another, which preserves their order.
 
 use super::editor::Editor;
 use super::queue::{Change, Queued, Stage};
@@ -24,7 +24,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 /// hosts can proceed.
 const STUCK_MAX: Duration = Duration::from_secs(20);
 /// If the path of a queued file is busy for this long, another host is assumed to be writing it, and the file is stored
-/// under another name. A failed earlier attempt by this mount can block the path for only a minute.
+/// under another name. The cause cannot be a failed attempt by this mount, because that blocks the path for only a
+/// minute.
 const BUSY_MAX: Duration = Duration::from_secs(90);
 /// A file of at least this length goes straight to its under-store if the workers' journals have no room for it,
 /// because it may never fit.
@@ -37,8 +38,8 @@ enum Attempt {
     First,
     /// A retry. An earlier attempt may have taken effect.
     Repeated,
-    /// A retry after the file's path has had another writer for `BUSY_MAX`. If it still has, the file is stored under
-    /// another name.
+    /// A retry after another writer has kept the file's path busy for `BUSY_MAX`. If the path is still busy, the file
+    /// is stored under another name.
     LastForName,
     /// A retry after the workers' journals had no room. A large file goes straight to its under-store.
     WithoutJournal,
@@ -53,8 +54,8 @@ pub(super) fn is_refusal(status: Status) -> bool {
 }
 
 impl Vfs {
-    /// Sends queued changes and maintains the write lease. Never returns. Cancelling it can lose a file, unless the
-    /// mount [has no queued changes](Vfs::has_queued_changes).
+    /// Sends queued changes and maintains the write lease. Never returns. Cancelling it while the mount [has queued
+    /// changes](Vfs::has_queued_changes) can lose a file.
     pub async fn write_back(&self) {
         let keep_leases = async {
             loop {
@@ -65,8 +66,8 @@ impl Vfs {
         join(self.keep_sending(), keep_leases).await;
     }
 
-    /// Gives the write lease back at shutdown. [`Vfs::write_back`] must have sent the whole queue, and its future must
-    /// have been dropped.
+    /// At shutdown, gives back the write lease (this mount's exclusive right to change a subtree). [`Vfs::write_back`]
+    /// must have sent the whole queue, and its future must have been dropped.
     pub async fn return_lease(&self) {
         self.end_write_back();
         self.hold_lease().await;
@@ -169,8 +170,8 @@ impl Vfs {
             let now = self.lease_time();
             if failing_since.is_none() {
                 tracing::warn!(path = queued.path, %error, "cannot send a change yet; it is kept, and later ones wait");
-                // Abort the writes already started for the later files of this batch, because they may occupy the
-                // cluster space that this change needs.
+                // Abort the writes already started for the later files of this batch. They take up room in the cluster,
+                // and this change may be failing for lack of room.
                 for later in later {
                     if let Some(draft) = self.queued_file(later).await.as_mut().and_then(Editor::draft_if_any) {
                         draft.withdraw_publication().await;
@@ -284,8 +285,8 @@ impl Editor<'_> {
         Err(error.into())
     }
 
-    /// Renames a file that the cluster refused to a name that marks it as a conflicting copy, and returns the new path.
-    /// A file that already has such a name moves up one directory.
+    /// Gives a file a `.conflict-` name after the cluster has refused its path, and returns the new path. If the
+    /// refused name was already such a name, the file also moves up one directory.
     async fn move_aside(&mut self) -> Result<String> {
         let vfs = self.vfs;
         let place = {

@@ -2,7 +2,7 @@
 //! others are [dormant](super::dormant): they exist only in packed form in the mount's state file, and any access
 //! unpacks them.
 //!
-//! Budget: about 200 bytes for a dormant node with a short name. Unpacking it takes one system call, and two more if it
+//! A dormant node with a short name takes about 200 bytes. Unpacking it takes one system call, and two more if it
 //! changes.
 
 use super::dormant::Dormant;

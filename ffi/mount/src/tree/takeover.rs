@@ -30,8 +30,9 @@ use citius_client::{Error, FileKey, PathChange, SavedDraft, SpoolSpace, Status, 
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 
-/// The most ids of writing processes that are saved with a file's unpublished changes. If there are more, then after a
-/// server restart any writer's close publishes the file.
+/// The most process ids that are saved with a file's unpublished changes. They tell which processes wrote the changes,
+/// and so whose close publishes the file. If there are more, none is saved, and after a server restart any writer's
+/// close publishes it.
 const AUTHORS_MAX: usize = 64;
 
 /// The node fields that change with each write. They are saved together with the file's unpublished changes, so that a
@@ -133,7 +134,8 @@ impl NameChange<'_> {
             .map_err(|error| error.with_path(path))
     }
 
-    /// Whether the previous process has already written the file of this link or symlink.
+    /// For a link or symlink that is created by writing a file: whether the previous server process completed that
+    /// write.
     pub(super) async fn is_written(&self) -> Result<bool> {
         let Some(Request::Write(write)) = self.sent else { return Ok(false) };
         let unknown = |error| Error::new(Status::Aborted, format!("the link may or may not have been made: {error}"));
@@ -182,7 +184,7 @@ impl Vfs {
     }
 
     /// After a server restart, reopens the open files in scratch (cache-only) directories. The master may evict such
-    /// files unless a client has them open, and the previous process's claims on them will expire.
+    /// files unless a client has them open, and the previous process's opens protect them only for a limited time.
     async fn reopen_scratch_files(&self) {
         let open: Vec<_> = self.nodes.lock().open().map(|node| node.record.id).collect();
         let mounts = if open.is_empty() { Vec::new() } else { self.scratch_mounts().await };
@@ -250,9 +252,11 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Restores the unpublished changes that the previous server process saved. It is cancel-safe, because it queries
-    /// the cluster before taking them from the node. After an error the changes count as lost, because the current call
-    /// may be a write whose bytes would be missing from them.
+    /// Restores the unpublished changes that the previous server process saved. Cancelling this while it queries the
+    /// cluster is safe, because the changes are taken from the node only afterwards.
+    ///
+    /// A failed restore is not retried, and the changes count as lost. The FUSE call that fails with it may be a write,
+    /// so a later restore could produce a file that lacks those bytes.
     async fn resume_changes(&mut self, record: &Record) -> Result<()> {
         let vfs = self.vfs;
         let (user, published) = match vfs.for_user(record.file_uid).await {
@@ -273,8 +277,8 @@ impl Editor<'_> {
             }
             Ok(None) if held_path && record.stage == Stage::Direct => drop(draft.take_path_again().await),
             Ok(None) => {}
-            // Keep a write-back file despite the error. At worst it is published twice, the second time as a
-            // conflicting copy under another name.
+            // It is unknown whether the previous process published the file. In write-back mode, keep the changes
+            // anyway. At worst they are published twice, the second time as a conflicting copy under another name.
             Err(_) if record.stage != Stage::Direct => {}
             Err(error) => {
                 let error = draft.fail(Error::new(Status::Aborted, error.to_string()));

@@ -4,8 +4,8 @@
 //! appends, and switch to the newest version when a file lock is taken. After other changes they keep the old content,
 //! and the name moves to a new node with the same inode number. `Response::to` has the exceptions.
 //!
-//! Budget: while a program watches an open file, the mount sends one `stat` per attribute timeout, or none under a
-//! lease.
+//! Cost: while a program polls an open file for changes, the mount sends one `stat` per attribute timeout. It sends
+//! none if a metadata lease covers the file.
 
 use super::editor::{Editor, detach_if_moved};
 use super::nodes::Node;
@@ -24,8 +24,8 @@ use std::sync::Arc;
 /// How long an `fstat`, or a read at the end of a file, waits to learn of a newer version. The limit keeps cached files
 /// readable without a master.
 const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
-/// `fstat` normally fails with `ESTALE` once another host has replaced the file. It does not this soon after an open,
-/// when the program probably just wants the length before reading.
+/// For this long after an open, `fstat` succeeds even if another host has replaced the file, because the program
+/// probably just wants the length before reading. Later it fails with `ESTALE`.
 const FIRST_STAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason for asking for the metadata of a node.
@@ -50,7 +50,8 @@ pub(super) enum Occasion {
 pub(super) enum Standing {
     /// The node still stands for the file at its path.
     Current,
-    /// The node keeps an older version, and its name has gone to another node.
+    /// The file was replaced. This node keeps the old content for its open handles, and the path now belongs to another
+    /// node.
     Replaced,
     Gone,
 }
@@ -78,12 +79,13 @@ impl Response {
     fn to(news: News, record: &Record, occasion: Occasion) -> Self {
         match occasion {
             _ if record.backing.is_some() => Self::GiveWay,
-            // A file without a stable id is tracked only by path. The newer version may then be a different file, which
-            // some of the users who share this node are not allowed to read.
+            // Without a stable id (one that survives renames and new versions), the file is known only by its path. The
+            // newer version may then be an unrelated file, which some of the users who share this node are not allowed
+            // to read.
             _ if record.has_several_users && record.stable_id.is_none() => Self::GiveWay,
             Occasion::Lock => Self::Follow,
-            // Follow appends only if nobody writes at offsets. An edit based on the shorter version would silently
-            // overwrite the added bytes.
+            // Switch to a version that another host has appended to, but only if all local writers append too. A write
+            // at an offset computed from the old length would silently overwrite the added bytes.
             _ if news.is_longer_version && !record.has_editors => Self::Follow,
             Occasion::Stat if record.writers > 0 || record.uses_locks => Self::Wait,
             // The next appends go to the newest version, and all processes of the mount must see them.
@@ -103,8 +105,8 @@ impl Vfs {
         let stale_now =
             || self.nodes.lock().get(id).ok().and_then(|node| Some((stale(node)?, Arc::clone(&node.content))));
         let Some((_, content)) = stale_now() else { return };
-        // Let only one caller refresh. A second refresh would make the kernel ignore the new length that the first
-        // caller is fetching.
+        // Let only one caller refresh. An invalidation makes the kernel ignore attribute replies that are in flight, so
+        // a second refresh could discard the new length that the first caller is fetching.
         let _turn = content.refreshing.lock().await;
         let Some((before, _)) = stale_now() else { return };
         self.nodes.lock().table().peek(id, |node| node.is_refreshed.set(node.record.follows_locks()));
@@ -112,17 +114,18 @@ impl Vfs {
         drop(self.nodes.lock().update(id, |node| node.record.has_stale_pages &= stale(node) != Some(before)));
     }
 
-    /// Returns the offset and value of a file's last byte, if the file switches to the newest version at each lock. The
-    /// caller stores that byte in the page cache, which tells the kernel the new length.
+    /// Returns the offset and value of a file's last byte. The caller stores that byte in the page cache, which tells
+    /// the kernel the new length. Returns `None` unless the file's handles switch to the newest version whenever a file
+    /// lock is taken.
     pub async fn last_locked_byte(&self, id: NodeId) -> Option<(u64, u8)> {
         let record = self.nodes.lock().get(id).ok()?.record.without_places();
         let offset = record.metadata.length.checked_sub(1).filter(|_| record.follows_locks())?;
         Some((offset, *self.read(id, None, offset, 1).await.ok()?.as_ref().first()?))
     }
 
-    /// Returns the metadata of a file that is open only for reading or appending, and follows other hosts' appends. If
-    /// the file was replaced, a program's `fstat` gets `ESTALE` (except just after an open), because `tail -F` would
-    /// otherwise never notice.
+    /// Returns the metadata of a file that is open only for reading or appending. The length includes other hosts'
+    /// appends. If the file was replaced, a program's `fstat` gets `ESTALE` (except just after an open). Without that
+    /// error, `tail -F` would never notice the replacement.
     pub(super) async fn watch(&self, id: NodeId, purpose: StatPurpose) -> Result<Entry> {
         let is_recent = |time: Option<_>, age_max| time.is_some_and(|time| self.age(time) < age_max);
         let is_due = !is_recent(self.nodes.lock().get(id)?.compared_at, self.config.attribute_timeout);

@@ -6,8 +6,8 @@
 //! it. So the cluster only sees states that the local tree has had. A call may wait for the queue while it has an open
 //! file locked, unless that file is queued.
 //!
-//! Budget: the first change in a directory costs a lease request and a listing, unless the mount created the directory.
-//! Later changes are queued without a request.
+//! Expected cost: the first change in a directory costs a lease request and a listing, unless the mount created the
+//! directory. Later changes are queued without a request.
 
 use super::editor::Editor;
 use super::nodes::Node;
@@ -26,7 +26,8 @@ use std::sync::Once;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 
-/// The most names cached per directory. New files in larger directories are not queued.
+/// The most names cached per directory. A create can be queued only if the cache shows that its name is free, so
+/// creates in larger directories are not queued.
 const KNOWN_NAMES_MAX: usize = 2048;
 /// The longest path for which changes are queued. Each queued change is saved in a fixed-size slot for a server
 /// restart, and a longer path might not fit.
@@ -64,8 +65,8 @@ pub(super) struct WriteBack {
     queue: Mutex<Queue>,
     /// Notified when the lease changes, and when queued changes are sent or become due.
     pub(super) changed: Notify,
-    /// Calls that create files without telling the master hold this lock for reading. The write lease is returned only
-    /// after those calls finish.
+    /// A call holds this lock for reading while it creates a file without telling the master. The write lease is
+    /// returned only after all such calls finish.
     pub(super) creating: RwLock<()>,
     asking: tokio::sync::Mutex<()>,
     /// The error that keeps the first queued change from being sent, and when that change first failed.
@@ -205,7 +206,8 @@ impl Vfs {
         Ok(self.push(path, Change::Mkdir(attributes.clone())))
     }
 
-    /// Tries to put a delete into the write-back queue. Only files that are not open and empty directories qualify.
+    /// Tries to put a delete into the write-back queue. The target must be an empty directory, or a file that is not
+    /// open.
     pub(super) async fn queue_delete(
         &self,
         (parent, name): (NodeId, &str),
@@ -437,7 +439,7 @@ impl Editor<'_> {
         error
     }
 
-    /// Registers with the master a file that write-back created only locally, and reserves its path as an ordinary
+    /// Tells the master about a new file that so far exists only on this mount, and reserves its path as an ordinary
     /// create does. If the master refuses, the file's close reports the error.
     pub(super) async fn announce(&mut self) -> Result<()> {
         if self.stage()? != Stage::Unannounced {

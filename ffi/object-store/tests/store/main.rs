@@ -1,4 +1,4 @@
-//! Tests the store against a real `citius local`.
+//! Tests the `ObjectStore` implementation against a real single-process cluster (`citius local`).
 
 #![allow(clippy::unwrap_used)]
 

@@ -142,11 +142,11 @@ impl Calls {
     }
 
     /// Deletes a directory and its ancestors within the bucket, as long as they are empty and were created implicitly.
-    /// An empty directory that remains is listed as a key, so a client can delete it.
+    /// Failures are ignored: a leftover empty directory appears as a key in listings, so a client can delete it.
     pub(super) async fn prune(&self, mut directory: Option<NamespacePath>) {
         while let Some(path) = directory.filter(|path| path.parent_str().is_some_and(|parent| parent != "/")) {
-            // Check with a listing that the directory is empty, because even a failed delete would hold up writes into
-            // it.
+            // List the directory first, instead of just trying the delete. A delete blocks writes into the directory
+            // while it runs, even if it then fails.
             let Ok(mut listing) = self.client.list_from(path.as_str(), "", Some(1)) else { return };
             if listing.next().await.is_some() || self.client.prune_directory(path.as_str()).await.is_err() {
                 return;

@@ -5,7 +5,8 @@
 //! to be written. This is only an optimization: all parts are kept until the completion, which can always start from
 //! scratch.
 //!
-//! Budget: the store gets the bytes twice if the head start is of no use, as when another endpoint gets the completion.
+//! Expected cost: if the head start cannot be used, the bytes are uploaded to the store twice. That happens, for
+//! example, when another endpoint gets the completion request.
 
 use super::Calls;
 use super::writes::{Shortcuts, Target};
@@ -22,7 +23,8 @@ const PART_BYTES_MIN: u64 = 5 << 20;
 /// The most multipart uploads that are streamed to the under-store before their completion. Each holds a block of its
 /// worker's memory.
 const WRITES_MAX: usize = 4;
-/// The speculative write of a multipart upload is aborted if no part arrives for this long.
+/// An endpoint starts writing an object before its multipart upload is complete. It aborts that write if no part
+/// arrives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tracks the multipart uploads for which this endpoint has recently received parts, so that it can start writing their
@@ -37,8 +39,8 @@ enum Event {
     Completion(oneshot::Sender<HeadStart>),
 }
 
-/// A speculative write of an object whose multipart upload is not complete yet, and the ids of the part uploads
-/// appended so far.
+/// A write of an object that was started early, while the parts of its multipart upload are still arriving. `parts`
+/// identifies the parts appended so far.
 struct HeadStart {
     writer: AsyncWriter,
     parts: Vec<UploadId>,
@@ -69,8 +71,9 @@ impl Calls {
         self.head_starts.uploads.lock().remove(&upload);
     }
 
-    /// Takes over the speculative write of the object, if its parts match the `CompleteMultipartUpload` request, and
-    /// applies that request's preconditions and metadata. Returns the writer and the number of parts already written.
+    /// Lets a `CompleteMultipartUpload` request take over the write that was started while parts were still arriving.
+    /// The parts written so far must be the first ones in `chosen`. Applies the request's preconditions and metadata to
+    /// the write. Returns the writer and the number of parts already written.
     pub(super) async fn take_head_start(
         &self,
         upload: UploadId,
@@ -111,14 +114,14 @@ impl Calls {
         if let Some(HeadStart { writer, .. }) = head_start {
             let directory = writer.path().parent();
             writer.abort().await;
-            // Remove the parent directory if it is empty and was created implicitly. The aborted write may have
-            // prevented that when the directory's last object was deleted.
+            // Remove the parent directory if it is empty and was created implicitly. This normally happens when its
+            // last object is deleted, but the write that was just aborted may have kept the directory in use then.
             self.prune(directory).await;
         }
     }
 
-    /// Appends parts to the speculative write as they arrive. Returns a reply channel when `CompleteMultipartUpload`
-    /// asks to take the write over, or `None` after an error or a timeout.
+    /// Starts writing the object before its multipart upload is complete, and appends parts as they arrive. Returns a
+    /// reply channel when `CompleteMultipartUpload` asks to take the write over, or `None` after an error or a timeout.
     async fn pass_parts_on(
         &self,
         upload: &Upload,
@@ -128,8 +131,8 @@ impl Calls {
         let mut waiting = BTreeMap::new();
         let mut _turn = None;
         loop {
-            // Stop as soon as an event arrives. It may be a `CompleteMultipartUpload`, which must not wait for long,
-            // because it cannot send keep-alive whitespace to its client yet.
+            // Stop appending as soon as an event arrives, because it may be a `CompleteMultipartUpload` request. That
+            // request cannot send keep-alive bytes yet, so its client could time out during a long wait.
             while let Some(HeadStart { writer, parts }) = head_start
                 && events.is_empty()
                 && !events.is_closed()

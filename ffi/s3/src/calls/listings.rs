@@ -74,8 +74,8 @@ impl Calls {
         while request.entries_max > 0
             && let Some(Listed { key, info }) = listing.next().await?
         {
-            // End a slow page early, at a directory boundary, because each directory costs a request to the
-            // under-store.
+            // A page that spans many directories can be slow, because each costs a request to the under-store. After
+            // `ANSWER_TIMEOUT`, end the page at the next directory boundary.
             let is_late = |last: &String| {
                 parent_of(last) != parent_of(&key) && request.query.delimiter != "/" && began.elapsed() > ANSWER_TIMEOUT
             };

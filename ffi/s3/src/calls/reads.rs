@@ -1,8 +1,7 @@
 //! Handles `GetObject` and `HeadObject`. The first chunk is read before the response starts, so that a failure gets a
 //! proper error document and a replaced file can be retried. A later failure closes the connection.
 //!
-//! Budget: if the metadata is cached under a lease and the block is memory-mapped, a get needs no cluster request and
-//! no copy.
+//! If the metadata is cached under a lease and the block is memory-mapped, a get needs no cluster request and no copy.
 
 use super::Calls;
 use super::listings::STORAGE_CLASS;

@@ -120,7 +120,8 @@ fn full_control() -> Vec<Grant> {
     vec![Grant { grantee: Some(grantee), permission: Some(Permission::from_static(Permission::FULL_CONTROL)) }]
 }
 
-/// Accepts an ACL policy only if it changes nothing. ACLs given in headers have already been checked by `access`.
+/// Accepts an ACL policy only if it changes nothing. ACLs given in headers have already been checked by the `access`
+/// module.
 fn keep_acl<T: Default>(policy: Option<AccessControlPolicy>) -> Result<T> {
     let essence = |grants: Vec<Grant>| {
         Vec::from_iter(grants.into_iter().map(|grant| (grant.grantee.and_then(|grantee| grantee.id), grant.permission)))

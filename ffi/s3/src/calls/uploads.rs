@@ -3,9 +3,9 @@
 //!
 //! The offset of a part is unknown until the upload is completed, so each part is stored as a hidden `async-through`
 //! file. It is durable in the workers' journals, and is normally deleted before it would reach the under-store.
-//! Completing the upload copies the parts into the object within the cache; `head_starts` begins that early. A part
-//! that is copied within an under-store bucket becomes a hidden object, and gets a second server-side copy at
-//! completion.
+//! Completing the upload copies the parts into the object within the cache. The module `head_starts` begins this copy
+//! while parts are still arriving. A part whose source is an object in the under-store's bucket can take two
+//! server-side copies instead: first to a hidden object, and at completion into the final object.
 
 use super::Calls;
 use super::deletes::DELETES_IN_FLIGHT_MAX;
@@ -123,8 +123,8 @@ impl Calls {
         Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result, ..Default::default() }))
     }
 
-    /// Tries to create a part by a server-side copy. After `None` the caller reads and writes the bytes instead, which
-    /// also reports any real error.
+    /// Tries to create a part by a server-side copy. Returns `None` on any failure. The caller then reads and writes
+    /// the bytes itself, and reports the error if that fails too.
     async fn copy_part_in_store(
         &self,
         upload: &Upload,
@@ -191,9 +191,9 @@ impl Calls {
         }))
     }
 
-    /// Returns the state of an upload after an attempt to complete it has failed. After a failed precondition it first
-    /// waits for any other writer of the path: the conflicting object may come from an earlier attempt whose success
-    /// the master has not recorded yet.
+    /// Returns the state of an upload after an attempt to complete it has failed. A precondition can fail because an
+    /// earlier attempt has just written the object, before the master has recorded that success. So after such a
+    /// failure, this first waits until the path has no writer.
     async fn phase_after(&self, name: UploadName, error: &Error) -> Result<UploadPhase> {
         if matches!(error, Error::Refused(refusal) if *refusal.code() == s3s::S3ErrorCode::PreconditionFailed) {
             let is_free = || async {
@@ -479,8 +479,8 @@ fn digest_of(chosen: &[CompletedPart]) -> [u8; 16] {
     digest
 }
 
-/// Returns the checksum in a `CompleteMultipartUpload` if it must be verified against the content. A matching composite
-/// of the parts' checksums needs no such check.
+/// Returns the checksum in a `CompleteMultipartUpload`, if verifying it requires reading the content. Returns `None` if
+/// there is no checksum, or if it equals the checksum of the parts' concatenated checksums.
 fn checksum_of_content<'a>(headers: &'a HeaderMap, parts: &[&Part]) -> Option<(Algorithm, &'a [u8])> {
     let (algorithm, given) = ALGORITHMS
         .into_iter()

@@ -307,8 +307,8 @@ pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<Fil
     closed.map(|written| written.version).map_err(retry_if_missing)
 }
 
-/// Turns the `NotFound` of a write into a retryable error, because clients do not retry a 404. It means that a
-/// directory, a mount or a worker's state has just disappeared.
+/// Turns the `NotFound` of a write into a retryable error, because clients do not retry a 404. During a write,
+/// `NotFound` means that a directory, a mount or a worker's state has just disappeared.
 fn retry_if_missing(error: Error) -> Error {
     if error.status() == Some(Status::NotFound) { retry_if_changed(error) } else { error }
 }

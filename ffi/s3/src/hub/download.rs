@@ -1,9 +1,9 @@
 //! Serves the download of a file from a Hugging Face repository.
 //!
-//! Workers fetch a large file by ranges, for which the Hub has no hashes, and huggingface_hub checks only the length.
-//! So a full or resumed (`Range: bytes=N-`) download is verified here, and its last chunk is sent only if the hash is
-//! right. A resumed download is hashed from the file's start, because its client got the earlier bytes from the same
-//! cache. Other ranges are not verified.
+//! Nothing else verifies a large file. Workers fetch it by ranges, but the Hub has a hash only for the whole file. The
+//! client, huggingface_hub, checks only the length. So a full or resumed (`Range: bytes=N-`) download is verified here,
+//! and its last chunk is sent only if the hash is right. A resumed download is hashed from the file's start, because
+//! its client got the earlier bytes from the same cache. Other ranges are not verified.
 
 use super::refusal::{Refusal, Result};
 use super::set_header;
@@ -49,8 +49,8 @@ pub(super) async fn answer(
 }
 
 /// Hashes the whole file while sending only `range`, which must extend to the end of the file. A file with a wrong hash
-/// stays cached on purpose. If it were refetched at once, the client would resume its download and keep the wrong bytes
-/// that it already has.
+/// stays cached on purpose. If it were refetched at once, a resumed download would pass the check, although the client
+/// still has wrong bytes from its first attempt.
 fn verified(whole: Body, mut verifier: Verifier, range: core::ops::Range<u64>, path: String) -> Body {
     let mut offset = 0;
     body_of(whole.map(move |piece| {

@@ -32,8 +32,9 @@ pub const HUB_PATH: &str = "/.hub";
 /// The prefix of the tokens for the Hub API.
 pub const HUB_TOKEN_PREFIX: &str = "citius_";
 
-/// Derives the `HF_TOKEN` for an access key. The token is valid for as long as the key. Programs pass that variable
-/// around freely, so the token does not reveal the key's secret, and can only read Hub mounts.
+/// Derives the value of the `HF_TOKEN` environment variable from an S3 access key. The token is valid for as long as
+/// the key. It leaks easily, because programs pass that variable around freely. To limit the damage, it does not reveal
+/// the key's secret, and can only read Hugging Face mounts.
 pub fn hub_token(key_id: &str, secret: &Secret) -> Secret {
     let derived =
         blake3::Hash::from(blake3::derive_key("Citius 2026 token of the Hub's protocol", secret.expose().as_bytes()));

@@ -1,4 +1,5 @@
-//! The errors of the Hub's protocol. huggingface_hub chooses its exception by the header `X-Error-Code`.
+//! The errors of the Hugging Face Hub API. Its Python client, huggingface_hub, chooses which exception to raise by the
+//! header `X-Error-Code`.
 
 use super::{json_response, set_header};
 use crate::error::Error;

@@ -1,4 +1,4 @@
-//! The URLs of the Hub. An `ID` is `OWNER/NAME`, or only `NAME` for old repositories.
+//! The URLs of the Hugging Face Hub API. An `ID` is `OWNER/NAME`, or only `NAME` for old repositories.
 //!
 //! ```text
 //!  api/{models,datasets}/ID[/auth-check | /revision/REVISION]

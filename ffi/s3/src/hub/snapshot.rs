@@ -31,8 +31,9 @@ pub(super) enum Depth {
 }
 
 impl<'a> Snapshot<'a> {
-    /// Finds a revision in the Hub mounts, oldest mount first, so that adding a mount changes no answer. An outage of
-    /// one mount fails the search, because the next mount may be at another commit.
+    /// Finds a revision in the Hugging Face mounts. The oldest mount is tried first, so that a new mount does not
+    /// change where a revision is found. If a mount is unavailable, the search fails instead of going on, because the
+    /// next mount may serve another commit for the same branch.
     pub(super) async fn find(client: &'a AsyncClient, repository: &Repository) -> Result<Self> {
         let mut mounts = client.mounts().await?;
         mounts.sort_by_key(|mount| mount.mount);

@@ -4,7 +4,7 @@
 //! with `a/`, which follows it. So a directory is deferred until a later name has been seen. A directory is a key
 //! itself, `a/`, if it is empty or has properties.
 //!
-//! Budget: one listing request per 1,000 entries of each directory. Starting in the middle of a directory also costs a
+//! A listing costs one request per 1,000 entries of each directory. Starting in the middle of a directory also costs a
 //! few stats.
 
 use citius_client::{AsyncClient, EntryKind, Error, FileInfo, NamespacePath, Status};
@@ -57,7 +57,8 @@ struct Directory {
     /// The name after which the next page begins; `None` at the end.
     more_after: Option<String>,
     /// Subdirectories that are held back because other entries may sort before their `name/` keys. Each name is a
-    /// prefix of the next one, so the last has the lowest key.
+    /// prefix of the next one, as with `a` and `a.b`. Their keys sort in reverse (`a.b/` before `a/`), so the last has
+    /// the lowest key.
     deferred: Vec<FileInfo>,
     /// Whether the directory itself is listed as a key.
     is_key: bool,
@@ -252,8 +253,8 @@ impl Directory {
 }
 
 /// Returns, in order, the names that must be looked up separately when a listing resumes after `name`. The directory
-/// listing skips them, but if they are directories, their keys sort later. For `a.txt` they are `a` and `a.txt`,
-/// because `a/` and `a.txt/` follow `a.txt`.
+/// listing skips them, but if they are directories, their keys end with a slash and so sort after `name`. For `a.txt`
+/// they are `a` and `a.txt`, because `a/` and `a.txt/` follow `a.txt`.
 fn skipped_names(name: &str) -> impl Iterator<Item = &str> {
     let ends = name.match_indices(|character| character < '/').map(|(at, _)| at).chain([name.len()]);
     ends.filter(|end| *end > 0).map(|end| &name[..end])

@@ -38,8 +38,9 @@ impl RangeReader {
         self.rest.end.saturating_sub(self.rest.start)
     }
 
-    /// Returns the next bytes, which are empty only at the end. A slow reader should not set `may_map`, because a view
-    /// pins its whole block in the worker's memory.
+    /// Returns the next bytes, which are empty only at the end. With `may_map`, they may be mapped from the worker's
+    /// memory instead of copied. A slow reader should not set it, because the whole block cannot be evicted while it is
+    /// mapped.
     ///
     /// # Errors
     /// As [`AsyncFile::read_at`].

@@ -1,13 +1,13 @@
-//! Metadata leases: grants them, and recalls them before a change becomes visible. `citius_wire` describes the
-//! protocol.
+//! Grants metadata leases, which allow a client to cache a directory's metadata. They are recalled before a change
+//! becomes visible, and no new ones are granted until it is done. `citius_wire` describes the protocol.
 //!
 //! ```text
 //!  recall ▶ holders acknowledge, or lapse ▶ log ▶ applied ▶ under-store ▶ logged as done
 //!  └──────────── no lease: a ChangeGuard exists ────────┘└─ no lease: the state has the intent ─┘
 //! ```
-//! Leases are only in the memory of their leader, so its successor waits them out. They never cover an unpersisted
-//! file, which can be lost or moved without a change of its path. A mount whose sync interval is 0 has none, and its
-//! changes skip all of this.
+//! Leases are not replicated, so a new leader waits for those of the old one to expire. They never cover an unpersisted
+//! file, because its data can be lost or moved without any operation on its path. A mount whose sync interval is 0 has
+//! no leases, so its changes need no recall.
 
 mod table;
 
@@ -41,7 +41,7 @@ pub(crate) struct Leases {
     /// The clients' waiting long polls for lease recalls. Dropping a sender wakes that client's poll.
     held_polls: Mutex<BTreeMap<ClientId, oneshot::Sender<()>>>,
     polled: Notify,
-    /// The time by which all lease sessions of earlier leaders have expired.
+    /// The time after which no client can still use a lease from an earlier leader.
     inherited_until: Instant,
 }
 
@@ -259,15 +259,15 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
             of_file(*file)
         }
-        // Once a file is persisted in the background, its parent directories get their times from the under-store, so
-        // their cached metadata becomes stale.
+        // Once a file is persisted in the background, its parent directories show the under-store's modification times.
+        // The times that clients have cached for those directories are then stale.
         Change::PublishDone { file, .. } => {
             state.backlog().attempt(*file).map_or_else(Vec::new, |attempt| of_file(attempt.0))
         }
         Change::Condition(change) if let ConditionChange::RecordConflict { file, .. } = **change => of_file(file),
-        // These commands need no lease recall: they finish a change during which no leases were granted, concern only
-        // unpersisted files, or change no directory entry. Another cluster's changes to a bucket are seen within the
-        // sync interval, like those of any other program.
+        // These commands need no lease recall. Some finish a change whose leases were recalled when it began. Some
+        // concern only unpersisted files, which leases never cover. The rest change no directory entry. Another
+        // cluster's changes to a bucket cause no recall either: clients see them within the sync interval.
         Change::IntentDone { .. }
         | Change::Exchange(_)
         | Change::PublishFailed { .. }

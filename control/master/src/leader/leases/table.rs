@@ -1,10 +1,11 @@
 //! Which client holds a lease on which directory, as a pure state machine.
 //!
-//! A change of a path *touches* the directories at, above and below it: it may create or imply those above, and moves
-//! or removes those below. Invariants:
+//! A change of a path *touches* the directories at, above and below it: it may create those above, even implicitly, and
+//! moves or removes those below. Invariants:
 //! - No directory has a holder while a change touches it.
-//! - A change waits for each earlier holder until the holder has acknowledged the recall, or its session has lapsed. A
-//!   later renewal does not prolong the wait, because its reply carries the recall.
+//! - A change waits for each earlier holder until the holder has acknowledged the recall, or its session has lapsed.
+//!   Renewing the session after the recall does not prolong the wait, because the reply to the renewal tells the client
+//!   of the recall.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -15,8 +16,8 @@ use tokio::time::Instant;
 
 use crate::path_locks::ancestors;
 
-/// A directory gets no lease until it has been unchanged for this long, so that a busy writer waits for readers only
-/// once.
+/// A directory gets no lease until it has been unchanged for this long. Each change must wait until the readers' leases
+/// are recalled. With this pause, only the first of a series of changes has to wait.
 const QUIET_INTERVAL: Duration = Duration::from_secs(2);
 /// Limit for the leases of all clients together. The numbers of directories and of sessions have the same limit.
 pub(super) const LEASES_MAX: usize = 1 << 20;

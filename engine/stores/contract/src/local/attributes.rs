@@ -3,8 +3,8 @@
 //! A file's name is resolved once, without following a link, and all calls go through that descriptor. So they cannot
 //! reach another file, whatever happens to the name. No setuid or setgid bit is ever added.
 //!
-//! Budget: one system call for each attribute, and one fsync. The temporary file of a write needs no fsync, because the
-//! fsync of its directory commits the same file system journal.
+//! A change costs one system call for each attribute, and one fsync. The temporary file of a write needs no fsync,
+//! because the fsync of its directory commits the same file system journal.
 
 use std::{
     os::fd::{AsRawFd, OwnedFd},
@@ -256,8 +256,9 @@ impl Rights {
         (is_inherited && has_other_owner && check_writable(replaced).is_ok()).then_some(old)
     }
 
-    /// Applies this owner, group, mode and ACL to a file, with the process's own (root) permissions. The mode is
-    /// included because the impersonated user may have changed it meanwhile.
+    /// Applies this owner, group, mode and ACL to a file, with the process's own (root) permissions. Until now the file
+    /// has belonged to the user who wrote it. That user may have run chmod since `to_restore` checked the mode, so the
+    /// mode is set again.
     pub(super) fn restore(&self, fd: &OwnedFd) -> Result<(), Errno> {
         as_process(|| self.set_owner(fd).and_then(|()| self.set_mode(fd)))
     }

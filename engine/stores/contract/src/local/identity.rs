@@ -77,8 +77,8 @@ impl Folder {
         self.0.blocking(Call::Short, "", remove).await
     }
 
-    /// Whether this directory has the probe entry that another process chose, which shows that both see the same
-    /// directory. For `FolderSample::Empty`, whether this directory is empty too.
+    /// Whether this directory contains the entry that another process got from `take_sample`. If so, both processes see
+    /// the same directory. For `FolderSample::Empty`, whether this directory is empty too.
     pub async fn has(&self, sample: FolderSample) -> Result<bool> {
         let has = move |inner: &Arc<Inner>| {
             let found = match &sample {

@@ -60,8 +60,8 @@ pub(super) fn hard_link(
     rustix::fs::fsync(&parent).map_err(|errno| io_error(to.as_str(), "fsync", errno))
 }
 
-/// Refuses to rename a symbolic link if it would then point to something else. The client sees the link as its target,
-/// and expects to move that file.
+/// Refuses to move a symbolic link if its relative target would resolve differently from the new directory. A client
+/// that follows links sees an ordinary file, and expects the same content under the new name.
 pub(super) fn check_keeps_target(root: &Root, from: &StorePath, to: &StorePath) -> Result<()> {
     if from.parent() == to.parent() || keeps_target(root.open_parent(from)?, from.name(), root.open_parent(to)?) {
         return Ok(());
@@ -89,7 +89,8 @@ pub(super) fn find_inner_link(root: &Path) -> Option<PathBuf> {
                 dirs.push(entry.path());
             } else if kind.is_symlink()
                 && let Ok(target) = fs::read_link(entry.path()).map(|target| dir.join(target))
-                // Check the parent too, because the target may be another link that points out of the tree.
+                // The target may be a second link, which lies inside `root` but resolves to a path outside. Checking
+                // the target's parent catches that case.
                 && (is_inside(&target) || target.parent().is_some_and(is_inside))
             {
                 return entry.path().strip_prefix(&root).ok().map(Path::to_owned);

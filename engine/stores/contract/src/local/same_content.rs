@@ -1,5 +1,5 @@
-//! Remembers which versions of a local file have the same content, because this store has only changed the file's names
-//! or attributes.
+//! Remembers which versions of a local file have the same content. Such versions arise when this store changes only a
+//! file's names or attributes.
 //!
 //! Each such change gives the file a new version token, which readers and writers must not mistake for new content. The
 //! table is only in the memory of the process that made the change. A missing entry causes an error, never wrong data.

@@ -85,9 +85,9 @@ impl Temp {
         inherited.unwrap_or(Err(Errno::STALE)).map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
     }
 
-    /// Runs the rename that publishes the temporary file. If an impersonated user thereby overwrites someone else's
-    /// file, then gives the new file the old one's owner. If the owner were changed first, the user could neither retry
-    /// a failed rename nor remove the temporary file.
+    /// Renames the temporary file into place. When an impersonated user overwrites someone else's file, the original
+    /// owner is restored after the rename. If the owner were changed first, the user could neither retry a failed
+    /// rename nor remove the temporary file.
     pub(super) fn keeping_owner(
         &self,
         parent: &OwnedFd,

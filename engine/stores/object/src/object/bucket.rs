@@ -18,8 +18,8 @@ use citius_understore::{
     Error, ObjectMetadata, Result, Stat, StorePath, TAGS, VersionToken,
 };
 
-/// The file name of an attribute object, the hidden object that stores the attributes of a directory's entries. No
-/// directory has this name.
+/// The file name of an attribute object, the hidden object that stores the attributes of a directory's entries. The
+/// name is reserved, so it cannot collide with a user's directory.
 const OBJECT_NAME: &str = ".citius-attributes.json";
 /// How long the metadata from a HEAD response is reused. It must expire, because metadata can change without a new
 /// version.

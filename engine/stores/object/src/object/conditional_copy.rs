@@ -48,8 +48,8 @@ impl Inner {
         self.protocol.probe(request, &self.prefix_key()).await
     }
 
-    /// Chooses the cheapest way to copy `object` for which the store enforces `condition` on the target. Falls back to
-    /// a server-side copy if there is no such way.
+    /// Chooses the cheapest way to copy `object` for which the store enforces `condition` on the target. If no method
+    /// enforces it, chooses a plain server-side copy, with a separate check of the target beforehand.
     pub(super) async fn copy_method(&self, object: &Object, condition: &Condition) -> Result<CopyMethod> {
         use ConditionalRequest::*;
 
@@ -92,7 +92,8 @@ impl Inner {
         match (written, self.protocol.head(to).await) {
             (Ok(version), Ok(target)) if target.object.version == version => Ok(target.object),
             (Ok(_), Ok(_) | Err(Error::NotFound { .. })) => Err(replaced_copy(to)),
-            // An earlier attempt, whose answer was lost, may have written the target. The caller compares the content.
+            // The target has this copy's file id, so an earlier attempt whose response was lost may have written it.
+            // Report a conflict, so that the rename compares the target with its source.
             (Err(Error::AlreadyExists { .. } | Error::StagedLost { .. }), Ok(target))
                 if target.file_id == Some(new.file_id) =>
             {
@@ -143,7 +144,8 @@ impl Inner {
     }
 }
 
-/// Generates a random write id for an object that does not come from a client's write, such as a probe object.
+/// Generates a random `FileId`. The master normally assigns one to each file that a client writes. This is for other
+/// objects, such as those that test a store's features.
 pub(crate) fn random_file_id() -> FileId {
     let random = || u128::from(RandomState::new().hash_one("file id"));
     FileId((random() << 64 | random()).to_be_bytes())

@@ -4,7 +4,7 @@
 //! Only a listing with a delimiter shows such a directory, as a common prefix. Renames and deletions treat it as if it
 //! had a marker.
 //!
-//! Budget: one more listing for the stat of a missing path, and one for each directory of a tree that is renamed or
+//! This costs one more listing for the stat of a missing path, and one for each directory of a tree that is renamed or
 //! deleted. Other stores pay nothing.
 //!
 //! [`Protocol::has_empty_folders`]: super::Protocol::has_empty_folders

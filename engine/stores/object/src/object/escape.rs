@@ -65,8 +65,8 @@ pub(super) fn escape_hidden(segment: &str) -> String {
     format!("{}{ESCAPE}", escape(segment))
 }
 
-/// Reverses `escape_hidden`: returns the name of the object that shadows the directory `name`, or `None` if `name` is
-/// not the escaped name of a shadowed directory.
+/// Reverses `escape_hidden`, which escapes the name of a directory if an object has the same name. Returns that
+/// object's name, or `None` if `name` was not escaped in this way.
 pub(super) fn hiding_name(name: &str) -> Option<&str> {
     name.strip_suffix(ESCAPE).filter(|rest| !is_empty_or_dots(rest))
 }

@@ -4,7 +4,7 @@
 //! would be unsafe, because many servers read `a//b` as `a/b`, and some read `a/../b` as `b`. A crafted name could then
 //! bypass an object's permissions, or reach outside the mounted prefix.
 //!
-//! Budget: one or two listings for each escaped name in a path, and nothing for other paths.
+//! Expected cost: one or two listing requests for each escaped name in a path, and nothing for other paths.
 
 use std::num::NonZeroUsize;
 
@@ -46,7 +46,8 @@ impl Inner {
         segments.collect::<Option<Vec<_>>>().map(|segments| segments.join("/")).ok_or_else(|| unlisted_name(path))
     }
 
-    /// Looks up the full key segments for the shortened names in a path that is known to have existed.
+    /// A key segment that is too long for a file name is shown under a shortened name. This finds and caches the full
+    /// segment for each such name in `path`. The path must be known to have existed.
     pub(super) async fn find_long_segments(&self, path: &StorePath) -> Result<()> {
         for escaped in escaped_paths(path) {
             if !Box::pin(self.find_long_segment(&escaped)).await? {
@@ -92,8 +93,8 @@ impl Inner {
         file.map(|object| to_stat(path.as_str(), object)).transpose()
     }
 
-    /// Looks up the full key segment if the last name of `path` is shortened. Returns `false` if the directory has no
-    /// such segment.
+    /// If the last name of `path` is the shortened form of an overlong key segment, finds and caches the full segment.
+    /// Returns `false` if the directory has no such segment.
     async fn find_long_segment(&self, path: &StorePath) -> Result<bool> {
         let name = hiding_name(path.name()).unwrap_or(path.name());
         let (Some(Segment::Head(head)), Some(dir)) = (unescape(name), path.parent()) else { return Ok(true) };

@@ -1,8 +1,8 @@
 //! Recursive listings, which use no delimiter. One such request can list many small directories. It can also replace a
 //! stat, because it shows both the object `a` and keys under `a/`.
 //!
-//! Stores differ in where they sort the keys under `a/`: right after `a`, or after `a-b`. All stores sort them before
-//! `a0`, and this file relies only on that.
+//! Stores differ in where they sort the keys under `a/`: right after `a`, or after `a-b`. But all stores sort them
+//! before `a0`, because `0` is the character after `/`. This file relies only on that.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,8 +23,8 @@ pub(super) const STAT_KEYS_MAX: usize = 8;
 /// directory is just as cheap to list on its own.
 const HELD_KEYS_MAX: usize = 20 * KEYS_MAX;
 
-/// Whether keys under `dir` can still come after `key` in a listing. `dir` has no trailing slash, and `key` does not
-/// sort before it.
+/// Whether keys under `dir` can still come after `key` in a listing. `dir` must have no trailing slash, and `key` must
+/// not sort before `dir`.
 fn can_follow(dir: &str, key: &str) -> bool {
     key.strip_prefix(dir).is_some_and(|rest| rest.bytes().next().is_none_or(|byte| byte <= b'/'))
 }
@@ -44,7 +44,8 @@ impl Inner {
             Err(_) => return self.stat(path).await,
             Ok(listed) => listed,
         };
-        // Forget the cached object, because a listing does not show whether its properties have changed.
+        // Drop the cached HEAD response for this path. The object's metadata may have changed, and a listing does not
+        // show that.
         self.seen_objects.lock().pop(path.as_str());
         let is_past = keys.iter().any(|found| !can_follow(&key, name_of(found)));
         match keys.iter().find(|found| found.name.as_ref() == Ok(&key)).and_then(|found| found.object.as_ref()) {

@@ -4,6 +4,9 @@
 //! has no slash ([`DirectoryMarker`]). The marker of the listed directory itself is not an entry, and neither are those
 //! of other tools (`markers.rs`).
 //!
+//! In the diagram, a *segment* is the path component of a key that follows the listed directory. A name that is too
+//! long is shortened to a prefix, its *head*, plus a digest. Names with the same head must then be sorted again.
+//!
 //! ```text
 //!  keys ──▶ segments, sorted (NameOrder) ──▶ escaped names, sorted within a head (escape.rs) ──▶ pages
 //! ```
@@ -34,7 +37,8 @@ const REFUSALS_BUFFERED_MAX: usize = PAGE_ENTRIES_MAX;
 /// The maximum number of consecutive empty pages in a listing. S3 returns empty pages while it skips delete markers;
 /// this allows for a hundred million of them.
 const EMPTY_PAGES_MAX: usize = 100_000;
-/// The maximum number of overlong names with the same shortened prefix that a listing buffers for sorting.
+/// A name that is too long is shortened to a prefix plus a digest. A listing buffers the names with the same prefix to
+/// sort them again, and this is the limit on their number.
 const SAME_HEAD_NAMES_MAX: usize = 100_000;
 /// The maximum number of entries that are sorted in memory if the store does not list in order. They take about 300 MB.
 const UNSORTED_KEYS_MAX: usize = 1_000_000;
@@ -63,8 +67,8 @@ impl Inner {
             if empty_pages > EMPTY_PAGES_MAX {
                 return Err(Error::store(prefix, format!("the store sent {EMPTY_PAGES_MAX} empty pages in a row")));
             }
-            // Ask for a full page, because some stores skip only as many deleted keys per request as the page could
-            // hold.
+            // Ask for the largest page size, even if the caller wants fewer keys. Some stores count the deleted keys
+            // that they skip against the page size, so small pages would take many more requests.
             let from = &ListStart::Token(token);
             page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max: KEYS_MAX, from }).await?;
         }
@@ -81,8 +85,8 @@ impl Inner {
             }
             report_progress();
         }
-        // Many servers read `a//` as `a/`, and return the keys of `a/`. They have no keys under `a//`, so the listing
-        // is empty.
+        // Many servers treat the prefix `a//` as `a/`, and wrongly return the keys of `a/`. Such a server has no keys
+        // under `a//`, so discard its answer and return an empty listing.
         let is_odd = query.prefix.split('/').rev().skip(1).any(is_empty_or_dots);
         if is_odd && page.keys.iter().any(|key| !name_of(key).starts_with(query.prefix)) {
             return Ok(Keys { keys: Vec::new(), next: None });
@@ -132,8 +136,9 @@ struct Listing {
     /// The unescaped name after which the store starts listing; empty to start at the first key.
     start: String,
     order: NameOrder<Object>,
-    /// Set if the last listed name is so long that it may have been shortened to a prefix and a digest: that prefix.
-    /// Digests reorder the names that share a prefix, so those are buffered in `same_head` and sorted again.
+    /// The prefix that the names in `same_head` share. Very long names are shortened to a prefix plus a digest, which
+    /// changes their order, so they are buffered there and sorted again. `None` if the last listed name was not that
+    /// long.
     head: Option<String>,
     same_head: BTreeMap<String, Stat>,
     entries: VecDeque<Entry>,
@@ -247,8 +252,8 @@ impl Listing {
         self.entries.extend(std::mem::take(&mut self.same_head).into_iter().map(|(name, stat)| Entry { name, stat }));
     }
 
-    /// Whether the directory `segment` is shadowed by an object of the same name that this listing has skipped, because
-    /// it resumed right after that name.
+    /// Whether the directory `segment` is hidden by a non-empty object of the same name. A listing that resumes right
+    /// after that name does not see the object, so this asks the store with a HEAD request.
     async fn is_hidden_at_start(&self, segment: &str) -> Result<bool> {
         if self.start.is_empty() || segment != self.start {
             return Ok(false);
@@ -334,7 +339,8 @@ impl Listing {
             // The marker of the listed directory.
             _ if name.is_empty() => {}
             Some(_) if name.ends_with('/') && has_marker_without_slash => self.order.push_marker(segment),
-            // A marker is listed as an object if the delimiter was not applied to it.
+            // An object whose key ends in a slash marks a subdirectory. The store may list it as an object instead of
+            // as a common prefix.
             Some(_) if name.ends_with('/') => self.order.push(segment, name_order::Entry::Dir),
             Some(object) if is_folder_marker(name, &object) => {}
             Some(object) if object.len == 0 => self.order.push(segment, name_order::Entry::Empty(object)),

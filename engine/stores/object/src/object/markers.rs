@@ -36,8 +36,8 @@ use citius_understore::{Condition, Error, Result, StorePath};
 
 /// The key suffix of an empty marker object that listings leave out.
 pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
-/// The number of keys to list when looking for a directory's markers. Siblings whose names begin with the directory's
-/// name count too.
+/// The number of keys to list when looking for a directory's markers. The listing for `dir` also returns siblings such
+/// as `dir2`, which use up part of this limit.
 const NEIGHBOURS_MAX: usize = 100;
 /// The number of locks for creating directory markers, which limits how many are created concurrently.
 const MARKER_LOCKS: usize = 32;
@@ -84,8 +84,8 @@ pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
     object.len == 0 && key.ends_with(FOLDER_SUFFIX)
 }
 
-/// Whether the last segment of a key is empty, as in `a/`. For a directory with such an empty name, the marker keys
-/// `a/` and `a/_$folder$` belong to its parent.
+/// Whether the last segment of a key is empty, as in `a/`. Such a key names a child of `a` whose name is empty. The
+/// objects `a/` and `a/_$folder$` look like markers of that child, but are markers of `a`.
 fn has_empty_name(key: &str) -> bool {
     key.is_empty() || key.ends_with('/')
 }
@@ -151,8 +151,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether a directory exists only as a key prefix, without any marker object. If it has the marker that Citius
-    /// writes, this costs one request, and the result is cached for the next delete in the directory.
+    /// Whether a directory exists only as a key prefix, without any marker object. Citius' own kind of marker is looked
+    /// for first. Finding it takes one request, and is remembered for the next delete in the directory.
     pub(super) async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
         let _turn = self.markers.lock(dir).await;
         if dir.is_root() || self.has_marker(dir).await? {
@@ -237,7 +237,8 @@ impl Inner {
     }
 
     /// Deletes the directory markers that other tools write outside the directory's prefix: `dir` and `dir_$folder$`.
-    /// Call this before deleting the entries, because an empty `dir` with no keys below it would appear as a file.
+    /// Call this before deleting the entries. Once no keys remain under `dir/`, the zero-byte object `dir` would appear
+    /// as a file.
     pub(super) async fn delete_markers_beside(&self, dir_key: &str) -> Result<()> {
         let key = dir_key.strip_suffix('/').unwrap_or(dir_key);
         if has_empty_name(key) {

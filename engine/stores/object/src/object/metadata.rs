@@ -47,8 +47,8 @@ pub(crate) struct TagHeaders {
 }
 
 impl MetadataHeaders {
-    /// Extracts the metadata from a HEAD response. If the response reports any tags, the result has an entry for tags
-    /// with an empty value.
+    /// Extracts the metadata from a HEAD response. Such a response has only the number of tags, not the tags
+    /// themselves. If there are any, the result gets an empty `TAGS` entry as a placeholder.
     pub(crate) fn read(&self, headers: &HeaderMap) -> ObjectMetadata {
         let mut metadata = ObjectMetadata::new();
         for (name, value) in headers {

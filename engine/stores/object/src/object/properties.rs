@@ -66,7 +66,7 @@ impl Properties {
     }
 }
 
-/// The tags of an object, as the XML of Amazon, Alibaba and Azure has them.
+/// The tags of an object, in the XML format that Amazon, Alibaba and Azure use.
 #[derive(Debug, Default, Deserialize)]
 pub struct TagSet {
     #[serde(default, rename = "Tag")]

@@ -4,9 +4,10 @@
 //! checked, and only the copied version is deleted. A directory rename copies all objects before it deletes any, so a
 //! failure leaves the source complete, and the call can be repeated. Finished copies are remembered and not made again.
 //!
-//! Budget, not counting the caller's stats: a file is renamed by one copy and one delete, and deleted by one request;
-//! an empty directory takes a listing too. In a directory, each object takes one copy, and up to 1,000 share a listing
-//! and a delete. `markers.rs`, `conditional_copy.rs` and the protocols add their own.
+//! Expected cost, apart from the caller's stats: renaming a file takes one copy and one delete. Deleting a file takes
+//! one request, and deleting an empty directory also takes a listing. Renaming a directory takes one copy per object,
+//! plus one listing and one bulk delete per 1,000 objects. `markers.rs`, `conditional_copy.rs` and the store protocols
+//! may send further requests.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -39,14 +40,15 @@ const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The progress that earlier attempts of a directory rename have made. The default stands for a new rename.
 #[derive(Default)]
 pub(super) struct MoveBegun {
-    /// The keys of copies that exist already, with the versions of their sources.
+    /// The objects that earlier attempts have copied. Maps each target key to the version of its source object.
     pub(super) copied: HashMap<String, String>,
     /// When the rename began, in milliseconds since 1970 by the clock of the store; `None` if it begins now.
     pub(super) at_ms: Option<u64>,
 }
 
 impl MoveBegun {
-    /// Lowers the rename's estimated start time to the mtime of `object`, which the rename itself has written.
+    /// Refines the rename's estimated start time. The rename itself wrote `object`, so it cannot have begun later than
+    /// that object's mtime.
     pub(super) fn record_write(&mut self, object: &Object) {
         if let Ok(mtime_ms @ 1..) = u64::try_from(object.mtime_ms) {
             self.at_ms = self.at_ms.map(|at_ms| at_ms.min(mtime_ms));
@@ -64,7 +66,7 @@ pub(super) fn is_newer(object: &Object, than_ms: i64) -> bool {
     object.mtime_ms > than_ms.saturating_add(CLOCK_DIFFERENCE_MS_MAX)
 }
 
-/// An object of a directory that is renamed, with its new key.
+/// One object that a directory rename moves, with its new key.
 struct MovedKey {
     key: String,
     object: Object,
@@ -87,7 +89,7 @@ impl Inner {
         Ok(copy)
     }
 
-    /// Builds the record that tells the caller of a rename a file's old and new versions. Returns `None` if a version
+    /// Describes a file's versions before and after a rename, for the caller of the rename. Returns `None` if a version
     /// is invalid, or if an eventually consistent store may have reported an older object instead of the copy.
     fn moved_file(&self, suffix: &str, source: &Object, copy: &Object) -> Option<MovedFile> {
         let source_mtime_ms = source.mtime_ms;
@@ -147,8 +149,9 @@ impl Inner {
         let mut hidden = Vec::new();
         let mut next = Some(ListStart::First);
         while let Some(from) = next {
-            // Use a delimiter only if the store can have empty directories without markers, since only a delimited
-            // listing shows them. With a delimiter, SeaweedFS keeps listing deleted directories for a while.
+            // Avoid a delimiter where possible: with one, SeaweedFS keeps listing deleted directories for a while. It
+            // is needed if the store can have empty directories without markers, because only a delimited listing shows
+            // them.
             let is_delimited = self.protocol.has_empty_folders();
             let (keys, more) = self.keys(dir_key, is_delimited, KEYS_MAX, &from).await?;
             for Key { name, object } in keys {
@@ -178,8 +181,8 @@ impl Inner {
         };
         let source = self.seen_object(from, token).await?;
         let copy = match self.copy_file(from, &source, to, seen.target.clone()).await {
-            // Another program has changed the source or the target since the caller's stat, so start over. `Conflict`
-            // is not retried, because that program may have overwritten our copy.
+            // Another program has changed the source or the target since the caller's stat, so start over. Do not start
+            // over after `Conflict`: there our copy may have succeeded, and then been overwritten by the other program.
             Err(Error::VersionChanged { .. } | Error::AlreadyExists { .. }) => {
                 return self.rename_file(from, to, condition).await.map(|_| Vec::new());
             }
@@ -349,7 +352,8 @@ impl Inner {
         }
     }
 
-    /// Checks that the keys after the first page can be moved, before anything is copied.
+    /// Checks that a directory's remaining keys can be moved, before anything is copied. The caller has checked the
+    /// first page of the listing, and `next` is the token of the second.
     async fn check_movable(&self, from_key: &str, to_key: &str, mut next: Option<String>) -> Result<()> {
         while let Some(token) = next {
             let (keys, more) = self.keys(from_key, false, KEYS_MAX, &ListStart::Token(token)).await?;
@@ -468,8 +472,8 @@ impl Inner {
         self.delete_markers(markers).await
     }
 
-    /// Checks that a directory has no objects left. A store backed by real directories still lists the emptied
-    /// subdirectories, so this deletes them too.
+    /// Removes what remains of a directory after its objects were deleted: a store backed by real directories still
+    /// lists the empty subdirectories. Fails with `NotEmpty` if keys keep appearing in the listing.
     async fn delete_emptied_tree(&self, dir_key: &str) -> Result<()> {
         let mut last_markers = Vec::new();
         let mut idle_rounds = 0;
@@ -496,7 +500,7 @@ impl Inner {
     }
 }
 
-/// Keys of a directory that is deleted.
+/// The keys that a recursive delete has listed, and has yet to delete.
 #[derive(Default)]
 struct ListedTree {
     /// Keys with their versions.

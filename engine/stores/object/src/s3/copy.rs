@@ -4,8 +4,8 @@
 //! and are small enough not to time out. Each part copy is conditional on the source's version, so the copy fails if
 //! the source is replaced meanwhile. Either way the copy gets the source's properties (`properties.rs`).
 //!
-//! These copies implement renames, so they keep the write id in the source's metadata. A copy that a user requests is
-//! instead a new write, built from part copies.
+//! These copies implement renames, so they keep the metadata that identifies the write which created the source. A copy
+//! that a user requests is different: it is a new write, built from part copies.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -89,13 +89,14 @@ impl S3 {
             match condition {
                 _ if is_header_rejected(condition_header, &answer) => {}
                 Condition::MustNotExist if dialect.is_exists_error(&failure) => {
-                    // If nothing is at the target, the condition on the source has failed.
+                    // The error does not say which precondition failed. If the target does not exist, the cause must be
+                    // that the source has changed.
                     let other = Error::VersionChanged { path: from.to_owned() };
                     return Err(self.target_exists_or(to, &answer, other).await);
                 }
-                // A precondition has failed. If the target still has the expected version, then either the store has
-                // misread the target's precondition, or the source has changed. A retry without that precondition shows
-                // which.
+                // A precondition has failed, but the error does not say which. If the target still has the expected
+                // version, either the source has changed or the store mishandles preconditions on the target. To find
+                // out, retry without the target's precondition.
                 Condition::Replaces(_)
                     if condition_header.is_some() && self.is_condition_failure(&failure, condition) =>
                 {
@@ -117,8 +118,8 @@ impl S3 {
         of_puts == ConditionalWrite::Atomic && (!self.needs_probes() || self.probes.is_checked(request))
     }
 
-    /// Verifies a copy of `source`, and returns the new object. This costs a HEAD request, unless the copy took a
-    /// single request whose response has the source's ETag or comes from Amazon.
+    /// Verifies a copy of `source` with a HEAD request, and returns the new object. After a single-request copy, the
+    /// HEAD is skipped if the response can be trusted: it has the source's ETag, or the store is Amazon S3.
     pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
         let dialect = self.client.dialect;
         let whole = answer.document::<CopyAnswer>(to).ok();
@@ -156,8 +157,8 @@ impl S3 {
         }
     }
 
-    /// Checks `condition` on the target just before a copy, unless the store is guaranteed to enforce it. A rename also
-    /// checks its target when it starts, but that may be long ago.
+    /// Checks `condition` on the target just before a copy, unless the store is guaranteed to enforce it. The copy is
+    /// part of a rename, whose initial check of the target may be out of date by now.
     async fn check_copy_target(&self, to: &str, condition: &Condition) -> Result<()> {
         match *condition != Condition::Any && !self.has_guaranteed_conditions {
             true => self.check_target(to, condition).await,

@@ -101,8 +101,8 @@ impl S3 {
         }
     }
 
-    /// Whether the failures of a bulk deletion show that the store cannot compare ETags in it; `false` if all objects
-    /// are gone.
+    /// Whether `failures` show that the store rejects or misinterprets ETag preconditions in bulk deletes. Returns
+    /// `false` if all objects turn out to be deleted.
     async fn are_conditions_misread(
         &self,
         objects: &[(String, String)],

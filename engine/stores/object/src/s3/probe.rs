@@ -4,7 +4,7 @@
 //! probes use their own temporary objects. Listings hide these objects, even if a crash leaves them behind. Each kind
 //! of request is probed once per mount.
 //!
-//! Budget: three to six requests for a probe.
+//! Expected cost: three to six requests for a probe.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -84,7 +84,7 @@ impl S3 {
         let keys: Vec<_> =
             (0..count).map(|_| format!("{prefix}.citius-probe-{}{FOLDER_SUFFIX}", random_file_id())).collect();
         let check = self.send_probe(request, &keys).await;
-        // Errors are ignored, because a leftover probe object is hidden and does no harm.
+        // Ignore errors: a leftover probe object does no harm, because Citius leaves it out of listings.
         join_all(keys.iter().map(|key| self.send_change(Method::DELETE, key, &[]))).await;
         match check {
             Err(
@@ -147,8 +147,8 @@ impl S3 {
         Ok(self.version(&answer.headers))
     }
 
-    /// Makes a multipart upload with `condition`, and returns the response to its completion. It has one byte, because
-    /// some stores refuse an empty part.
+    /// Makes a multipart upload with `condition`, and returns the response to its completion. The upload has one byte,
+    /// because some stores refuse an empty part.
     async fn upload_one_byte(&self, key: &str, condition: Header) -> Result<BufferedResponse> {
         let new = NewObject { file_id: random_file_id(), properties: Properties::default() };
         let upload_id = self.begin_upload(key, &new).await?;

@@ -1,8 +1,9 @@
 //! Reads the properties of an object, in the form of the request headers that set them on a copy.
 //!
-//! A copy with a single request keeps content type, metadata and tags by itself. Storage class, encryption, retention
-//! and grants would become the bucket's defaults. An upload in parts keeps nothing. Sources: the references of
-//! CopyObject and CreateMultipartUpload at Amazon and Alibaba, and of `PUT Object` in Google's XML API.
+//! A CopyObject request preserves the content type, metadata and tags. It resets the storage class, encryption,
+//! retention and ACL to the bucket's defaults, unless headers set them. A multipart copy preserves no properties.
+//! Sources: the references of CopyObject and CreateMultipartUpload at Amazon and Alibaba, and of `PUT Object` in
+//! Google's XML API.
 
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ impl S3 {
 
     /// Reads the properties of an object that CopyObject does not preserve, such as its storage class and ACL.
     ///
-    /// Budget: one request if `object` comes from a listing, plus a concurrent one if the bucket has ACLs.
+    /// Cost: one request if `object` comes from a listing, plus a concurrent one if the bucket has ACLs.
     pub(super) async fn uncopied_properties(&self, key: &str, object: &Object) -> Result<Properties> {
         let of_storage = async {
             match &object.properties {
@@ -150,7 +151,8 @@ impl S3 {
     /// credentials may not read it.
     async fn document<T: Document>(&self, key: &str, name: &str) -> Result<Option<T>> {
         if self.needs_probes() {
-            // This is called for its side effect: the response shows whether the server is rclone.
+            // As a side effect, this call detects whether the server is `rclone serve s3`, which `is_rclone` reports
+            // below.
             self.has_acls().await;
         }
         let answer = if self.is_rclone() { None } else { self.subresource(key, name).await? };

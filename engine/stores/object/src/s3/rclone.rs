@@ -30,8 +30,8 @@ const MARKER_TYPE: (&str, &str) = ("content-type", "application/x-directory");
 #[derive(Default)]
 pub(super) struct RcloneSigns {
     is_recognized: AtomicBool,
-    /// Set after the check for whether the mount's first directory marker has turned into a file, as it does on rclone.
-    /// Writes of other markers wait on this lock until the check is done.
+    /// Whether the mount's first directory marker has been checked. If the server stored it as a plain file, the server
+    /// is rclone. Writes of other markers wait on this lock until the check is done.
     is_marker_examined: Mutex<bool>,
     /// Whether the store enforces "must not exist" on directory markers, which rclone does not. This is tested by
     /// sending the first marker again with that precondition.
@@ -73,8 +73,8 @@ impl S3 {
         }
     }
 
-    /// Deletes an empty folder by creating and deleting a marker in it, since rclone removes a folder with its last
-    /// object. A DELETE of `dir_key` could remove a file that has taken the name meanwhile.
+    /// Deletes an empty folder by creating and deleting a marker in it. This works because rclone removes a folder when
+    /// its last object is deleted. A DELETE of `dir_key` could remove a file that has taken the name meanwhile.
     pub(super) async fn delete_empty_folder(&self, dir_key: &str) -> Result<()> {
         let marker = format!("{dir_key}{FOLDER_SUFFIX}");
         self.send_marker(&marker).await?;

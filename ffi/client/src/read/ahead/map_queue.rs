@@ -29,7 +29,7 @@ struct Job {
 }
 
 impl MapQueue {
-    /// Queues a block for mapping, unless the queue is full.
+    /// Queues a block to be memory-mapped in the background, unless the queue is full.
     pub(crate) fn push(self: &Arc<Self>, file: &Arc<FileState>, index: u32) {
         let mut state = self.0.lock();
         let is_known = |job: &Job| job.index == index && core::ptr::eq(job.file.as_ptr(), Arc::as_ptr(file));

@@ -13,11 +13,13 @@ pub(crate) const MAP_BYTES_MIN: u64 = 256 << 10;
 const MAP_READS_MIN: u32 = 4;
 /// The rest of a block is fetched once `1 / COMPLETE_DIVISOR` of it has been read.
 const COMPLETE_DIVISOR: u64 = 4;
-/// Used instead of `COMPLETE_DIVISOR` from the second sequential read on. The rest of the block is fetched sooner in
-/// that case, because small reads leave the under-store nearly idle.
+/// For sequential reads, the rest of a block is fetched once the run is `1 / SEQUENTIAL_COMPLETE_DIVISOR` of a block
+/// long. That is sooner than for other reads, because a series of small requests uses little of the under-store's
+/// bandwidth.
 const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
 
-/// After this many reads, a small file is worth moving to its own page so that it can be mapped.
+/// The number of reads after which a small file is worth mapping. It is high because small files share memory pages on
+/// the worker, and a mapped file needs pages of its own.
 const SMALL_FILE_READS_MIN: u32 = 256;
 
 /// Whether mapping a small, rarely read file would waste worker memory. Such files are packed together into 2 MiB
@@ -71,8 +73,8 @@ impl BlockRead {
         }
         // Ask for the rest of the block again after every further quarter, in case the earlier fetch was lost.
         let completes = self.read_bytes / fetch_bytes_min > (self.read_bytes - self.length) / fetch_bytes_min;
-        // Other readers may have completed the block. Check only after 4, 8, 16, ... reads, because each check costs a
-        // message.
+        // The worker may have the whole block by now, because of other readers. Check only after 4, 8, 16, ... reads,
+        // because each check costs a message.
         if completes || self.reads.is_power_of_two() {
             ReadMethod::MapIfComplete { completes }
         } else {

@@ -7,8 +7,8 @@
 //!
 //! Read-ahead ignores errors. They show up when the bytes are read.
 //!
-//! Budget: a read of mapped, verified bytes costs nothing here. Any other read takes one lock, and a long sequence
-//! sends one request for each 16 MiB.
+//! Expected cost: read-ahead adds no work to a read of bytes that are already mapped and verified. Any other read takes
+//! one lock. A long sequential scan sends one prefetch request per 16 MiB.
 
 pub(crate) mod map_queue;
 pub(crate) mod method;
@@ -63,7 +63,8 @@ impl FileState {
             self.send_in_background(vec![Tracked::new(LoadRequest::at_owner(index, LoadReason::Speculative))]);
         }
         if !forecast.ahead.is_empty() {
-            // Do not map ahead for a stream: its receiver may be slow, and a mapping pins its block in memory.
+            // Do not memory-map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the
+            // worker cannot evict a block while it is mapped.
             if !matches!(outlook, Outlook::StreamedUntil(_)) {
                 self.map_blocks(version, index + 1, forecast.ahead.end);
             }
@@ -72,8 +73,8 @@ impl FileState {
         forecast.sequence_bytes
     }
 
-    /// As `note_read`, for a read from mapped memory. Only the first access to each 32 KiB grain is recorded, and it
-    /// counts as a read of the whole grain.
+    /// As `note_read`, for a read from mapped memory. Only the first access to each aligned 32 KiB range (a grain) is
+    /// recorded, and it counts as a read of that whole range.
     #[inline]
     pub(crate) fn note_mapped_read(self: &Arc<Self>, version: &Version, read: Range<u64>, touch: Touch) {
         if touch == Touch::First {
@@ -82,8 +83,8 @@ impl FileState {
         }
     }
 
-    /// Queues for mapping the blocks from index `first` up to the offset `end`. Mapping a block that another host owns
-    /// can make an extra copy on this host.
+    /// Queues blocks to be memory-mapped in the background, from block `first` up to the byte offset `end`. If a block
+    /// belongs to a worker on another host, mapping it can make an extra copy on this host.
     fn map_blocks(self: &Arc<Self>, version: &Version, first: u32, end: u64) {
         let routes = self.client.rings.newest();
         if !self.client.config.map || routes.as_ref().is_some_and(|routes| routes.local_member().is_none()) {

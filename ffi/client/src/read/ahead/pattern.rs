@@ -14,13 +14,14 @@ const STEP_BYTES_MAX: u64 = 16 << 20;
 /// A sequential run counts as steady after this many reads. A shorter run may come from a single page fault, so its
 /// read-ahead window is only as large as the run itself.
 const STEADY_READS_MIN: u64 = 5;
-/// The smallest read-ahead window once a sequential run has `STEADY_READS_MIN` reads. The window is then twice the
-/// run's length, until the run reaches `SCAN_BYTES_MIN`.
+/// The smallest read-ahead window for a sequential run of at least `STEADY_READS_MIN` reads. Above this minimum, the
+/// window is twice the run's length, until the run reaches `SCAN_BYTES_MIN`.
 const STEADY_WINDOW_BYTES_MIN: u64 = 1 << 20;
 /// A sequential run of this length and at least `STEADY_READS_MIN` reads is probably a full scan. Its read-ahead window
 /// is 16 times its length.
 const SCAN_BYTES_MIN: u64 = 8 << 20;
-/// The read-ahead window within a streamed range. Workers fetch this much in vain if the receiver gives up.
+/// The read-ahead window when the caller consumes a known byte range as a stream. If the caller stops early, up to this
+/// much was fetched in vain.
 const STREAM_WINDOW_BYTES: u64 = 32 << 20;
 /// The most concurrent sequences of reads that are tracked per file.
 const SEQUENCES_MAX: usize = 8;
@@ -36,9 +37,9 @@ const JUMPS_BACK_MIN: u32 = 8;
 #[derive(Clone, Copy)]
 pub(crate) enum Outlook {
     Unknown,
-    /// The same call needs the following bytes up to this offset.
+    /// This read is one piece of a larger read call, which ends at this offset.
     NeededUntil(u64),
-    /// The following bytes are streamed up to this offset, and no further.
+    /// The caller is consuming a byte range as a stream. The range ends at this offset.
     StreamedUntil(u64),
 }
 
@@ -46,8 +47,8 @@ pub(crate) enum Outlook {
 pub(super) struct Forecast {
     /// The range to fetch now, which is usually empty.
     pub(super) ahead: Range<u64>,
-    /// The length in bytes of the sequential run, including this read. It is 0 if the read continues no run, or the run
-    /// has skipped over a quarter of its bytes.
+    /// The length in bytes of the sequential run, including this read. It is 0 if the read continues no run, or if gaps
+    /// make up more than a quarter of the run.
     pub(super) sequence_bytes: u64,
 }
 
@@ -58,8 +59,8 @@ pub(crate) struct Pattern {
     last_miss: u64,
     misses: u64,
     jumps_back: u32,
-    /// The blocks that were fetched for random reads. Each is fetched once, or a file that is larger than the cache
-    /// would cost a block for each read.
+    /// The blocks that were fetched whole for random reads. None is fetched whole a second time. Otherwise, in a file
+    /// larger than the cache, every small read could fetch an evicted block again.
     fetched_blocks: BTreeSet<u32>,
 }
 

@@ -54,8 +54,8 @@ pub struct CreateOptions {
     pub write_type: WriteType,
     /// Block size in bytes, a multiple of 2 MiB; 0 for the default of 64 MiB.
     ///
-    /// Files in an under-store always have blocks of the default size. A cache-through file of several blocks with
-    /// another size is therefore not cached when it is written, but when it is first read.
+    /// Once a file is in an under-store, it is always read in blocks of the default size. So with any other size, a
+    /// cache-through write that spans several blocks does not fill the cache. The first read does.
     pub block_bytes: u32,
 }
 
@@ -262,8 +262,8 @@ impl AsyncClient {
     /// As [`AsyncClient::copy_in_store`], with a condition, attributes and properties for the copy.
     ///
     /// # Errors
-    /// As `copy_in_store` and [`WriteTerms`], except that a failed condition gives `Conflict`, because `VersionChanged`
-    /// refers to the source.
+    /// As `copy_in_store` and [`WriteTerms`], except that a failed condition on the destination gives `Conflict`. Here,
+    /// `VersionChanged` means that the source has changed.
     pub async fn copy_in_store_with(
         &self,
         from: &AsyncFile,
@@ -409,7 +409,8 @@ impl AsyncWriter {
         self.created.is_new_file
     }
 
-    /// Whether the write was created as [tentative](WriteTerms::is_tentative), and the masters support that.
+    /// Whether the masters treat the write as [tentative](WriteTerms::is_tentative), so that a conflicting change
+    /// cancels it. This is false if the caller did not ask for that, or if the masters are too old to support it.
     pub fn is_tentative(&self) -> bool {
         self.created.is_tentative
     }
@@ -559,7 +560,7 @@ impl AsyncWriter {
         let use_map = use_map && is_large && client.config.map;
         for holder in replication::holders(routes, created, *index)? {
             // Workers grant memory when the first bytes arrive. Wait for the previous worker's grant before asking the
-            // next worker.
+            // next worker. All writers thus take memory in the same order, and cannot deadlock.
             if let Some(previous) = copies.last_mut() {
                 previous.flush(client, deadline).await?;
             }

@@ -22,8 +22,8 @@ use core::ops::Range;
 
 /// Ranges up to this size are faster to send than to have the store copy.
 const COPIED_BYTES_MIN: u64 = 1 << 20;
-/// The longest range in one copy request. The publisher replies only when most of the range is copied, which must be
-/// before the deadline.
+/// The longest range in one copy request. The worker that writes the file to the bucket replies only when most of the
+/// range is copied, which must be before the deadline.
 const COPIED_BYTES_MAX: u64 = 1 << 30;
 const READ_BYTES_MAX: u64 = 4 << 20;
 const PATCHES_IN_FLIGHT_MAX: usize = 16;
@@ -35,7 +35,7 @@ pub(super) struct Reused {
     /// The source ranges that make up the current block, as long as it consists only of server-side copies. The client
     /// neither reads such a block nor sends it to a worker.
     unread: Vec<(AsyncFile, Range<u64>)>,
-    /// Patched blocks that have not been sent to their workers yet.
+    /// The changes to blocks that `append_patched` has queued, and that have not been sent to their workers yet.
     patches: Vec<BlockPatch>,
     has_any: bool,
 }
@@ -45,7 +45,7 @@ impl Reused {
         !self.unread.is_empty()
     }
 
-    /// Forgets the ranges that the bucket copies without this client reading them. Returns whether there were any.
+    /// Clears `unread` at the end of a block. Returns true if the block consisted only of server-side copies.
     pub(super) fn forget_unread(&mut self) -> bool {
         !core::mem::take(&mut self.unread).is_empty()
     }
@@ -97,9 +97,9 @@ impl AsyncWriter {
         is_patchable.then(|| self.length..self.length + u64::from(created.block_bytes))
     }
 
-    /// Appends the corresponding block of `source`, with the `changed` ranges replaced by `bytes`: at most 2 MiB in
-    /// 4,096 ranges. `end` is where the block ends, and only the file's last block may be short. All offsets are file
-    /// offsets. The block is not cached until it is read.
+    /// Appends the corresponding block of `source`, with the `changed` ranges replaced by `bytes`. There may be at most
+    /// 4,096 ranges, with at most 2 MiB in total. `end` is where the block ends, and only the file's last block may be
+    /// short. All offsets are file offsets. The block is not cached until it is read.
     ///
     /// # Errors
     /// `InvalidArgument` if the block is not an [`AsyncWriter::patchable_block`], or if workers have joined or left
@@ -133,7 +133,8 @@ impl AsyncWriter {
         self.record_failure(result).await
     }
 
-    /// Waits until the workers have all patched blocks, so that none can fail later.
+    /// Sends the blocks that `append_patched` has queued, and waits for the workers' replies. Any failure of those
+    /// blocks is thus reported now, and not by a later call.
     pub(crate) async fn flush_patches(&mut self) -> Result<(), Error> {
         if self.reused.patches.is_empty() {
             return Ok(());

@@ -3,7 +3,7 @@
 //! Only the last part of an upload may be short. So the start of a range is downloaded if it is needed to fill the
 //! previous part. A short range is downloaded entirely, unless it ends the file.
 //!
-//! Budget: one request for each 128 MiB, and at the end one HEAD for each source.
+//! Copying costs one request for each 128 MiB, and at the end one HEAD for each source.
 
 use std::{ops::Range, sync::Arc};
 

@@ -131,8 +131,9 @@ impl CredentialSource for AwsKeyProvider {
             && self.chain.roles.is_empty()
             && let Some(lifetime) = issued.lifetime
         {
-            // Renew no earlier than halfway through the credentials' lifetime. Otherwise a `credential_process` that
-            // returns the same credentials until they expire would be run constantly in their last minutes.
+            // A `credential_process` may return cached credentials that are about to expire. They would be due for
+            // renewal at once, and the command would run constantly. So wait for at least half of their remaining
+            // lifetime.
             issued.margin = issued.margin.min(lifetime / 2);
         }
         Ok(issued)

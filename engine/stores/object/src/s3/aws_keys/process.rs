@@ -137,8 +137,9 @@ mod tests {
         assert!(keys(&padded(OUTPUT_BYTES_MAX + 1)).await.unwrap_err().contains("more than"));
     }
 
-    /// The child holds a named pipe open, and writes to it if it survives. Simulated time stands still while the
-    /// blocking task waits for the child to start.
+    /// The command starts a child that holds a named pipe open, and writes to it unless it is killed. The timeout
+    /// cannot fire before that child starts: a blocking task waits for it to open the pipe, and tokio's paused clock
+    /// does not advance meanwhile.
     #[tokio::test(start_paused = true)]
     async fn hanging_command_is_killed_with_its_children() {
         let folder = tempfile::tempdir().unwrap();

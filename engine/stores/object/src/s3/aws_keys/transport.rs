@@ -107,7 +107,8 @@ impl HttpSend for Exchange {
     }
 }
 
-/// Describes an error answer: XML from STS, JSON from the others, or nothing readable.
+/// Builds a message from an error response. STS sends XML, and the other credential services send JSON. A body that is
+/// neither is left out.
 fn describe_failure(endpoint: &str, answer: &BufferedResponse) -> String {
     let of_sts = quick_xml::de::from_reader::<_, ErrorAnswer>(&answer.body[..]).map(|refusal| refusal.error).ok();
     let ErrorFields { code, message } =
