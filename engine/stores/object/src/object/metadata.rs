@@ -1,4 +1,4 @@
-//! Translates object metadata between Citius' store-independent names and each store's HTTP headers.
+//! Translates the metadata of objects between the names of the contract and the headers of each store.
 //!
 //! Sources: "Working with object metadata" of Amazon S3, "Setting and retrieving properties and metadata" of Azure, and
 //! the default constraints in `swift.conf`.
@@ -11,44 +11,43 @@ use http::{HeaderMap, HeaderName};
 use super::Properties;
 use citius_understore::{CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX};
 
-/// Describes the HTTP headers that carry object metadata in one store's requests and responses.
+/// The headers in which a store takes and shows metadata.
 #[derive(Debug, Clone, Copy)]
 pub struct MetadataHeaders {
-    /// The prefix of the standard content headers in a request. Responses do not use it.
+    /// In front of the standard headers in a request, but not in an answer.
     pub(crate) content_prefix: &'static str,
-    /// The header prefix for user metadata.
+    /// In front of the names of user metadata.
     pub(crate) user_prefix: &'static str,
-    /// Headers with `user_prefix` that Citius or the store use for their own purposes.
+    /// Headers with that prefix that Citius or the store use themselves.
     pub(crate) reserved: &'static [&'static str],
     pub(crate) names: UserNames,
-    /// The longest name of user metadata. The next two fields limit each value and the total size.
+    /// The longest name or value of user metadata, and the most bytes of all together.
     pub(crate) name_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
     pub(crate) user_bytes_max: usize,
-    /// The headers for tags, or `None` if the store has no tags.
+    /// `None` if the store has no tags.
     pub(crate) tags: Option<TagHeaders>,
 }
 
 /// The names that a store allows for user metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UserNames {
-    /// Any valid HTTP header name.
+    /// All names of headers.
     Headers,
-    /// Only C# identifiers. Other characters are escaped with their hexadecimal code, so `-` becomes `_x2d_`.
+    /// Identifiers of C#. Any other character is written as `_x2d_`, with its code.
     Identifiers,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TagHeaders {
-    /// The request header that sets the tags.
+    /// The tags in a request.
     pub(crate) request: &'static str,
-    /// The response header with the number of tags.
+    /// Their number in an answer.
     pub(crate) count: &'static str,
 }
 
 impl MetadataHeaders {
-    /// Extracts the metadata from a HEAD response. Such a response has only the number of tags, not the tags
-    /// themselves. If there are any, the result gets an empty `TAGS` entry as a placeholder.
+    /// The metadata in the answer to a HEAD request. Tags are there with an empty value, if the answer counts any.
     pub(crate) fn read(&self, headers: &HeaderMap) -> ObjectMetadata {
         let mut metadata = ObjectMetadata::new();
         for (name, value) in headers {
@@ -66,7 +65,7 @@ impl MetadataHeaders {
         metadata
     }
 
-    /// Converts `metadata` to request headers for a new object, leaving out whatever the store cannot hold.
+    /// The headers that give a new object as much of the metadata as the store can hold.
     pub(super) fn write(&self, metadata: &ObjectMetadata) -> Properties {
         let mut properties = Properties::default();
         let mut user_bytes = 0;
@@ -91,7 +90,7 @@ impl MetadataHeaders {
         properties
     }
 
-    /// Whether a request header carries object metadata, as opposed to a storage setting such as encryption.
+    /// Whether a header of a request is metadata. Others say how the object is stored.
     pub(super) fn is_metadata(&self, header: &str) -> bool {
         (header.starts_with(self.user_prefix) && !self.reserved.contains(&header))
             || header.strip_prefix(self.content_prefix).is_some_and(|name| CONTENT_HEADERS.contains(&name))

@@ -1,4 +1,4 @@
-//! Follows the `source_profile` links of an AWS profile until it reaches a profile that provides credentials.
+//! Follows `source_profile` from a profile to the source of its keys.
 //!
 //! The chain is read once, when the mount is opened, so that a mistake in a profile is reported then.
 //!
@@ -7,17 +7,17 @@
 use super::{Process, ROLE_DURATION_S, Role, SESSION_NAME, Source, Sso};
 use crate::s3::profile::{Profile, ProfileSettings};
 
-/// The maximum number of roles in a `source_profile` chain. This also stops a cycle of profiles.
+/// Most roles in a chain. This also ends a cycle of profiles.
 const ROLES_MAX: usize = 8;
 
-/// A source of AWS credentials, and the IAM roles that are assumed in turn, starting with those credentials.
+/// A source of keys, and the roles that are assumed with them.
 pub(in crate::s3) struct Chain {
     pub(super) source: Source,
-    /// The roles to assume, in order. Each is assumed with the keys of the previous one.
+    /// Each role is assumed with the keys of the one before it.
     pub(super) roles: Vec<Role>,
 }
 
-/// Whether an AWS profile configures a source of temporary credentials, such as a role, SSO or a command.
+/// Whether a profile names a source of temporary keys.
 pub(in crate::s3) fn names_source(found: &ProfileSettings) -> bool {
     const SETTINGS: [&str; 6] = [
         "credential_process",
@@ -48,8 +48,7 @@ impl Chain {
                 return Err(failed("it does not exist; correct the source_profile that names it".to_owned()));
             }
             let has_keys = found.keys().map_err(failed)?.is_some();
-            // Static access keys in a profile take precedence over its role. The exception is a first profile that
-            // names itself as `source_profile`: its keys are used to assume its role.
+            // Keys in a profile take precedence over its role, unless the first profile is its own source.
             let is_followed = |next: &&str| !has_keys || roles.is_empty() && *next == profile.name;
             let next = found.get("source_profile").filter(is_followed);
             let (Some(next), Some(arn)) = (next, found.get("role_arn")) else {
@@ -72,7 +71,7 @@ impl Chain {
         !self.roles.is_empty() || matches!(self.source, Source::WebIdentity { .. })
     }
 
-    /// Whether the credentials come from the EC2 metadata service or a container credential endpoint.
+    /// Whether the keys come from a server of this machine or container.
     pub(in crate::s3) fn is_local(&self) -> bool {
         matches!(self.source, Source::Container { .. } | Source::Instance { .. })
     }
@@ -94,7 +93,7 @@ fn role(profile: &Profile, arn: &str, found: &ProfileSettings) -> Result<Role, S
     })
 }
 
-/// Determines the credential source of a profile that has neither static keys nor a role with a `source_profile`.
+/// The source of a profile that has neither keys nor a role with a source profile.
 fn source(profile: &Profile, found: &ProfileSettings) -> Result<Source, String> {
     let has = |name| found.get(name).is_some();
     if has("credential_source") {
@@ -104,7 +103,7 @@ fn source(profile: &Profile, found: &ProfileSettings) -> Result<Source, String> 
         let role_arn = found.get("role_arn").ok_or("it has web_identity_token_file; add role_arn")?.to_owned();
         return Ok(Source::WebIdentity { role_arn, token_file: file.into(), session: session_name(found) });
     }
-    // Refuse the profile, because ignoring its role would give the mount the rights of another identity.
+    // Ignoring the role would give the mount the rights of another identity.
     if has("role_arn") {
         return Err("it has role_arn; add source_profile".to_owned());
     }
@@ -128,7 +127,7 @@ mod tests {
 
     const KEYS: &str = "aws_access_key_id = i\naws_secret_access_key = s\n";
 
-    /// Parses `text` as AWS profiles, and returns the roles that the profile named `0` assumes, in order.
+    /// The roles of the profile `0`, in the order in which they are assumed.
     fn roles(text: &str) -> Result<Vec<String>, String> {
         let folder = tempfile::tempdir().unwrap();
         let credentials = folder.path().join("credentials");

@@ -1,8 +1,7 @@
-//! Sends the credential requests of the `reqsign` library through the mount's HTTP client, so that the mount's proxy,
-//! certificates and retries apply.
+//! Sends the library's requests with the mount's HTTP client, so that its proxy, certificates and retries apply.
 //!
-//! This module also builds the error messages. `reqsign`'s own errors do not always distinguish an outage from a
-//! denial, and some quote the whole response, which may contain a token.
+//! Failed requests are described here. The library's errors do not always tell an outage from a refusal, and some quote
+//! the whole response, which may repeat a token.
 
 use std::{fmt, sync::Arc};
 
@@ -18,7 +17,7 @@ use serde::Deserialize;
 use citius_store_http::{BufferedResponse, CredentialError, ServiceClient, request_credentials};
 use citius_understore::{Advice, Traffic};
 
-/// The HTTP client for the services that issue AWS credentials.
+/// The connections to the servers that issue keys.
 #[derive(Clone)]
 pub(in crate::s3) struct Transport {
     pub(in crate::s3) http: HttpClient,
@@ -26,7 +25,7 @@ pub(in crate::s3) struct Transport {
     pub(in crate::s3) advice: &'static Advice,
 }
 
-/// Sends the HTTP requests of one attempt to get credentials, and remembers why the last request failed.
+/// The requests for one set of keys.
 pub(super) struct Exchange {
     transport: Transport,
     secret_path: Option<String>,
@@ -34,7 +33,7 @@ pub(super) struct Exchange {
     failure: Mutex<Option<CredentialError>>,
 }
 
-/// Creates a `reqsign` context that can sign requests, but has no access to files, commands or the environment.
+/// A context in which the library can sign, but has no access to files, commands or the environment.
 pub(super) fn context() -> Context {
     Context::new().with_crypto(RingCrypto)
 }
@@ -46,8 +45,8 @@ impl Transport {
 }
 
 impl Exchange {
-    /// Sets a URL path for the requests that is kept hidden from `reqsign`. That library logs the URL of the container
-    /// credential endpoint, and on ECS the full URL is enough to obtain the credentials.
+    /// Sends requests to a path that the library does not see. It logs the URL of a container's keys, and on ECS that
+    /// URL is enough to get them.
     pub(super) fn with_secret_path(self, path: &str) -> Self {
         Self { secret_path: Some(path.to_owned()), ..self }
     }
@@ -68,7 +67,7 @@ impl Exchange {
         let reason = match provider.provide_credential(&context.with_http_send(Arc::clone(&exchange))).await {
             Ok(Some(keys)) if !keys.access_key_id.is_empty() && !keys.secret_access_key.is_empty() => return Ok(keys),
             Ok(_) => "the credential source returned no keys".to_owned(),
-            // Omit the error's source chain, because a parse error quotes its input, which may contain secrets.
+            // The causes of the error are left out, because those of a parser quote its input.
             Err(error) => error.to_string(),
         };
         Err(exchange.failure.lock().take().unwrap_or(CredentialError::Refused(reason)))
@@ -101,14 +100,12 @@ impl HttpSend for Exchange {
             Err(error) => Some(error.clone()),
         };
         let answer = sent.map_err(|_| Error::unexpected("the request failed"))?;
-        // Trim the body, because `reqsign` copies responses of the EC2 metadata service into headers and URLs, where a
-        // newline is invalid.
+        // The library puts answers of the metadata service into headers and URLs, where a line end is invalid.
         Ok(Response::builder().status(answer.status).body(answer.body.slice_ref(answer.body.trim_ascii()))?)
     }
 }
 
-/// Builds a message from an error response. STS sends XML, and the other credential services send JSON. A body that is
-/// neither is left out.
+/// Describes an error answer: XML from STS, JSON from the others, or nothing readable.
 fn describe_failure(endpoint: &str, answer: &BufferedResponse) -> String {
     let of_sts = quick_xml::de::from_reader::<_, ErrorAnswer>(&answer.body[..]).map(|refusal| refusal.error).ok();
     let ErrorFields { code, message } =
@@ -117,7 +114,7 @@ fn describe_failure(endpoint: &str, answer: &BufferedResponse) -> String {
     said.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
-/// Redacts from `error` any secrets that it may quote from `request`: header tokens and values of the JSON body.
+/// Removes the tokens in a request's headers, and the values in its JSON body, from an error.
 fn redact(error: CredentialError, request: &Request<Bytes>) -> CredentialError {
     let headers =
         request.headers().iter().filter(|(name, _)| *name == AUTHORIZATION || name.as_str().ends_with("token"));
@@ -142,8 +139,7 @@ struct ErrorFields {
     message: String,
 }
 
-/// Computes digests for `reqsign` with the `ring` crate, which TLS uses too. SHA-1 is used only for SSO cache file
-/// names.
+/// The library's digests, computed by the same cryptography as TLS. SHA-1 only names the files of the SSO cache.
 #[derive(Debug)]
 struct RingCrypto;
 
