@@ -8,16 +8,16 @@
 //! ```
 //!
 //! The rest of the state treats a deferred change as if the bucket had already applied it. The bucket *catches up*
-//! later through an *intent*: a log entry for a change that an under-store is about to make. So it is as safe against
-//! requests that reach the bucket late as any other under-store change. A change that cannot be deferred is refused
-//! until the deferred changes that affect its paths have reached the bucket, and its client retries.
+//! later through an *intent*: a log entry for a change that an under-store is about to make. Every other under-store
+//! change uses an intent too, so the same protection against delayed requests applies. A change that cannot be deferred
+//! is refused until the deferred changes that affect its paths have reached the bucket, and its client retries.
 //!
 //! Invariants:
 //! - Nothing below a deferred directory is sent to the bucket. So the log knows all of its entries, and can rename it.
 //! - Only other removals can be below a deferred removal. An `async-through` file may be written at the path of a
 //!   removed file, and then replaces the removed version.
-//! - A removal is never deferred if the path's mode or ACL restricts reading. Its permissions would leave the log at
-//!   once, while the bucket still had the object that they protect.
+//! - A removal is never deferred if the path's mode or ACL restricts reading. The path's permissions are kept in the
+//!   replicated state and would be deleted at once, while the bucket still had the object that they protect.
 
 use crate::State;
 use crate::command::{Action, Effect, PriorVersions, Reply};

@@ -56,8 +56,8 @@ impl Reservations {
         }
     }
 
-    /// Extends the path reservation that an aborted `O_EXCL` write has left. Returns false if the caller has no such
-    /// reservation.
+    /// Keeps a path reserved until `until_ms`. An `O_EXCL` create reserves its path even after its write is aborted,
+    /// because the program still has the file open. Returns false if the caller has no such reservation.
     pub(super) fn renew(&mut self, write: FileKey, caller: Option<Caller>, until_ms: u64) -> bool {
         let name = self.kept.values_mut().find(|name| name.is_of(write, caller));
         name.map(|name| name.until_ms = name.until_ms.max(until_ms)).is_some()

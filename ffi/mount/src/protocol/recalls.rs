@@ -85,9 +85,9 @@ impl Server {
     /// Expires names in the kernel's cache. Recently cached names are expired again after `REPEAT_INTERVAL`, because a
     /// reply that was in flight may have put them back.
     ///
-    /// The second pass also drops the attributes of the nodes in `unknown`, which the kernel did not know at the first
-    /// invalidation. It leaves other nodes' attributes alone, because the kernel might otherwise ignore an attribute
-    /// reply that a read is waiting for.
+    /// `unknown` has the nodes that the kernel did not know yet when the caller invalidated them, so the second pass
+    /// drops their attributes too. It leaves the attributes of other nodes alone. The kernel discards an attribute
+    /// reply that was in flight during an invalidation, and a read may be waiting for that reply.
     async fn expire_twice(self: Arc<Self>, mut names: Vec<LeasedName>, unknown: Arc<HashSet<NodeId>>) {
         self.expire_names(names.clone(), None).await;
         names.retain(|name| name.age < REPEAT_INTERVAL);

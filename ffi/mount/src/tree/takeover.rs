@@ -112,8 +112,9 @@ impl NameChange<'_> {
         self.note(Request::Queued);
     }
 
-    /// Sends one step of the call to the master. If the previous server process already executed the step, this returns
-    /// the original result. The write-back queue must have been sent first.
+    /// Sends a change to the master. A system call can need several changes, which `step` numbers. If this mount's
+    /// previous process sent the same step before it crashed, the master returns the original result. The write-back
+    /// queue must have been sent first.
     pub(super) async fn execute(
         &self,
         step: u8,
