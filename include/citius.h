@@ -1,10 +1,10 @@
 // The C library of Citius. Guide: docs/c.md. Generated from ffi/c; do not edit.
 //
-// - Functions return 0 or more if they succeed, and a negative errno number if they fail. citius_last_error() then has the
-//   message. Arguments that are NULL, and others that cannot be right, are refused with -EINVAL.
+// - Functions return 0 or more if they succeed, and a negative errno number if they fail. citius_last_error() then has
+//   the message. Arguments that are NULL, and others that cannot be right, are refused with -EINVAL.
 // - Strings are UTF-8 and end with a NUL. Paths are absolute, as the citius command shows them.
-// - Every handle can be used by any number of threads at the same time, until one of them frees it. Objects live on as long
-//   as others need them, so handles can be freed in any order.
+// - Every handle can be used by any number of threads at the same time, until one of them frees it. Objects live on as
+//   long as others need them, so handles can be freed in any order.
 // - Structs that begin with struct_size must have it set to their sizeof, and all other fields to 0 or a value.
 // - A child of fork() must connect anew, and must not use handles of its parent.
 
@@ -14,8 +14,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-// The version of this interface, and the number at the end of the library's SONAME. It changes only if programs must be
-// compiled again.
+// The version of this interface, and the number at the end of the library's SONAME. It changes only if programs must
+// be compiled again.
 #define CITIUS_API_VERSION 1
 
 // Ranges of one citius_preadv() at most.
@@ -73,7 +73,8 @@ typedef struct citius_listing citius_listing;
 // A whole file in contiguous memory.
 typedef struct citius_mapping citius_mapping;
 
-// A queue of asynchronous reads, used like io_uring: submit a batch of reads, do something else, and take the completions.
+// A queue of asynchronous reads, used like io_uring: submit a batch of reads, do something else, and take the
+// completions.
 //
 // All submitted reads are in flight at once, and none waits for another. A fixed number of threads copy their
 // bytes. Bytes that are already mapped into this process are faster read by citius_pread(): the
@@ -87,8 +88,8 @@ typedef struct citius_writer citius_writer;
 typedef struct {
     // sizeof(citius_connect_options).
     size_t struct_size;
-    // Home directory of a Citius that runs on this machine. Default: the environment variable CITIUS_HOME, or citius in
-    // the user's data directory.
+    // Home directory of a Citius that runs on this machine. Default: the environment variable CITIUS_HOME, or citius
+    // in the user's data directory.
     const char *home;
     // HOST:PORT of the master. Default: CITIUS_MASTER, or the master that runs in the home directory.
     const char *master;
@@ -214,24 +215,24 @@ int citius_open(const citius_client *client, const char *path, citius_file **fil
 // Returns the size of a file in bytes.
 int64_t citius_size(const citius_file *file);
 
-// Reads up to length bytes, starting at offset. Returns the number of bytes read, which is less than length only at the
-// end of the file, and 0 past it. Reading bytes that this process has mapped takes no system call.
+// Reads up to length bytes, starting at offset. Returns the number of bytes read, which is less than length only at
+// the end of the file, and 0 past it. Reading bytes that this process has mapped takes no system call.
 //
 // Errors: -ESTALE if the file was replaced; open it again. -ETIMEDOUT, -ENOTCONN, -EIO.
 int64_t citius_pread(const citius_file *file, void *buffer, size_t length, uint64_t offset);
 
-// Reads many ranges of a file at once, from all workers that have them in parallel. Unlike preadv(2), each range has an
-// offset of its own. Buffers must not overlap. Returns the total number of bytes read; a range that reaches past the end
-// of the file is filled only up to there.
+// Reads many ranges of a file at once, from all workers that have them in parallel. Unlike preadv(2), each range has
+// an offset of its own. Buffers must not overlap. Returns the total number of bytes read; a range that reaches past
+// the end of the file is filled only up to there.
 //
 // Errors: as citius_pread().
 int64_t citius_preadv(const citius_file *file, const citius_range *ranges, size_t count);
 
-// Maps a whole file into contiguous, read-only memory, which all processes of the machine share. Nothing is copied. What
-// the worker of this machine does not hold, it fetches first.
+// Maps a whole file into contiguous, read-only memory, which all processes of the machine share. Nothing is copied.
+// What the worker of this machine does not hold, it fetches first.
 //
-// The bytes never change, and stay valid until citius_unmap(), even after the file or the client is closed, the file is
-// deleted, or the worker ends.
+// The bytes never change, and stay valid until citius_unmap(), even after the file or the client is closed, the file
+// is deleted, or the worker ends.
 //
 // Errors: -EOPNOTSUPP if no worker runs on this machine. -ENOSPC if the file does not fit into the worker's memory.
 // citius_pread() works in both cases. Otherwise as citius_pread().
@@ -254,14 +255,14 @@ void citius_close(citius_file *file);
 // Errors: -EEXIST, -ENOENT if the parent directory does not exist, -EBUSY if another writer has the path, -EROFS.
 int citius_create(const citius_client *client, const char *path, const citius_create_options *options, citius_writer **writer);
 
-// Opens a file to append to it, write anywhere in it or truncate it. It is created if it is missing, and emptied if overwrite is
-// set. The changes wait in TMPDIR. options may be NULL.
+// Opens a file to append to it, write anywhere in it or truncate it. It is created if it is missing, and emptied if
+// overwrite is set. The changes wait in TMPDIR. options may be NULL.
 //
 // Errors: as citius_create().
 int citius_edit(const citius_client *client, const char *path, const citius_create_options *options, citius_writer **writer);
 
-// Appends bytes to a file. Returns length: it writes all bytes or fails. After a failure, all later calls with this writer
-// fail too.
+// Appends bytes to a file. Returns length: it writes all bytes or fails. After a failure, all later calls with this
+// writer fail too.
 //
 // Errors: -ENOSPC, -ECANCELED if the file was deleted meanwhile, -ETIMEDOUT, -ENOTCONN, -EIO.
 int64_t citius_write(citius_writer *writer, const void *buffer, size_t length);
@@ -277,11 +278,11 @@ int citius_writer_truncate(citius_writer *writer, uint64_t length);
 // As citius_writer_close(), but the writer stays open. Each call after a change writes the whole file anew.
 int citius_writer_sync(citius_writer *writer);
 
-// Completes a file and frees the writer, also if it fails. When this returns 0, the data is where the write type requires
-// it, and readers see the file.
+// Completes a file and frees the writer, also if it fails. When this returns 0, the data is where the write type
+// requires it, and readers see the file.
 //
-// Errors: as citius_write(); -EBUSY if another client has changed a file that this one has not only appended to. The file is
-// then not acknowledged.
+// Errors: as citius_write(); -EBUSY if another client has changed a file that this one has not only appended to. The
+// file is then not acknowledged.
 int citius_writer_close(citius_writer *writer);
 
 // Discards a file and frees the writer. NULL is ignored.
@@ -292,11 +293,12 @@ void citius_writer_abort(citius_writer *writer);
 // Errors: -ENOENT.
 int citius_stat(const citius_client *client, const char *path, citius_info *info);
 
-// Starts to list a directory, in the order of names. The entries are fetched in pages, so a directory may have any size.
+// Starts to list a directory, in the order of names. The entries are fetched in pages, so a directory may have any
+// size.
 int citius_list(const citius_client *client, const char *path, citius_listing **listing);
 
-// Returns 1 and the next entry of a directory, or 0 after the last one. name is valid until the next call with this listing.
-// info may be NULL.
+// Returns 1 and the next entry of a directory, or 0 after the last one. name is valid until the next call with this
+// listing. info may be NULL.
 //
 // Errors: -ENOENT, -ENOTDIR. The listing ends after an error.
 int citius_list_next(citius_listing *listing, const char **name, citius_info *info);
@@ -304,7 +306,8 @@ int citius_list_next(citius_listing *listing, const char **name, citius_info *in
 // Frees a listing, which may be unfinished. NULL is ignored.
 void citius_list_close(citius_listing *listing);
 
-// Creates a directory. If parents is not 0, also creates missing parent directories, and succeeds if the directory exists.
+// Creates a directory. If parents is not 0, also creates missing parent directories, and succeeds if the directory
+// exists.
 //
 // Errors: -EEXIST, -ENOENT if the parent directory does not exist.
 int citius_mkdir(const citius_client *client, const char *path, int parents);
@@ -331,7 +334,8 @@ int citius_unmount(const citius_client *client, const char *path);
 
 // Loads a file into the memory of its workers, and returns when it is there.
 //
-// Errors: -ENOSPC if the file does not fit, or if another program wrote it a moment ago; otherwise as citius_open() and citius_pread().
+// Errors: -ENOSPC if the file does not fit, or if another program wrote it a moment ago; otherwise as citius_open()
+// and citius_pread().
 int citius_load(const citius_client *client, const char *path);
 
 // Drops the cached data of a file from the memory of all workers, and returns its size in bytes. The file stays in the
@@ -340,27 +344,27 @@ int citius_load(const citius_client *client, const char *path);
 // Errors: as citius_open().
 int64_t citius_free(const citius_client *client, const char *path);
 
-// Creates a queue for up to entries reads, from their submission until their completions are taken. threads is the number
-// of threads that copy bytes, 0 for 4.
+// Creates a queue for up to entries reads, from their submission until their completions are taken. threads is the
+// number of threads that copy bytes, 0 for 4.
 //
 // Errors: -EAGAIN or -EMFILE if the system has no thread or descriptor left.
 int citius_queue_create(uint32_t entries, uint32_t threads, citius_queue **queue);
 
-// Submits reads, and returns without waiting for them. Returns how many were accepted, always the first ones. The others did
-// not fit: take completions, and submit them again.
+// Submits reads, and returns without waiting for them. Returns how many were accepted, always the first ones. The
+// others did not fit: take completions, and submit them again.
 //
 // Errors: -EAGAIN if none fits, -EINVAL if any has an invalid argument. Then none was accepted.
 int64_t citius_queue_submit(citius_queue *queue, const citius_read *reads, size_t count);
 
-// Takes up to count completions, in the order in which the reads ended, and returns their number. Waits for the first one:
-// up to timeout_ms milliseconds, without limit if it is negative, not at all if it is 0. Returns 0 if the time is over, or
-// if no read is left to wait for.
+// Takes up to count completions, in the order in which the reads ended, and returns their number. Waits for the first
+// one: up to timeout_ms milliseconds, without limit if it is negative, not at all if it is 0. Returns 0 if the time is
+// over, or if no read is left to wait for.
 //
 // If a read failed, citius_last_error() is about the last one that did among those returned.
 int64_t citius_queue_wait(citius_queue *queue, citius_completion *completions, size_t count, int timeout_ms);
 
-// Returns a descriptor that is readable while there are completions to take, for poll(2) and epoll(7). It belongs to the
-// queue: neither read nor close it. With edge-triggered notification, take completions until there are none.
+// Returns a descriptor that is readable while there are completions to take, for poll(2) and epoll(7). It belongs to
+// the queue: neither read nor close it. With edge-triggered notification, take completions until there are none.
 int citius_queue_eventfd(const citius_queue *queue);
 
 // Frees a queue. Cancels its reads: no buffer is written to
