@@ -313,8 +313,6 @@ impl FrameBuffer {
 
     /// Takes the next frame if it is a single `stat`, and `answer` returns `Some` for it. Any other frame, also a
     /// damaged one, is left for [`FrameBuffer::next_frame`].
-    //
-    // Not generic, so that it is compiled at this crate's optimisation level, which is higher than the master's.
     pub fn take_stat(&mut self, answer: &mut dyn FnMut(SingleStat<'_>) -> Option<()>) -> Option<()> {
         /// A longer frame is hardly a `stat`, and not worth verifying twice.
         const STAT_FRAME_BYTES_MAX: usize = 1 << 10;
