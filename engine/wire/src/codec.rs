@@ -311,9 +311,10 @@ impl FrameBuffer {
         Ok(Some((Head { prelude, header }, &frame[head_bytes..])))
     }
 
-    /// Takes the next frame if it is a single `stat`, and `answer` returns `Some` for it. Any other frame, also a
+    /// Takes the next frame if it is a single `stat`, and `answer` returns something for it. Any other frame, also a
     /// damaged one, is left for [`FrameBuffer::next_frame`].
-    pub fn take_stat(&mut self, answer: &mut dyn FnMut(SingleStat<'_>) -> Option<()>) -> Option<()> {
+    #[inline]
+    pub fn take_stat<T>(&mut self, answer: impl FnOnce(SingleStat<'_>) -> Option<T>) -> Option<T> {
         /// A longer frame is hardly a `stat`, and not worth verifying twice.
         const STAT_FRAME_BYTES_MAX: usize = 1 << 10;
         let prelude = self.peek_prelude().ok()??;
@@ -321,9 +322,9 @@ impl FrameBuffer {
         if frame.len() > STAT_FRAME_BYTES_MAX || !has_valid_checksum(frame, &prelude) {
             return None;
         }
-        answer(SingleStat::recognise(&Head { prelude, header: &frame[PRELUDE_BYTES..] })?)?;
+        let answered = answer(SingleStat::recognise(&Head { prelude, header: &frame[PRELUDE_BYTES..] })?)?;
         self.start += frame.len();
-        Some(())
+        Some(answered)
     }
 
     /// Takes up to `count` bytes of payload, as many as have arrived.
@@ -559,12 +560,12 @@ mod tests {
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 0x10;
-            assert_eq!(buffer_of(&bad).take_stat(&mut |_| Some(())), None, "at {at}");
-            assert_eq!(buffer_of(&good[..at]).take_stat(&mut |_| Some(())), None, "at {at}");
+            assert_eq!(buffer_of(&bad).take_stat(|_| Some(at)), None);
+            assert_eq!(buffer_of(&good[..at]).take_stat(|_| Some(at)), None);
         }
         let mut buffer = buffer_of(&good.repeat(2));
-        assert_eq!(buffer.take_stat(&mut |stat| (stat.path() == "/data/table").then_some(())), Some(()));
-        assert_eq!(buffer.take_stat(&mut |_| None), None);
+        assert_eq!(buffer.take_stat(|stat| Some(stat.path() == "/data/table")), Some(true));
+        assert_eq!(buffer.take_stat(|_| None::<()>), None);
         assert!(buffer.next_frame().unwrap().is_some() && buffer.buffered() == 0);
     }
 

@@ -49,6 +49,7 @@ impl NamespacePath {
 
     /// Becomes `text`, in the memory that it has, if a quick check shows that `text` is valid and normalized. Returns
     /// whether it did; otherwise use [`NamespacePath::parse`].
+    #[inline]
     pub fn try_assign(&mut self, text: &str) -> bool {
         let is_plain = text.starts_with('/') && is_plain(text);
         if is_plain {

@@ -74,6 +74,7 @@ impl<'a> SingleStat<'a> {
     }
 
     /// Appends the reply, with the path of the request in place of that in `info`, and without [`FileInfo::own`].
+    #[inline]
     pub fn reply(&self, encoder: &mut Encoder, out: &mut Vec<u8>, info: FileInfo) {
         match StatAttributes::of(&info) {
             Some(attributes) => self.reply_directly(out, &info, &attributes),
@@ -91,6 +92,7 @@ impl<'a> SingleStat<'a> {
     }
 
     /// As [`Self::reply`], with these attributes in the place of those in `info`.
+    #[inline]
     pub fn reply_directly(&self, out: &mut Vec<u8>, info: &FileInfo, StatAttributes(attributes): &StatAttributes) {
         // All fields are named, so that an added one is not left out by mistake.
         let FileInfo {
