@@ -229,7 +229,7 @@ int64_t citius_pread(const citius_file *file, void *buffer, size_t length, uint6
 int64_t citius_preadv(const citius_file *file, const citius_range *ranges, size_t count);
 
 // Maps a whole file into contiguous, read-only memory, which all processes of the machine share. Nothing is copied.
-// What the worker of this machine does not hold, it fetches first.
+// The worker of this machine first fetches any data that it lacks.
 //
 // The bytes never change, and stay valid until citius_unmap(), even after the file or the client is closed, the file
 // is deleted, or the worker ends.

@@ -119,7 +119,7 @@ fn check_disjoint(ranges: &[CitiusRange]) -> Result<(), Failure> {
 }
 
 /// Maps a whole file into contiguous, read-only memory, which all processes of the machine share. Nothing is copied.
-/// What the worker of this machine does not hold, it fetches first.
+/// The worker of this machine first fetches any data that it lacks.
 ///
 /// The bytes never change, and stay valid until citius_unmap(), even after the file or the client is closed, the file
 /// is deleted, or the worker ends.

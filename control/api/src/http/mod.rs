@@ -171,7 +171,7 @@ impl Api {
     }
 }
 
-/// Boxed, so that tokio's task is compiled for each type of result and not for each route.
+/// Boxed, so that `Api::run` is compiled for each type of result and not for each route.
 type Call<T> = Box<dyn FnOnce(&Client) -> Result<T, Error> + Send>;
 
 #[derive(OpenApi)]
