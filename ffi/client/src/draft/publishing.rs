@@ -190,7 +190,7 @@ impl Draft {
 
     /// Turns an error into the retryable `Aborted` if a new writer can avoid it:
     /// - A file that does not fit into the workers' journals can be written straight to its bucket.
-    /// - An append that raced with another program's write can be repeated at the new end of the file.
+    /// - Appends to a new file that another program has created meanwhile can be repeated at the end of that file.
     /// - Bytes that could not be copied from the previous version can be sent instead.
     fn soften(&mut self, error: Error) -> Error {
         let can_go_on = match error.status() {
