@@ -6,7 +6,7 @@ use crate::full_disk::get;
 use crate::support::{Process, noise, poll, put};
 use citius_client::Config;
 use citius_testbed::servers::{Ports, SeaweedFs};
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -255,6 +255,29 @@ fn async_through_file_outlasts_an_outage_and_a_crash() {
     local.run(&["persist", "/data/f"]);
     assert!(prefix.get("f").unwrap() == bytes);
     poll("the first upload is aborted", || prefix.uploads().pop().map_or(Ok(()), Err));
+}
+
+/// Regression: after a restart without the bucket, `citius ls` waited for a minute and printed nothing.
+#[test]
+fn command_says_that_it_waits_for_a_mount_that_is_not_open() {
+    let prefix = Prefix::new("away/restart");
+    prefix.put("f", Vec::new());
+    let mut proxy = Proxy::start(prefix.endpoint());
+    let mut local = prefix.local_at(&format!("http://{}", proxy.address()));
+    local.kill();
+    proxy.close();
+    local.restart();
+    let mut list = local.command(&["ls", "/data"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut stderr = BufReader::new(list.stderr.take().unwrap());
+    let mut said = String::new();
+    stderr.read_line(&mut said).unwrap();
+    proxy.open();
+    let output = list.wait_with_output().unwrap();
+    assert!(
+        said.starts_with("waiting: ") && said.contains("the mount at /data") && said.contains("not open"),
+        "{said}"
+    );
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"f\n"[..]));
 }
 
 /// The server of a WebDAV mount dies. The breaker then opens: requests fail immediately with the reason, until the

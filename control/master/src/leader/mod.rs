@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bytes::Bytes;
 use citius_shares::SharedPool;
 use citius_understore::{Fence, Lease, Registry, UnderStore};
-use citius_wire::{Claims, Failure, MacKey, MountId, Ring, Status, Work};
+use citius_wire::{Claims, Failure, MacKey, MountId, NamespacePath, Ring, Status, Work};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -290,6 +290,21 @@ impl Leader {
             })
         });
         drop(tokio::time::timeout(MOUNT_OPEN_TIMEOUT, futures::future::join_all(tasks.collect::<Vec<_>>())).await);
+    }
+
+    /// Returns the failure that a client gets for a read of `path`. Clients retry `Unavailable` until their time limit,
+    /// so it becomes a final error if the path's under-store keeps refusing to open. Changes must not use this: they
+    /// may be half done, and the master goes on retrying them.
+    pub(crate) fn failure_of_read(&self, path: &str, failure: Failure) -> Failure {
+        let is_refused = || {
+            let path = NamespacePath::parse(path).ok()?;
+            let mount = self.state(|state| state.resolve(&path).map(|found| found.mount.id)).ok()?;
+            Some(self.stores.get(mount)?.is_refused())
+        };
+        if failure.status == Status::Unavailable && is_refused() == Some(true) {
+            return Failure { status: Status::UnderStore, ..failure };
+        }
+        failure
     }
 
     /// Returns the common prefix of the ids (file keys) of all files that this cluster writes.

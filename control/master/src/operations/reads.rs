@@ -16,6 +16,21 @@ impl Service {
         caller: Caller,
         operation: &Operation,
     ) -> Result<Outcome, Failure> {
+        self.authorize_and_read(principal, caller, operation).await.map_err(|failure| match operation {
+            Operation::Stat { path }
+            | Operation::Open { path, .. }
+            | Operation::LinkTarget { path }
+            | Operation::ExtendedAttributes { path } => self.leader.failure_of_read(path, failure),
+            _ => failure,
+        })
+    }
+
+    async fn authorize_and_read(
+        &self,
+        principal: &Principal,
+        caller: Caller,
+        operation: &Operation,
+    ) -> Result<Outcome, Failure> {
         self.access.authorize(principal, operation).await?;
         self.refresh_before_open(operation).await?;
         let result = self.read(principal, caller, operation).await;

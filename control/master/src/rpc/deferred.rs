@@ -123,7 +123,7 @@ impl DeferredRequest {
                     // meanwhile.
                     service.access.authorize_listing(&principal, &path).await.and(last)
                 };
-                let last = listed.await;
+                let last = listed.await.map_err(|failure| service.leader.failure_of_read(&path, failure));
                 if let (Some(log), Err(failure)) = (audit, &last) {
                     log.draft(&principal.peer, Some(&principal)).finish_one(&Rule::of_listing(&path), Some(failure));
                 }

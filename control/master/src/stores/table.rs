@@ -2,7 +2,7 @@
 //!
 //! A mount that cannot be opened is degraded, but does not stop the master from starting. Its paths answer
 //! `Unavailable` with the error of the store, the cluster's warnings name it, and a background task retries until it
-//! opens.
+//! opens. Clients retry `Unavailable`, so reads get a final error instead if the store keeps refusing the mount.
 //!
 //! Stores are opened without a lock and on a blocking thread: they read files, such as certificates, that may lie on a
 //! server that is unreachable.
@@ -27,6 +27,9 @@ use crate::state_machine::StateMachine;
 
 /// The pause between attempts to open degraded mounts.
 pub(crate) const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
+/// After this many refusals in a row, reads stop waiting for a mount. One refusal is not enough, because a folder or a
+/// machine's credentials may become available a moment after the master has started.
+const REFUSALS_MAX: u32 = 2;
 /// How long an under-store may take to open, and to pass its check.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -73,12 +76,19 @@ pub(crate) struct Mounted {
     unchecked_store: OnceLock<Arc<dyn UnderStore>>,
     store: OnceLock<Arc<dyn UnderStore>>,
     /// Why the store is not open.
-    open_error: Mutex<Option<String>>,
+    open_error: Mutex<Option<OpenError>>,
     /// Whether a request has needed the store since this was last cleared.
     pub(crate) was_used: AtomicBool,
     /// Whether the workers have another folder than this master. The store then counts as not open.
     is_disputed: AtomicBool,
     pub(crate) events: Mutex<EventStatus>,
+}
+
+/// The result of the last attempt to open a store, which failed.
+struct OpenError {
+    message: String,
+    /// How many attempts in a row found a fault that a person must mend, such as a deleted bucket or revoked keys.
+    refusals: u32,
 }
 
 /// All mounts, by id.
@@ -333,7 +343,12 @@ impl Mounted {
                           its host, or restart the workers if theirs is the old one";
             return Some(reason.to_owned());
         }
-        self.open_error.lock().clone()
+        self.open_error.lock().as_ref().map(|error| error.message.clone())
+    }
+
+    /// Whether the store keeps refusing to open, so that waiting for it is unlikely to help.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.open_error.lock().as_ref().is_some_and(|error| error.refusals >= REFUSALS_MAX)
     }
 
     /// Tries to open the store. Returns whether it is open now.
@@ -348,13 +363,24 @@ impl Mounted {
                 true
             }
             Err(failure) => {
-                let previous_error = self.open_error.lock().replace(failure.message.clone());
-                if previous_error.as_ref() != Some(&failure.message) {
-                    tracing::warn!(mount = %self.path, reason = %failure, "a mount is degraded; retrying");
-                }
+                self.record_open_error(failure);
                 false
             }
         }
+    }
+
+    fn record_open_error(&self, failure: Failure) {
+        let mut last = self.open_error.lock();
+        if last.as_ref().is_none_or(|last| last.message != failure.message) {
+            tracing::warn!(mount = %self.path, reason = %failure, "a mount is degraded; retrying");
+        }
+        let refusals = match failure.status {
+            Status::InvalidArgument | Status::PermissionDenied => {
+                last.as_ref().map_or(0, |last| last.refusals).saturating_add(1)
+            }
+            _ => 0,
+        };
+        *last = Some(OpenError { message: failure.message, refusals });
     }
 
     fn set_store(&self, store: Arc<dyn UnderStore>) {

@@ -140,8 +140,8 @@ fn unreachable_mount_is_degraded_until_it_opens() {
     fs::rename(&folder, other.path().join("hidden")).unwrap();
     rig.start(|_| {});
     let mut client = rig.client();
-    assert_eq!(status(client.stat("/away/f")), Status::Unavailable);
-    assert_eq!(status(client.list("/away")), Status::Unavailable);
+    eventually("reads get an error that clients do not retry", || status(client.stat("/away/f")) == Status::UnderStore);
+    assert_eq!(status(client.list("/away")), Status::UnderStore);
     let Outcome::Cluster(cluster) = client.one(Operation::Cluster).unwrap() else { panic!() };
     assert!(
         cluster.warnings.iter().any(|warning| warning.contains("/away") && warning.contains("does not exist")),

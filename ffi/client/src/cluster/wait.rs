@@ -43,8 +43,8 @@ impl WaitObserver {
         Self(Arc::new(callback))
     }
 
-    /// Creates an observer that passes a status line to `report` while calls are queued for a busy resource: after 2 s,
-    /// and then every 10 s.
+    /// Creates an observer that passes a status line to `report` while calls are queued for a busy resource, or wait
+    /// for a server or an under-store that is unavailable: after 2 s, and then every 10 s.
     pub fn reporting(report: impl Fn(String) + Send + Sync + 'static) -> Self {
         let reported_at = Mutex::new(None::<Instant>);
         let take_turn = move || {
@@ -53,7 +53,7 @@ impl WaitObserver {
             Some(at.replace(Instant::now()))
         };
         Self::new(move |reason, waited| {
-            if reason.status() == Status::Busy && waited >= REPORTED_WAIT_MIN && take_turn().is_some() {
+            if reason.status().is_retryable() && waited >= REPORTED_WAIT_MIN && take_turn().is_some() {
                 report(format!("{}{reason}", Self::PREFIX));
             }
             true
