@@ -5,13 +5,14 @@ use citius_wire::{Failure, NamespacePath, Status};
 
 use crate::raft;
 
-/// The failure for an error of the log. If it is unknown whether a command was committed, the client finds out by a
-/// retry with the same serial.
+/// Converts an error of the Raft log to a failure for the client. If it is unknown whether a command was committed, the
+/// client finds out by retrying the request with the same serial number.
 pub(crate) fn of_log(error: &raft::Error) -> Failure {
     let status = match error {
         raft::Error::NotLeader { .. } => Status::NotLeader,
         raft::Error::TooLarge { .. } => Status::InvalidArgument,
-        // Not `Unavailable`, which clients retry until their deadline: only a restart of the master helps.
+        // Only a restart of the master cures these errors. So the status must not be `Unavailable`, which clients would
+        // retry until their deadline.
         raft::Error::Failed { .. } | raft::Error::Unsupported { .. } => Status::LogStopped,
         raft::Error::Uncertain | raft::Error::Closed | raft::Error::NotReady { .. } => Status::Unavailable,
         raft::Error::Membership { is_temporary: true, .. } => Status::Busy,
@@ -21,7 +22,8 @@ pub(crate) fn of_log(error: &raft::Error) -> Failure {
     Failure::new(status, error.to_string())
 }
 
-/// The failure for an error of an under-store during an action on `path`, such as "deleting".
+/// Converts an error of an under-store to a failure for the client. `action` says what was being done to `path`, such
+/// as "deleting".
 pub(crate) fn of_store(action: &str, error: &StoreError, path: &NamespacePath) -> Failure {
     let status = error.status();
     let words = match status {
@@ -35,7 +37,8 @@ pub(crate) fn of_store(action: &str, error: &StoreError, path: &NamespacePath) -
     Failure::new(status, words)
 }
 
-/// The failure for an under-store that cannot be mounted, in the store's own words: they say what to change.
+/// Converts the error of an under-store that cannot be mounted. The store's message is kept as it is, because it tells
+/// the user what to change.
 pub(crate) fn of_mount(error: &StoreError) -> Failure {
     Failure::new(status_of_mount(error.status()), error.to_string())
 }
@@ -45,8 +48,8 @@ pub(crate) const fn status_of_mount(status: Status) -> Status {
     match status {
         // The missing thing is the folder or bucket, not the path in the namespace.
         Status::NotFound => Status::InvalidArgument,
-        // The store had enough time already. Clients would retry `Unavailable` until their deadline, even if the
-        // endpoint is only misspelt.
+        // The store has already had enough time to answer, so report a timeout. Clients would retry `Unavailable` until
+        // their deadline, even if the store's address is merely misspelt.
         Status::Unavailable | Status::Busy => Status::TimedOut,
         other => other,
     }

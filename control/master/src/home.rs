@@ -23,10 +23,12 @@ pub(crate) const HOME_ROOT_FILE: &str = "home-root";
 pub(crate) const RETIRED_FILE: &str = "retired";
 /// The format of the home that this release reads and writes.
 const FORMAT: &str = "citius-master 1";
-/// With less room than this, a log would stop again at once.
+/// The free space that must be available before a master restarts after a full disk. With less, the Raft log would fill
+/// the disk and stop again at once.
 const ROOM_PROBE_BYTES: usize = 4 << 20;
 
-/// Whether the log has room to go on. It writes a file to find out, because the free space does not show quotas.
+/// Whether the disk has enough space for the Raft log to continue. This writes a test file to find out, because the
+/// free space that a file system reports does not reflect quotas.
 pub(crate) fn has_room(raft_dir: &Path) -> bool {
     let path = raft_dir.join("room-probe");
     let probe = || {

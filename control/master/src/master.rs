@@ -66,9 +66,10 @@ const RPC_IDLE_MS_DEFAULT: u64 = 600_000;
 const CAPABILITY_MS_DEFAULT: u64 = 3_600_000;
 /// Default limit of the backlog.
 const BACKLOG_BYTES_DEFAULT: u64 = 16 << 30;
-/// How often a master whose disk was full looks for room.
+/// How often a master that was stopped by a full disk checks for free space.
 const RESUME_INTERVAL: Duration = Duration::from_millis(500);
-/// Each start that fails in spite of room doubles that interval, up to this.
+/// The upper limit for the interval between checks for free space. The interval doubles each time that a restart fails
+/// although there was space.
 const RESUME_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The under-store to mount at `/` when a home is started for the first time.
@@ -133,11 +134,12 @@ pub struct MasterConfig {
     pub capability_ms: u64,
     /// New `async-through` writers wait while this many bytes wait to be persisted.
     pub backlog_bytes_max: u64,
-    /// Bytes of memory for the cache of under-store metadata. A name takes about 512.
+    /// The memory for the cache of under-store metadata, in bytes. Each cached file takes about 512 bytes.
     pub cache_bytes_max: usize,
     /// The number of RPC threads, at most 4; 0 for half the number of cores.
     pub rpc_threads: usize,
-    /// Limit of authenticated connections of the metadata RPC. The last eighth is for the cluster's token.
+    /// Limit for the authenticated connections of the metadata RPC. An eighth of them is reserved for peers that have
+    /// the cluster's token, such as workers.
     pub rpc_connections_max: usize,
     /// An idle connection of the metadata RPC is closed after this time.
     pub rpc_idle_ms: u64,
@@ -187,7 +189,8 @@ impl MasterConfig {
         }
     }
 
-    /// For a process without a worker, which can spend most of its file descriptors on clients.
+    /// Raises the limit for RPC connections to two thirds of the process's file descriptors. Use this if the process
+    /// runs no worker, which would need many descriptors itself.
     #[must_use]
     pub fn without_worker(self) -> Self {
         Self { rpc_connections_max: part_of_open_files(1, RPC_CONNECTIONS_RANGE) / 3 * 2, ..self }
@@ -259,7 +262,8 @@ impl Master {
         let http = HttpServer::start(http_listener, http_state, &runtime, stopped)
             .map_err(Error::listen("HTTP", http_address))?;
         let seeds = config.join.clone();
-        // The next start keeps the ports. It does not join, because a master that was removed meanwhile must stay out.
+        // Adjust the configuration for a restart after a full disk. The restart keeps the same ports. It does not join
+        // the cluster, because a master that was removed meanwhile must not come back.
         let config = MasterConfig { rpc_listen: rpc_address, http_listen: http_address, join: None, ..config };
         let master = Self { member, addresses, stop, servers: Some((rpc, http)), config };
         let member = Arc::clone(&master.member);
@@ -276,10 +280,11 @@ impl Master {
         Ok(master)
     }
 
-    /// Waits for `end`. If a full disk stops the log meanwhile, the master starts anew as soon as there is room.
+    /// Runs until `end` completes. If a full disk stops the Raft log meanwhile, the master restarts as soon as there is
+    /// space again.
     ///
-    /// A failed sync cannot be retried, so this takes the path of every start, which reads the log again. It stays in
-    /// the process, because a worker there may hold the only copy of a file.
+    /// A failed sync cannot safely be retried, so the restart is a full start, which reads the log from disk again. It
+    /// happens within this process, because a worker in the same process may hold the only copy of a file.
     pub async fn run_until<T>(&mut self, end: impl Future<Output = T>) -> T {
         tokio::select! {
             result = end => result,
@@ -333,19 +338,20 @@ impl Master {
         self.member.raft.with_state(|machine| machine.state.backlog().files() as u64)
     }
 
-    /// The number of mkdirs and deletes that their buckets still lack.
+    /// The number of acknowledged mkdirs and deletes that have not been applied to their buckets yet.
     pub fn deferred_changes(&self) -> u64 {
         self.member.raft.with_state(|machine| machine.state.deferred_count() as u64)
     }
 
-    /// The number of paths whose attributes or stamps the log has.
+    /// The number of paths that have attributes or a recorded modification time in the replicated state.
     pub fn described_paths(&self) -> usize {
         self.member
             .raft
             .with_state(|machine| machine.state.mounts().map(|mount| machine.state.described_paths(mount.id)).sum())
     }
 
-    /// Lets the files of the backlog begin that wait for the commit of their job or upload.
+    /// Cancels the delay before the first upload for all files that wait to be persisted. Some files are otherwise held
+    /// back until their job or multipart upload is committed.
     pub fn hasten_backlog(&self) {
         if let Some(service) = self.member.service() {
             service.writes.hasten(&citius_wire::NamespacePath::root(), u64::MAX, BacklogScope::All);
@@ -364,7 +370,8 @@ impl Master {
     /// returns, another process can start in the same home.
     pub async fn shutdown(mut self) {
         if let Some(service) = self.member.service() {
-            // The log keeps what is left, but the next cluster on the bucket may have another home.
+            // Try to write changed attributes to their buckets. Any that are not written stay in the Raft log, but a
+            // cluster that later mounts the bucket with another home directory would not see them.
             drop(tokio::time::timeout(STORE_ATTRIBUTES_TIMEOUT, service.resolver.stored.store_urgent()).await);
         }
         self.close().await;
@@ -458,15 +465,16 @@ fn listen(what: &'static str, address: SocketAddr) -> Result<(TcpListener, Socke
     Ok((listener, bound))
 }
 
-/// Listens where other masters know this one, if the configuration leaves the port open and that one is free.
+/// Opens the RPC listener. If the configured port is 0, this first tries the port recorded in `listen_file`, because
+/// the other masters know this master by that address.
 fn listen_for_rpc(wanted: SocketAddr, listen_file: &Path) -> Result<(TcpListener, SocketAddr), Error> {
     let last = home::read(listen_file)?.and_then(|text| text.parse::<SocketAddr>().ok());
     let last = last.filter(|last| wanted.port() == 0 && last.ip() == wanted.ip());
     listen("the metadata RPC", last.unwrap_or(wanted)).or_else(|_| listen("the metadata RPC", wanted))
 }
 
-/// The URI that [`HOME_ROOT`] stands for, if this master has joined or is to join: all masters must use the same
-/// folder.
+/// Returns the URI that [`HOME_ROOT`] stands for in the cluster that this master has joined or is about to join. All
+/// masters must use the same folder. Returns `None` if this master is the founder of its cluster.
 async fn inherited_home_root(
     config: &MasterConfig,
     listener: &TcpListener,
@@ -474,7 +482,8 @@ async fn inherited_home_root(
 ) -> Result<Option<String>, Error> {
     let file = raft_dir.join(home::HOME_ROOT_FILE);
     let recorded = home::read(&file)?;
-    // A home with a log and without the record has founded its cluster.
+    // Ask the other masters only at the first start. A master that has a Raft log but no `home-root` file has founded
+    // its cluster.
     let Some(masters) = config.join.as_ref().filter(|_| recorded.is_none() && !raft_dir.join("log").exists()) else {
         return Ok(recorded);
     };

@@ -21,7 +21,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-/// Locks on siblings that are held at the same time. Each request is compared with all of them.
+/// The most `SiblingLock`s that can be held at the same time. The number is small because each lock request is compared
+/// with all of them.
 const SIBLING_LOCKS_MAX: usize = 32;
 
 /// A path that a change needs to lock.
@@ -47,7 +48,7 @@ struct LockTable {
     held: BTreeMap<Arc<str>, HeldLock>,
     /// Held locks that cover a subtree. While there are none, a conflict check can skip the ancestors of a path.
     subtree_locks: usize,
-    /// Of changes that wait for a subtree, in order of arrival. Usually there are none.
+    /// The reservations of the changes that are waiting to lock a subtree, in order of arrival. Usually there are none.
     reservations: Vec<Reservation>,
     next_turn: u64,
     siblings: Vec<Arc<SiblingLock>>,
@@ -57,9 +58,9 @@ struct LockTable {
 /// One lock on many names in one directory, with their subtrees.
 struct SiblingLock {
     directory: NamespacePath,
-    /// The beginning of their paths: that of the directory, and a slash.
+    /// The directory's path with a trailing slash, which is the common prefix of the locked paths.
     prefix: String,
-    /// Of their paths. A collision only makes another change wait.
+    /// The hashes of the locked paths. A hash collision is harmless: it only makes another change wait needlessly.
     hashes: HashSet<u64>,
     released: Arc<Notify>,
 }
@@ -94,7 +95,7 @@ struct ReservationGuard<'a> {
 
 struct HeldLock {
     scope: LockScope,
-    /// Created by the first waiter.
+    /// Notified when the lock is released. The first waiter creates it.
     released: Option<Arc<Notify>>,
 }
 
@@ -142,7 +143,7 @@ impl PathLocks {
         }
     }
 
-    /// As [`PathLocks::lock`], if that would not wait.
+    /// Like [`PathLocks::lock`], but returns `None` instead of waiting.
     pub(crate) fn lock_if_free(&self, requests: &[impl Borrow<LockRequest>]) -> Option<LockGuard> {
         self.try_lock(requests, u64::MAX).ok()
     }
@@ -171,8 +172,8 @@ impl PathLocks {
         Some(ReservationGuard { shared: &self.shared, turn })
     }
 
-    /// Takes all locks of `requests`, or returns a future that resolves when the conflicting lock is released, or the
-    /// conflicting reservation of an earlier turn ends.
+    /// Takes all locks of `requests`, or none. A held lock can block the request, and so can a reservation that was
+    /// made before `turn`. The error is then a future that resolves when that lock or reservation ends.
     fn try_lock(&self, requests: &[impl Borrow<LockRequest>], turn: u64) -> Result<LockGuard, OwnedNotified> {
         let mut table = self.shared.table.lock();
         let earlier = table.reservations.iter().take_while(|reservation| reservation.turn < turn);
@@ -430,7 +431,7 @@ mod tests {
         assert!(locks.is_readable("/a") && table.held.is_empty() && table.subtree_locks == 0);
     }
 
-    /// A rename never got its turn while 200 clients created files in the directory.
+    /// Regression test: a rename of a directory never got its lock while 200 clients kept creating files in it.
     #[tokio::test]
     async fn later_changes_wait_behind_a_rename() {
         let locks = PathLocks::default();

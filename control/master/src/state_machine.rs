@@ -8,7 +8,8 @@ use citius_wire::Failure;
 use crate::raft::{Machine, Position, SnapshotWriter};
 use crate::state::{Applied, Command, NameLoader, NamelessState, State};
 
-/// How far the reader of a snapshot may be ahead of the thread that builds the names. A section takes about 300 KiB.
+/// When a snapshot is restored, one thread reads its sections and another builds the tree of names from them. This many
+/// sections can be queued between the two. A section takes about 300 KiB.
 const SECTIONS_QUEUED_MAX: usize = 64;
 
 /// The replicated state.
@@ -20,7 +21,8 @@ pub struct StateMachine {
     pub interceptor: Option<Box<dyn Interceptor>>,
 }
 
-/// Sees each step of a state, to compare it with the same step of other masters.
+/// A hook through which the simulator sees each command that is applied, to check that all masters get the same
+/// results.
 pub trait Interceptor: Send + Sync {
     /// Applies a command to the state.
     fn apply(&self, state: &mut State, at: Position, command: Command) -> Result<Applied, Failure>;
@@ -31,7 +33,8 @@ pub trait Interceptor: Send + Sync {
 impl Machine for StateMachine {
     type Reply = Result<Applied, Failure>;
 
-    /// The log has verified its checksums, so a command that cannot be decoded was written by another release.
+    /// The Raft log has already verified its checksums. So a command that cannot be decoded is not damaged, but was
+    /// written by another release.
     fn apply(&mut self, at: Position, command: &[u8]) -> io::Result<Self::Reply> {
         let command =
             Command::decode(command).map_err(|failure| io::Error::new(io::ErrorKind::Unsupported, failure.message))?;
@@ -46,7 +49,7 @@ impl Machine for StateMachine {
         Box::new(move |out| frozen?.write_to(out))
     }
 
-    /// The same as [`State::restore`], with the names on a second core.
+    /// Does the same as [`State::restore`], but builds the tree of names on a second thread.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         let (queue, sections) = mpsc::sync_channel(SECTIONS_QUEUED_MAX);
         let loading = thread::Builder::new().name("citius-restore".to_owned()).spawn(move || {
@@ -72,8 +75,8 @@ mod tests {
     use super::*;
     use crate::state::{Change, Command};
 
-    /// Such a command was once skipped with an error to its caller, so two releases built different states from one
-    /// log.
+    /// Regression test: a command that could not be decoded used to be skipped, with an error to its caller. Two
+    /// releases then built different states from the same log.
     #[test]
     fn command_of_another_release_is_an_error() {
         let known = Command { caller: None, change: Change::MountRemove { path: "/data".to_owned() } }.encode();

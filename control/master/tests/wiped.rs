@@ -155,7 +155,7 @@ fn stores_are_opened_and_closed() {
         ("azure_storage_account_name", "account"),
         ("retries_max", "0"),
     ];
-    // This secret is sent, and encoded for that. The test searches for the original value only.
+    // This secret is sent in requests, in an encoded form. The test searches only for the original value.
     let signature = format!("sv=2022-11-02&sig={}", secret());
     let signed = azure.into_iter().chain([("azure_storage_sas_key", signature.as_str())]);
     let stores = [

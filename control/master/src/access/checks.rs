@@ -97,7 +97,8 @@ impl Access {
     }
 
     /// Restricts the permissions of a copy, so that users who cannot read its source files cannot read the copy either.
-    /// The permissions of those files are taken out of `terms.sources`, and the result goes into `terms.attributes`.
+    /// `terms.sources` has the permissions of the source files. This empties that list, and writes the restricted
+    /// permissions into `terms.attributes`.
     ///
     /// For a new file, `claim_name` must have run first. If no users were added to the cluster, an overwritten file
     /// keeps its mode, as with cp(1).

@@ -105,9 +105,9 @@ impl AuditLog {
         field(&mut head, "interface", Some(peer.login.interface.as_str()).filter(|name| !name.is_empty()));
         let source = match principal {
             None => Source::Limited(ANONYMOUS.to_owned()),
-            // Superusers are exempt from the per-user limit on audit output. The limit does apply to an S3 endpoint's
-            // own requests (those without an access key). It writes all users' multipart upload parts that way, so any
-            // user could flood the log through it.
+            // Superusers are exempt from the per-user limit on audit output, except for the requests that an S3
+            // endpoint sends without an access key. The endpoint writes the multipart upload parts of all users with
+            // such requests, so without the limit any user could flood the log.
             Some(principal)
                 if principal.user.is_superuser() && (!principal.is_s3_endpoint() || peer.login.key_name.is_some()) =>
             {

@@ -36,7 +36,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits for the deferred changes of one mount: how many one round applies, and how many run concurrently.
 const ROUND_CHANGES_MAX: usize = 1024;
 const CONCURRENT_MAX: usize = 32;
-/// A failed change is retried after a quarter of its age, but after this long at the latest.
+/// The longest pause before a failed change is retried. Below this limit, the pause is a quarter of the time since the
+/// change was acknowledged.
 const PAUSE_MS_MAX: u64 = 10_000;
 
 /// For each deferred change (acknowledged, but not yet applied to the bucket) that has failed: its last error and the

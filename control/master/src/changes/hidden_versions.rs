@@ -80,10 +80,10 @@ impl Intents {
         Ok(())
     }
 
-    /// Prepares the unpersisted files below a directory for its rename. Each may expect to overwrite a certain version
-    /// in the under-store. If that version is gone, this clears the expectation. That is needed because
-    /// [`Self::follow_hidden_versions`] takes whatever it finds at the new path as the version to overwrite, even
-    /// another program's file.
+    /// Call this before renaming a directory. Each unpersisted file below the directory may record a version in the
+    /// under-store that it expects to overwrite. If the store no longer has that version, this function clears the
+    /// record. Otherwise, after the rename, [`Self::follow_hidden_versions`] would record whatever is at the file's new
+    /// path as the version to overwrite, even another program's file.
     pub(super) async fn drop_outdated_conditions(
         &self,
         mounted: &Arc<Mounted>,

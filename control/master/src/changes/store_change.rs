@@ -135,10 +135,11 @@ impl StoreChange<'_> {
         });
         match (is_source_left, has_target_changed) {
             (false, false) if source.is_none() && may_be_missing => Ok(ChangedScope::Tree),
-            // The source is gone, but the target's version is unchanged. A successful rename looks like this if
-            // versions are content digests and both files had the same one. In other cases the result is unknown. The
-            // files may have had equal content but different versions, because the source was a multipart upload. Or
-            // another program may have deleted the source before it was copied.
+            // The source is gone, but the target's version is unchanged. If both files had the same version and the
+            // store renames by copying, that is what a successful rename looks like. Otherwise the result is unknown,
+            // because there are two explanations. The rename may have succeeded with equal content under different
+            // versions, as when the source was a multipart upload. Or another program may have deleted the source
+            // before it was copied.
             (false, false)
                 if source.is_none() && target.is_some_and(|stat| stat.is_file()) && prior.target.is_some() =>
             {

@@ -1,4 +1,5 @@
-//! Lists, adds, removes and compares masters. It needs only the log, so followers use it too.
+//! Lists, adds and removes masters, and computes the digests by which their states are compared. Most of these
+//! operations need only the Raft log, so followers use this module too.
 
 use citius_wire::{
     ClusterId, Failure, MASTERS_MAX, MasterHealth, MasterInfo, MastersOperation, MastersOutcome, NamespacePath,

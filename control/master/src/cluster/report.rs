@@ -16,9 +16,8 @@ use crate::state::{Presence, State};
 use crate::stores::table::Mounted;
 use crate::writes::backlog::BacklogScope;
 
-/// Limit for the files that a status request checks for data loss, because the state is locked during the check. A
-/// sample is enough: so many files very likely have blocks on every worker, so the loss of any worker shows in the
-/// sample.
+/// The most files that a status request checks for data loss. The number is limited because the state is locked during
+/// the check. A sample of this size very likely has blocks on every worker, so it reveals the loss of any worker.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
 /// Limit for the mounts or S3 access keys that one warning names.
 const NAMED_MAX: usize = 8;

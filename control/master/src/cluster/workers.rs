@@ -24,7 +24,8 @@ impl Cluster {
             return Err(Failure::new(Status::InvalidArgument, message));
         }
         self.check_no_twin(&member).await?;
-        // Entered before it is logged, so that the time for logging does not count as silence.
+        // Add the worker to the in-memory registry before its registration is logged, so that the time spent on logging
+        // does not count as missed heartbeats.
         self.leader.registry.register(worker, incarnation, Instant::now());
         self.leader.propose(None, Change::Register { member, backing, memory_bytes }).await?;
         self.leader.recovery_needed.notify_one();
@@ -63,7 +64,8 @@ impl Cluster {
                 now_ms: self.leader.now_ms(),
             });
         }
-        // The files of another cluster are not this one's to drop. A worker may have been moved with --cluster.
+        // Ignore the files of other clusters, so that the worker is never told to drop them. A worker can hold such
+        // files if it was moved to this cluster with `--cluster`.
         let mut work: Vec<Work> = self.leader.state(|state| {
             let held = heartbeat.dirty.iter().chain(&heartbeat.journaled).filter(|key| state.is_own_key(**key));
             held.filter_map(|key| work_for_dirty_file(state, *key)).collect()
@@ -73,14 +75,16 @@ impl Cluster {
             |work| !matches!(work, Work::Drop { file } if self.leader.scratch.files.read().needs_blocks(*file)),
         );
         let mut tasks = self.leader.registry.heartbeat(&heartbeat, work.into_iter(), Instant::now());
-        // Files that are to be dropped anyway may make enough room.
+        // The worker asks for scratch files to be evicted. Do not evict any while it still has tasks to drop files,
+        // because those tasks may free enough space.
         if heartbeat.scratch_excess_bytes > 0 && !tasks.iter().any(|task| matches!(task.work, Work::Drop { .. })) {
             self.leader.change_scratch(|files, now_ms| {
                 files.evict_from(heartbeat.worker, heartbeat.scratch_excess_bytes, now_ms)
             });
             tasks = self.leader.registry.next_tasks(&heartbeat);
         }
-        // A new leader knows no scratch file of the last one.
+        // When `inventory` changes, the worker reports all its unpersisted files at once. The seed makes it change with
+        // each new leader, which knows none of the previous leader's scratch files.
         let seed = if self.leader.stores.has_scratch() { self.leader.scratch.seed } else { 0 };
         let inventory = seed.wrapping_add(self.leader.registry.overflows(heartbeat.worker));
         let is_behind = self.leader.state(|state| state.view_version() != heartbeat.view_version);
@@ -147,8 +151,9 @@ impl Cluster {
     }
 }
 
-/// The task for a worker that has held a dirty file for long; `None` if the file is still being written or in
-/// memory only.
+/// Returns the task for a worker that reports that it still holds the unpersisted (dirty) blocks of `file`. If the file
+/// was persisted, the worker must move the blocks to the key of the stored version; otherwise it must drop them.
+/// Returns `None` while the replicated state has the file, because it is still being written or is not persisted yet.
 fn work_for_dirty_file(state: &State, file: FileKey) -> Option<Work> {
     if state.file(file).is_some() {
         return None;

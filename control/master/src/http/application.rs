@@ -1,5 +1,5 @@
-//! Routes that the program adds to the master's own. The API is a client of the cluster, and this crate knows no
-//! client.
+//! Lets the program that starts a master add its own HTTP routes, such as the HTTP API. The API cannot be part of this
+//! crate, because it works as a client of the cluster and this crate does not depend on the client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,9 +14,10 @@ type Authenticator = dyn Fn(&Parts) -> Option<citius_wire::Token> + Send + Sync;
 pub struct HttpApplication {
     /// The routes, without a fallback.
     pub router: Router,
-    /// The token that a request has proven by a credential of the application, such as a session.
+    /// Returns the token of a request's sender, if the request carries a credential that the application accepts, such
+    /// as a session.
     pub token_of: Box<Authenticator>,
-    /// The slots that its calls take, whose use the master reports.
+    /// The pool that limits the application's concurrent calls. The master reports how much of it is in use.
     pub calls: Option<citius_shares::SharedPool>,
 }
 

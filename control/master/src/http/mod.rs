@@ -24,7 +24,7 @@ use std::time::Duration;
 
 /// How long a client may take to send the head of a request, including idle time between requests.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client may take no byte of a response.
+/// A connection is closed if its client accepts no bytes of a response for this long.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest head of a request.
 pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;

@@ -105,7 +105,8 @@ fn router(state: Arc<AppState>) -> Router {
 #[derive(Clone, Copy)]
 struct LacksTls;
 
-/// Refuses such requests, except those of health probes, which carry no secret and often cannot be given a certificate.
+/// Refuses plain-text requests on connections that must use TLS. Health probes are exempt, because they carry no secret
+/// and often cannot be configured with a certificate.
 async fn check_tls(request: Request, next: Next) -> Response {
     if request.extensions().get::<LacksTls>().is_some() && !matches!(request.uri().path(), "/healthz" | "/readyz") {
         return guard::error_response(StatusCode::BAD_REQUEST, Status::InvalidArgument, HTTPS_REQUIRED);
@@ -113,8 +114,8 @@ async fn check_tls(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// Reports without a token whether this master works, and what is wrong. Leaves out local paths, which failures
-/// contain.
+/// Reports whether this master's Raft log works, and if not, why it has stopped. The route needs no token, so the reply
+/// must not include full error messages, which contain local paths.
 async fn healthy(State(state): State<Arc<AppState>>) -> Response {
     let Some(why) = state.member.raft.stopped_by() else { return "ok\n".into_response() };
     let message = format!("the log stopped: {why}. {}", crate::raft::STOPPED_LOG_ADVICE);
@@ -136,7 +137,8 @@ async fn metrics_text(State(state): State<Arc<AppState>>) -> Response {
 
 async fn accept(listener: tokio::net::TcpListener, tls: Acceptor, limiter: Arc<ConnectionLimiter>) {
     let throttle = Throttle::new();
-    // Connections end with this loop. Otherwise they would still report a stopped log after the master has gone on.
+    // Dropping this set closes all connections when the loop ends. Otherwise, after the master has restarted within
+    // this process, an old connection would keep reporting that the log has stopped.
     let mut connections = tokio::task::JoinSet::new();
     loop {
         throttle.pass().await;
@@ -188,13 +190,14 @@ async fn serve_requests(
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     let served = match std::future::poll_fn(|context| serving.poll_without_shutdown(context)).await {
-        // Only the shutdown waits until the rest of the last response is sent.
+        // Part of the last response may still be buffered. Awaiting the connection shuts it down, which sends the rest.
         Ok(()) => (&mut serving).await,
         failed => failed,
     };
     if let Err(error) = served {
         tracing::debug!(%error, "an HTTP connection failed");
-        // Such a client tends to try again as soon as the connection ends.
+        // Delay closing the connection after a malformed request, because such a client tends to try again as soon as
+        // the connection ends.
         if error.is_parse() {
             tarpit.wait().await;
         }

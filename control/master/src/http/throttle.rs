@@ -1,8 +1,9 @@
-//! Limits on work that anybody can cause without a credential: a token bucket for all of it, and a tarpit for single
-//! connections, which keeps them from emptying the bucket.
+//! Limits the work that callers without a credential can cause. A token bucket limits their total rate. A *tarpit*
+//! delays any single connection that sends too many requests, so that one connection cannot empty the bucket.
 //!
-//! Both let callers pass in steps, so a flood is served in a few bursts a second. Spread evenly, the same work would
-//! interrupt a shard or a reader on the same core a thousand times a second, and show in their tail latency.
+//! Both release waiting callers in batches, so a flood of requests is served in a few bursts per second. If the same
+//! work were spread evenly, it would interrupt a worker's thread or a reading program on the same core a thousand times
+//! per second, and raise their tail latency.
 
 use std::time::Duration;
 
@@ -11,14 +12,16 @@ use tokio::time::Instant;
 
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 const TOKENS_PER_REFILL: u64 = 100;
-/// Enough for many browsers that load the web UI at once.
+/// The capacity of the token bucket. It is enough for many browsers that load the web UI at once.
 const TOKENS_MAX: u64 = 1000;
-/// Loading the web UI takes fewer requests.
+/// How many requests a connection may send in quick succession (a *streak*) before it is delayed. Loading the web UI
+/// takes fewer.
 const STREAK_MAX: u64 = 64;
-/// A pause of this length ends a streak, so health checks never wait.
+/// A pause of this length resets a connection's count of requests, so periodic health checks are never delayed as a
+/// streak.
 const STREAK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Waiting callers are served in order.
+/// A token bucket that limits the rate of its callers. Waiting callers are served in order.
 pub(super) struct Throttle(Mutex<Bucket>);
 
 struct Bucket {

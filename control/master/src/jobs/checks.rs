@@ -1,5 +1,5 @@
-//! The checks that keep jobs from losing data: of a job when it is submitted, and of each delete while its paths are
-//! locked.
+//! Keeps jobs from losing data. A job is checked when it is submitted, and each of its deletes is checked again while
+//! the affected paths are locked.
 
 use citius_understore::VersionToken;
 use citius_wire::{Failure, FileKey, JobKind, JobOperation, JobSpec, Moved, NamespacePath, Status, TtlAction};
@@ -14,7 +14,8 @@ use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found, parse_store_
 use crate::state::{Change, JobChange, WriteOutcome};
 use crate::stores::table::Mounted;
 
-/// Limits for the options of a job. Except in a load, each unit of parallelism is a thread of a worker.
+/// Limits for the parallelism and the timeout of a job. For a load job, the parallelism is the number of blocks in
+/// flight. For other jobs it is a number of worker threads, so its limit is lower.
 const BLOCKS_IN_FLIGHT_MAX: u16 = 4096;
 const THREADS_MAX: u16 = 256;
 const TIMEOUT_MS_MAX: u64 = 366 * 24 * 3_600_000;
@@ -89,7 +90,8 @@ impl Jobs {
         }
     }
 
-    /// The rules of a rename. They also prove that source and target are not one file under two mounts.
+    /// Checks a move job by the rules of a rename. If the move would overwrite a file, this also checks that source and
+    /// target are not the same file seen through two mounts.
     async fn check_move(&self, from: &NamespacePath, to: &NamespacePath, overwrite: bool) -> Result<(), Failure> {
         let mount =
             self.leader.state(|state| state.mounts().map(|mount| &mount.path).find(|at| at.is_under(from)).cloned());
@@ -126,11 +128,13 @@ impl Jobs {
         let kept = |status, why: &str| Err(Failure::new(status, format!("{from} was not removed: {why}")));
         let to = NamespacePath::parse(&moved.to)?;
         let copy = self.resolver.resolve_uncached(&to).await?;
-        // Asked before the source is resolved: with its lock held, only a writer that is already there can replace it.
+        // Check for a writer before resolving the source. The source's path is locked, so no new write can begin, but a
+        // write that is already open could still replace the file.
         let has_writer =
             self.leader.state(|state| state.resolve(from).map(|resolution| resolution.writer.is_some()))?;
         let source = self.resolver.resolve_uncached(from).await?;
-        // In a folder, the rights that the move gives to the copy change its version.
+        // In a local-folder under-store, the copy gets a new version when the move sets its permissions. So also accept
+        // the other versions that the store knows to have the same content.
         let has_content_of = |file: &FoundFile, version| {
             let alike = copy.mounted.open().map(|store| store.versions_like(&file.token)).unwrap_or_default();
             let version_of =
@@ -144,7 +148,8 @@ impl Jobs {
             (Some((read, written)), entry, PathEntry::StoredFile(copy)) if has_content_of(copy, written) => match entry
             {
                 PathEntry::StoredFile(file) if file.version == read => {}
-                // A file that only workers had could hide the copy itself, if both mounts show one folder.
+                // The source was not yet persisted when it was copied. If both mounts show the same folder, the stored
+                // file at the source's path may be the copy itself, and deleting it would lose the data.
                 entry if self.was_written_as(entry, read) => self.check_distinct(&source, from, copy).await?,
                 _ => {
                     return kept(
@@ -200,7 +205,8 @@ async fn is_behind_link(mounted: &Mounted, root: &NamespacePath, path: &Namespac
     found.map_err(|error| failure::of_store("looking at", &error, path))
 }
 
-/// Refuses a tree with a link into itself: a move could delete the target before it has read the link.
+/// Refuses to move a tree that contains a symbolic link to a path in the same tree. The move could delete the link's
+/// target before it has copied the data through the link.
 async fn check_no_inner_link(mounted: &Mounted, root: &NamespacePath) -> Result<(), Failure> {
     let found = mounted.store()?.find_inner_link(&parse_store_path(mounted, root)?).await;
     let Some(link) = found.map_err(|error| failure::of_store("looking at", &error, root))? else { return Ok(()) };

@@ -1,5 +1,6 @@
-//! Lineage in the master: checks new records, and starts recoveries and checkpoints. The decisions are made
-//! by the state; commands run on workers.
+//! Handles lineage records, which name the command that produced a file so that a lost file can be recomputed. This
+//! module validates new records, and starts recomputations and checkpoints (which persist the outputs). The replicated
+//! state decides what to start, and workers run the commands.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,13 +13,14 @@ use crate::callers::Principal;
 use crate::namespace::resolve::PathEntry;
 use crate::state::{AccessChange, Change, LineageChange};
 
-/// How often due runs and checkpoints are looked for.
+/// How often the master checks whether a command must be run or an output must be persisted.
 const ADVANCE_INTERVAL: Duration = Duration::from_millis(200);
-/// A file that was opened more often is persisted before the leaves of the graph.
+/// An output that was opened more often than this counts as *hot*. When choosing which outputs to persist next, the
+/// master prefers hot ones, even to those that no other command uses as input.
 const COLD_OPENS_MAX: u32 = 2;
 
 impl Jobs {
-    /// With an `owner`, a list has only the records of that user.
+    /// Returns one lineage record, or a page of them. If `owner` is given, the page has only that user's records.
     pub(crate) fn read_lineage(&self, owner: Option<&str>, operation: &LineageOperation) -> Result<Outcome, Failure> {
         let now_ms = self.leader.now_ms();
         self.leader.state(|state| match operation {
@@ -36,7 +38,8 @@ impl Jobs {
         let change = match operation.clone() {
             LineageOperation::Create(spec) => {
                 self.check_new_record(&spec.normalized()?).await?;
-                // Superusers too: the home of a worker has the token of the cluster.
+                // Only administrators create records without an owner. Even a superuser's command must be limited to
+                // that user's rights, because it runs on a worker, whose home directory holds the cluster's token.
                 if principal.user.role != citius_wire::UserRole::Administrator {
                     return Ok(AccessChange::CreateLineage(principal.user.name.clone(), spec).into());
                 }
@@ -113,7 +116,8 @@ impl Jobs {
     }
 }
 
-/// A placeholder such as `{input3}` in a record with fewer inputs.
+/// Returns the name of a placeholder for which the record has no path, such as `{input3}` in a record with only one
+/// input.
 fn unbound_placeholder(spec: &LineageSpec) -> Option<&str> {
     let texts = spec.command.iter().chain(spec.environment.iter().map(|(_, value)| value));
     let names = texts.flat_map(|text| text.split('{').skip(1)).filter_map(|rest| Some(rest.split_once('}')?.0));

@@ -1,6 +1,7 @@
-//! Jobs: the requests of users, and of the workers that run their tasks.
+//! Answers the requests about jobs, both from users and from the workers that run the jobs' tasks.
 //!
-//! Workers wait in a poll until a task is due, and users until their job ends. A change of jobs wakes all of them.
+//! Both kinds of request can be long polls: a worker waits until a task is due, and a user until a job ends. Any change
+//! to a job wakes all waiting requests.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::state::{AccessChange, Caller, JobChange, Reply, State};
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often a waiting request looks again, because tasks also become due as time passes.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Items in one reply; with the longest paths they still fit into a frame.
+/// The most jobs, and the most TTLs, in one reply. A reply fits into one RPC frame even with the longest paths.
 const PAGE_JOBS_MAX: usize = 100;
 const PAGE_TTLS_MAX: usize = 512;
 const LISTED_WARNING_BYTES_MAX: usize = 256;
@@ -44,7 +45,8 @@ impl Jobs {
             JobOperation::Submit(spec) => {
                 let mounts = || self.leader.state(|state| state.mounts().map(|mount| mount.id).collect::<Vec<_>>());
                 let checked_mounts = mounts();
-                // For a retried request the job may be running, and have made the checks untrue.
+                // Skip the checks if this request is a retry of one that has already been answered. Its job may be
+                // running by now, and the job's own changes could make the checks fail.
                 if self.leader.state(|state| matches!(state.answer(caller), Ok(None))) {
                     self.check_job(&spec).await?;
                 }

@@ -10,27 +10,31 @@ use hashbrown::HashMap;
 
 use crate::state::{Job, State, Task, account_of};
 
-/// How long an offered task is kept from other workers.
+/// How long a task that was offered to one worker is reserved for that worker.
 const OFFER_MS: u64 = 1000;
 /// An attempt that does not report for this long loses its task, even if its worker is in the ring.
 const SILENCE_MS_MAX: u64 = 30_000;
-/// Tasks of one job on one worker: one can list its files while the other works.
+/// The most tasks of one job that a worker runs at a time. With two, one task can list its files while the other
+/// processes its own.
 const TASKS_PER_WORKER_MAX: u16 = 2;
-/// Commands of lineage records on one worker: half of its tasks, because a command may wait for a job of its own.
+/// The most lineage commands that a worker runs at a time. They may take only half of its task slots, because a command
+/// may submit a job and wait for it, and that job needs slots too.
 const COMMANDS_PER_WORKER_MAX: u64 = WORKER_TASKS_MAX as u64 / 2;
 
 #[derive(Default)]
 pub(crate) struct TaskBoard {
-    /// By task and the number of its earlier attempts: to whom it is offered, and until when.
+    /// The worker to which each task is offered, and when the offer expires. The key is the task's id and the number of
+    /// its earlier attempts.
     offers: HashMap<(TaskId, u32), (WorkerId, u64)>,
     /// The last report of each attempt, with its time.
     reports: HashMap<ClientId, (Tally, u64)>,
-    /// The workers that have polled.
+    /// The abilities, such as lineage runners, that each worker named in its last poll.
     abilities: HashMap<WorkerId, Vec<String>>,
 }
 
 impl TaskBoard {
-    /// Chooses a task of the job that has the fewest running, so that a large job does not hold up small ones.
+    /// Chooses a task to offer to `worker`. It comes from the eligible job with the fewest running tasks, so that a
+    /// large job does not hold up small ones.
     pub(crate) fn offer(
         &mut self,
         state: &State,
@@ -101,14 +105,16 @@ impl TaskBoard {
         info
     }
 
-    /// Whether a worker has an ability; `None` if none has, but some have not polled yet.
+    /// Whether any worker in the ring has this ability. Returns `None` if that is not known yet, because no worker has
+    /// reported the ability, and either the ring is empty or some workers have not polled.
     pub(crate) fn has_ability(&self, state: &State, ability: &str) -> Option<bool> {
         let known: Vec<_> = state.ring().members.iter().map(|member| self.abilities.get(&member.worker)).collect();
         let has_it = known.iter().flatten().any(|abilities| abilities.iter().any(|offered| offered == ability));
         (has_it || !known.is_empty() && !known.contains(&None)).then_some(has_it)
     }
 
-    /// Forgets what has ended, and returns the attempts that have been silent for too long.
+    /// Forgets expired offers, departed workers and finished attempts. Returns the running attempts that have not
+    /// reported for `SILENCE_MS_MAX`.
     pub(crate) fn sweep(&mut self, state: &State, now_ms: u64) -> Vec<(TaskId, ClientId)> {
         self.offers.retain(|_, (_, until_ms)| now_ms < *until_ms);
         self.abilities.retain(|worker, _| state.is_in_ring(*worker));

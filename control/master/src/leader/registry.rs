@@ -17,7 +17,8 @@ use citius_wire::{
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
-/// Largest number of queued tasks per worker. Further tasks are dropped: the worker will ask about their files.
+/// The most tasks that are queued for one worker. Further tasks are dropped. They are queued again when the worker's
+/// heartbeats report that it still holds the affected files.
 pub(crate) const TASKS_MAX: usize = 65_536;
 /// Largest number of tasks in the reply to one heartbeat.
 pub(crate) const TASKS_PER_REPLY_MAX: usize = 4_096;
@@ -44,12 +45,12 @@ struct WorkerEntry {
     view_version: u64,
     traffic: Vec<MountTraffic>,
     queue: VecDeque<Work>,
-    /// The content of the queue, which prevents duplicates.
+    /// The tasks in `queue` as a set, so that a task is not queued twice.
     queued: HashSet<Work>,
     /// The number of the first task in the queue; `None` until the worker has reported how many it has done.
     next_number: Option<u64>,
     renamed: VecDeque<Arc<RenamedFile>>,
-    /// The tasks for files that did not fit into the queue.
+    /// The number of tasks that were dropped because the queue was full. `Work::Free` tasks are not counted.
     overflows: u64,
 }
 
@@ -81,9 +82,11 @@ impl WorkerEntry {
     }
 
     fn push(&mut self, work: Work) {
-        // A path may have got a new file since the worker freed it.
+        // A `Free` task is queued even if an equal one is still in the queue. The worker may already have done the
+        // first, and have cached a new file at the same path since.
         let can_repeat = matches!(work, Work::Free { .. });
-        // A storm of deletes must not delay the tasks that release unpersisted blocks by more than one reply.
+        // Many deletes can produce many `Free` tasks. They may fill only one heartbeat reply, so that they do not hold
+        // up the tasks that release unpersisted blocks for longer than that.
         let queued_max = if can_repeat { TASKS_PER_REPLY_MAX } else { TASKS_MAX };
         self.overflows += u64::from(!can_repeat && self.queue.len() >= queued_max);
         if self.queue.len() < queued_max && (can_repeat || self.queued.insert(work.clone())) {
@@ -100,7 +103,8 @@ impl WorkerEntry {
             self.queued.remove(&work);
             first += 1;
         }
-        // The worker may report more tasks than it was given, by an earlier master: numbering continues from its count.
+        // The worker's count of completed tasks may include tasks from an earlier master. Continue the numbering after
+        // that count.
         first = first.max(task_done.saturating_add(1));
         self.next_number = Some(first);
         let work = self.queue.iter().take(TASKS_PER_REPLY_MAX);
@@ -149,7 +153,7 @@ impl WorkerRegistry {
             .map_or_else(Vec::new, |entry| entry.acknowledge(heartbeat.task_done))
     }
 
-    /// The number of tasks for files that a worker has missed, because its queue was full.
+    /// The number of tasks that were dropped because this worker's queue was full.
     pub(crate) fn overflows(&self, worker: WorkerId) -> u64 {
         self.workers.lock().get(&worker).map_or(0, |entry| entry.overflows)
     }
@@ -191,7 +195,8 @@ impl WorkerRegistry {
         })
     }
 
-    /// The writers that wait for the memory of a worker, and not only for a moment.
+    /// The number of writers that are waiting for memory on a worker. This is the lower of the counts in its last two
+    /// heartbeats, so that brief waits are not reported.
     pub(crate) fn waiting_writers(&self, worker: WorkerId) -> u64 {
         self.workers.lock().get(&worker).map_or(0, |entry| entry.lasting_waiting_writers)
     }
@@ -279,7 +284,8 @@ mod tests {
         assert_eq!(numbers(&registry.heartbeat(&heartbeat(1_000), [drop_work(1)].into_iter(), now)), [1_001]);
     }
 
-    /// A worker is entered before its registration is logged. Removing it in between would lose its first tasks.
+    /// A worker is added to the registry before its registration is logged. Removing it in between would lose its first
+    /// tasks.
     #[test]
     fn keeps_a_worker_whose_registration_is_not_logged_yet() {
         let registry = WorkerRegistry::default();

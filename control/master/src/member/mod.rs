@@ -34,7 +34,7 @@ use crate::schedule;
 use crate::service::Service;
 use crate::state_machine::StateMachine;
 
-/// How often the members are compared with those that clients were told of.
+/// How often the list of masters is checked for changes, which clients must be told about.
 const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The part of a master that outlives its terms.
@@ -46,15 +46,17 @@ pub(crate) struct Member {
     token: Token,
     probe_stores: probe::ProbeStores,
     addresses: Addresses,
-    /// Holds the listen address once there are several masters: the others must find this one there after a restart,
-    /// even if the port was picked at random.
+    /// The file that records this master's listen address once the cluster has several masters. The other masters must
+    /// find this one at the same address after a restart, even if the port was picked at random.
     listen_file: PathBuf,
-    /// Set if this master has founded a cluster at the address of a member of another one.
+    /// Set if this master has founded a new cluster, but masters of an existing cluster expect one of their members at
+    /// its address. It then stops serving.
     is_usurper: AtomicBool,
     /// Set if the cluster was recovered without this master.
     is_retired: AtomicBool,
     foreign_peer_warning: Once,
-    /// The service while this master leads. Connections close at every change, and their clients get a new hint.
+    /// The metadata service, while this master is the leader. Whenever the leadership or the list of masters changes,
+    /// client connections are closed, so that clients reconnect and learn the current leader and masters.
     serving: watch::Sender<Option<Arc<Service>>>,
 }
 
@@ -117,7 +119,8 @@ impl Member {
 
     /// The welcome that ends a handshake, and its payload.
     pub(crate) fn welcome(&self, is_leader: bool) -> (Welcome, Vec<u8>) {
-        // A follower's state may be locked for seconds, while it restores a snapshot.
+        // Only the leader reads its state here. A follower's state may be locked for seconds while it restores a
+        // snapshot.
         let known =
             is_leader.then(|| self.raft.with_state(|machine| (machine.state.ring().epoch, machine.state.cluster())));
         let (epoch, cluster) = known.unwrap_or_default();
@@ -156,7 +159,7 @@ impl Member {
         Term { service, _stop: stop }
     }
 
-    /// Begins and ends terms as the log elects.
+    /// Starts the metadata service whenever Raft elects this master, and stops the service when the term ends.
     pub(crate) async fn run(&self, mut term: Option<Term>) {
         let mut leadership = self.raft.leadership();
         let mut members = self.master_addresses();
@@ -165,7 +168,8 @@ impl Member {
                 drop(term);
                 return self.stop_for_good().await;
             }
-            // If the log of the only master stops, its service stays to tell clients why.
+            // If the Raft log of a cluster's only master has stopped, keep the service running so that it can tell
+            // clients why.
             let is_last_resort = || self.raft.stopped_by().is_some() && members.len() == 1;
             if term.take_if(|term| term.service.leader.has_ended() && !is_last_resort()).is_some() {
                 tracing::warn!("this master no longer leads");
@@ -195,7 +199,8 @@ impl Member {
         );
     }
 
-    /// Leaves a cluster that has been replaced by its recovery. The home keeps its log, but no longer starts.
+    /// Stops this master permanently, because the cluster was recovered without it. The Raft log stays on disk, but a
+    /// marker file keeps any master from starting in this home directory again.
     async fn stop_for_good(&self) {
         self.is_retired.store(true, Relaxed);
         self.serving.send_replace(None);
@@ -206,18 +211,21 @@ impl Member {
         tracing::error!("{}", crate::Error::Retired);
     }
 
-    /// Whether to accept the connection of another master. If the first master loses its home and founds a cluster
-    /// again, it has its old id and another log. The logs must never mix, and clients must not take it for their
+    /// Whether to accept a connection from another master. A master that is alone in its cluster refuses. It may be a
+    /// first master that lost its home directory and founded a new cluster, with its old id but a different log. That
+    /// log must never mix with the old cluster's, and the old cluster's clients must not take this master for their
     /// leader.
     pub(crate) fn admit_peer(&self) -> bool {
         let is_alone = self.is_alone();
-        // If it once had company, this is only a master that was removed.
+        // The listen file exists if this cluster once had several masters. In that case the peer is just a master that
+        // was removed, and this master keeps serving.
         self.is_usurper.fetch_or(is_alone && !self.listen_file.exists(), Relaxed);
         !is_alone
     }
 
-    /// Reports a master with another token, as after the loss of a home that held the only copy of it here. Anybody
-    /// could claim to be one, so this master goes on serving, and warns only once.
+    /// Warns that a peer claims to be a master, but has a different token. This happens if this master lost its home
+    /// directory, and with it the cluster's token, and then founded a new cluster. Anybody can make that claim, so this
+    /// master keeps serving and warns only once.
     pub(crate) fn warn_of_foreign_peer(&self) {
         self.foreign_peer_warning.call_once(|| {
             tracing::warn!(

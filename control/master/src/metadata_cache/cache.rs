@@ -33,11 +33,13 @@ use super::{Found, FoundFile, SyncInterval};
 
 /// The size of a cache that is not configured.
 pub(crate) const CACHE_BYTES_DEFAULT: usize = 128 << 20;
-/// The usual memory for a file with a short path, in its entry and in the listing of its directory.
+/// The typical memory that the cache needs for a file with a short path. It covers the file's entry and its name in the
+/// listing of its directory.
 pub(crate) const BYTES_PER_NAME: usize = 512;
-/// Listings get one part in this many of the cache, and entries the rest.
+/// Directory listings get `1 / LISTINGS_PART` of the cache's memory, and the entries of single paths get the rest.
 const LISTINGS_PART: usize = 4;
-/// The memory of an entry beside its key, value and texts: two links, a slot in a table, and heads of allocations.
+/// The memory that an entry takes in addition to its key, value and strings: two LRU list pointers, a hash table slot,
+/// and allocation headers.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// Number of shards, so that threads that answer `stat` rarely wait for the same lock.
 const SHARDS: usize = 16;
@@ -57,7 +59,8 @@ struct Shard {
     entries: LruCache<Key, Entry, PrehashedBuildHasher>,
     bytes: usize,
     bytes_max: usize,
-    /// The number of entries below each directory, by [`hash_of_directory`]. A search for them ends when it has all.
+    /// The number of this shard's entries below each directory, keyed by [`hash_of_directory`]. A scan for the entries
+    /// below a directory can stop as soon as it has found that many.
     descendants: HashMap<u64, u32, PrehashedBuildHasher>,
     in_flight: HashMap<Key, InFlight, PrehashedBuildHasher>,
     /// Changes that this master made to paths of this shard.
@@ -98,7 +101,8 @@ impl Entry {
     }
 }
 
-/// A collision only makes a search longer.
+/// Returns a directory's key in `Shard::descendants`. A hash collision is harmless: it only makes a scan for the
+/// directory's entries run longer.
 fn hash_of_directory(mount: MountId, path: &str) -> u64 {
     SeedableRandomState::with_seed(0, &HASH_SEED).hash_one((mount, path))
 }
@@ -191,7 +195,7 @@ impl MetadataCache {
         Some(read(&entry.found))
     }
 
-    /// How old the answer to a lookup that starts now can be.
+    /// Returns the greatest age that the metadata of a path can have if it is looked up now.
     pub(crate) fn age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
         let (key, shard) = self.locate(mount, path);
         let cached = shard.entries.peek(&key as &dyn KeyParts).map(|entry| entry.requested_ms);
@@ -218,7 +222,8 @@ impl MetadataCache {
         FetchStamp { changes: self.locate(mount, path).1.changes, at_ms: now_ms }
     }
 
-    /// Caches an entry of a listing. Its directory knows that the path has not changed since.
+    /// Caches an entry of a directory listing. The caller has checked that the path has not changed since the listing
+    /// began.
     pub(super) fn keep_listed(&self, mount: MountId, path: &str, found: Found, requested_ms: u64) {
         let (key, mut shard) = self.locate(mount, path);
         shard.keep(&key, Entry { found, requested_ms });
@@ -264,14 +269,16 @@ impl MetadataCache {
             }
             return answer;
         }
-        // A caller that joins gets an answer as old as the start of the fetch.
+        // Continue with the stamp of the shared fetch. If this caller joins a running fetch, the answer is as old as
+        // the start of that fetch.
         let (stamp, fetch) = self.join_or_start(stamp, mount, path, fetch);
         let answer = fetch.await;
         let (key, mut shard) = self.locate(mount, path);
         shard.remove_finished_fetch(&key);
         drop(shard);
         if let Ok(found) = &answer {
-            // Its name shows whether the first listing of its directory is complete.
+            // `follow` also creates the parent directory's record if there is none, so that `keep` can add the name to
+            // it.
             self.directories.lock().follow(&(mount, split(path).0.to_owned())).has_missed_file = found.file().is_none();
             self.keep(stamp, mount, path, found.clone());
         }
@@ -310,7 +317,7 @@ impl MetadataCache {
         self.replace_entry(&mut directories, mount, path, found, now_ms);
     }
 
-    /// The same, but keeps the listing of the path.
+    /// Like `changed`, but if the path is a directory, its cached listing is kept.
     pub(super) fn replace_entry(
         &self,
         directories: &mut Directories,
@@ -337,7 +344,8 @@ impl MetadataCache {
         self.directories.lock().mark_changed(mount, directory);
         let (key, mut shard) = self.locate(mount, directory);
         shard.changes += 1;
-        // A directory outlasts its last entry, so one without a time stays as it is.
+        // Keep the entry if it is a directory without a modification time or attributes. A change below the directory
+        // cannot make that entry wrong, because a directory still exists after its last child is removed.
         if shard.entries.peek(&key as &dyn KeyParts).is_some_and(|entry| entry.found != Found::directory(0)) {
             shard.remove(&key);
         }
@@ -402,14 +410,16 @@ impl MetadataCache {
 }
 
 impl Shard {
-    /// Keeps the entry of the later request. A listing may take so long that entries fetched meanwhile are newer.
+    /// Caches `entry`, unless the cached entry comes from a later request. That can happen during a slow listing, when
+    /// single paths are fetched meanwhile.
     fn keep(&mut self, key: &BorrowedKey<'_>, entry: Entry) {
         if self.entries.get(key as &dyn KeyParts).is_none_or(|known| known.requested_ms <= entry.requested_ms) {
             self.put(key, entry);
         }
     }
 
-    /// Evicts the oldest entries if there is no room, but never this one.
+    /// Inserts or replaces an entry. If the shard is then too large, evicts the least recently used entries, but never
+    /// the new one.
     fn put(&mut self, key: &BorrowedKey<'_>, entry: Entry) {
         self.bytes += entry.bytes(key.path);
         if let Some(known) = self.entries.get_mut(key as &dyn KeyParts) {
@@ -448,7 +458,8 @@ impl Shard {
     }
 }
 
-/// A key with its own copy of the path. [`BorrowedKey`] borrows the path; both look each other up through [`KeyParts`].
+/// A cache key that owns its path. [`BorrowedKey`] borrows the path instead. Both implement [`KeyParts`], so that a
+/// lookup needs no copy of the path.
 #[derive(Clone)]
 struct Key {
     hash: u64,
@@ -463,7 +474,8 @@ struct BorrowedKey<'a> {
 }
 
 impl BorrowedKey<'_> {
-    /// Uses bits that the hash tables do not use: those take the lowest bits and the seven highest.
+    /// Selects the shard from the middle bits of the hash. The hash table within a shard uses the lowest bits and the
+    /// seven highest, so those must stay evenly distributed.
     fn shard(&self) -> usize {
         (self.hash >> 48) as usize % SHARDS
     }
@@ -523,8 +535,9 @@ impl<'a> Borrow<dyn KeyParts + 'a> for Key {
     }
 }
 
-/// Paths of one shard share its count of changes, so the hash decides which answers are kept. The default seed comes
-/// from addresses, which the simulator cannot replay.
+/// The seed for hashing paths. The hash assigns paths to shards, and a change of one path discards the answers in
+/// flight for its whole shard. So the seed affects behavior, and the simulator must be able to reproduce it. The
+/// hasher's default seed is unsuitable, because it is derived from memory addresses.
 static HASH_SEED: LazyLock<SharedSeed> = LazyLock::new(|| SharedSeed::from_u64(RandomState::new().hash_one(())));
 
 /// Builds hashers for keys that hold their hash already.

@@ -12,7 +12,7 @@ pub(crate) enum Found {
     Directory {
         /// Time of its last change, in milliseconds since 1970; 0 if the store keeps none.
         modified_ms: u64,
-        /// Its mode and the like, in a file system.
+        /// The attributes, such as the mode, that the directory has in a file-system under-store.
         own: OwnAttributes,
     },
     /// A file.
@@ -30,12 +30,12 @@ pub(crate) struct FoundFile {
     pub(crate) token: VersionToken,
     /// The key of this version in Citius. Cached, because hashing the token costs more than the rest of a `stat`.
     pub(crate) version: FileKey,
-    /// Its mode and the like, in a file system.
+    /// The attributes, such as the mode, that the file has in a file-system under-store.
     pub(crate) own: OwnAttributes,
 }
 
 impl Found {
-    /// A directory of which only this time is known.
+    /// Creates the metadata of a directory that has a modification time but no other attributes.
     pub(crate) fn directory(modified_ms: u64) -> Self {
         Self::Directory { modified_ms, own: OwnAttributes::default() }
     }

@@ -34,8 +34,9 @@ impl SyncInterval {
         }
     }
 
-    /// The default for a mount. A local directory answers fast and may change at any time, so it is always asked. So is
-    /// the Hugging Face Hub, whose answers are in the log, and whose listings leave out names that exist.
+    /// Returns the default sync interval for a mount. It is 0 (always ask the store) for a local directory, which
+    /// answers fast and may change at any time. It is also 0 for the Hugging Face Hub: that store keeps its answers in
+    /// the Raft log, and its listings leave out names that exist.
     pub(crate) fn default_ms(uri: &str) -> i64 {
         if ["/", "file:", "hf:", citius_wire::SCRATCH_URI].iter().any(|start| uri.starts_with(start)) {
             0

@@ -1,8 +1,8 @@
-//! Caches that the operations of a group share while they are prepared: parent directories, and random file keys.
+//! Caches parent directories and random file keys for a *group*: the operations of a batch that are validated together.
 //!
 //! A group holds the locks of all its paths, and a delete or rename of a parent directory through this master waits for
-//! those locks. One lookup of a directory is therefore valid for the whole group. Changes that others make directly in
-//! the under-store can follow any lookup, cached or not.
+//! those locks. One lookup of a directory is therefore valid for the whole group. Another program can still change the
+//! directory in the under-store, but that could just as well happen after an uncached lookup.
 
 use std::sync::Arc;
 
@@ -54,7 +54,8 @@ impl BatchCache {
         Arc::clone(cell.get_or_init(|| async { Arc::new(load.await) }).await)
     }
 
-    /// Takes a directory of a remote store to exist, unless its lookup has begun.
+    /// Records that a directory of a remote store exists, without asking the store. Does nothing if a lookup of the
+    /// directory has already begun.
     pub(crate) fn assume_directory(&self, path: &str) {
         let existing = || Arc::new(Arc::new(Directory { existence: Ok(()), opened: None }).into());
         self.directories.lock().entry_ref(path).or_insert_with(existing);

@@ -1,7 +1,7 @@
-//! Intents that wait for their under-store, and the reason: clients that wait for the same paths are told it.
+//! Tracks the intents (logged mkdirs, links, deletes and renames) that are waiting for their under-store, each with its
+//! last failure. Clients that wait for the same paths get that failure as the explanation.
 //!
-//! Not logged: this belongs to the master that carries the intents out. Another master finds the reason in its own
-//! first attempt.
+//! This is not replicated. A new leader learns the reason from its own first attempt at each intent.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ impl PendingIntents {
         self.cause_for(path).map(|cause| unknown_result(&cause))
     }
 
-    /// The last failure of such an intent.
+    /// Returns the last failure of a pending intent on this path, one of its ancestors or one of its descendants.
     pub(crate) fn cause_for(&self, path: &NamespacePath) -> Option<Failure> {
         let overlaps = |other: &NamespacePath| other == path || other.is_under(path) || path.is_under(other);
         let pending = self.0.lock();

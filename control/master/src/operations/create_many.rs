@@ -1,11 +1,10 @@
-//! Batches that create many files in one directory of a local under-store, as the tasks of a job do.
+//! A shortcut for batches that create many files in one directory of a local under-store, as the tasks of a job do.
 //!
-//! The files share one lock, one lookup of their directory and one command of the log. This is only a shortcut: from
-//! the first file on that needs anything else (it exists, is locked, is retried, or would be refused), the batch is
-//! executed operation by operation, which also finds the reason.
+//! The files share one lock, one lookup of their directory and one command in the Raft log. The shortcut handles only
+//! the simple case. If a file exists, is locked, is a retry or would be refused, the general path executes the
+//! remaining operations one by one, and reports any errors.
 //!
-//! The general path cannot replace this shortcut, because it looks up the directory and writes a command to the log for
-//! each file.
+//! The general path is slower, because it looks up the directory and writes a command to the log for each file.
 
 use std::sync::Arc;
 
@@ -27,7 +26,7 @@ use crate::writes::writing::{CreateOptions, StartedWrite};
 
 const _: () = assert!(NAME_BYTES_MAX <= u8::MAX as usize, "the command holds the length of a name in a byte");
 
-/// Creates that differ only in the last name of their paths.
+/// Create operations that differ only in the last component of their paths.
 struct Siblings<'a> {
     first_path: NamespacePath,
     directory: NamespacePath,
@@ -37,8 +36,9 @@ struct Siblings<'a> {
 }
 
 impl<'a> Siblings<'a> {
-    /// `None` unless there are several operations, all are such creates without terms, their paths are normalized, and
-    /// none is a success marker, which may have to wait, or a guarded path, which may be refused.
+    /// Returns `None` unless the batch has at least two operations, and all are creates in one directory with the same
+    /// options, normalized paths and no preconditions (`terms`). A `_SUCCESS` file also rules out the shortcut, because
+    /// its create may have to wait. So does a path that may need special access checks.
     fn of(operations: &'a [Operation]) -> Option<Self> {
         let [first, _, ..] = operations else { return None };
         let (path, options) = CreateOptions::of(first).filter(|(_, options)| options.terms.is_none())?;
@@ -64,7 +64,7 @@ impl<'a> Siblings<'a> {
 }
 
 impl Service {
-    /// Whether a batch is likely to take the shortcut, and so little work that an RPC thread may do it.
+    /// Whether a batch is likely to take the shortcut, and is small enough to run directly on an RPC thread.
     pub(crate) fn is_quick(&self, operations: &[Operation]) -> bool {
         operations.len() <= INLINE_OPERATIONS_MAX
             && Siblings::of(operations).is_some_and(|siblings| self.local_mount_of(&siblings.directory).is_some())
@@ -77,7 +77,7 @@ impl Service {
         first: Caller,
         operations: &[Operation],
     ) -> Option<Vec<Result<Outcome, Failure>>> {
-        // Files that get permissions of their own take the general way.
+        // The shortcut is not used if any file needs a log entry for its permissions.
         let is_plain = |path: &str| NamespacePath::parse(path).is_ok_and(|path| !self.access.needs_claim(user, &path));
         let has_none = |siblings: &Siblings<'_>| {
             !self.access.needs_claim(user, &siblings.first_path)
@@ -111,7 +111,8 @@ impl Service {
         mounted.open()?.local().is_some().then_some(mounted)
     }
 
-    /// The command for the first files, as far as neither the state nor the under-store has their names.
+    /// Builds the log command that creates the leading files of the batch. It stops before the first name that exists
+    /// in the replicated state or in the under-store.
     async fn prepare_many(&self, siblings: &Siblings<'_>, mounted: &Mounted) -> Option<CreateMany> {
         let Siblings { first_path, directory, names, .. } = siblings;
         let CreateOptions { overwrite, write_type, block_bytes, .. } = siblings.options;
@@ -122,14 +123,16 @@ impl Service {
         if write_type == WriteType::AsyncThrough {
             self.writes.check_backlog_room(first_path).ok()?;
         }
-        // A missing file may have left its TTL behind.
+        // A file that has vanished from the under-store may have left its TTL behind. Only the general path removes
+        // such a TTL.
         let has_ttl = |path: &&str| {
             NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|state| state.has_settled_ttl(&path)))
         };
         if self.leader.state(|state| state.ttl_count() > 0) && siblings.paths.iter().any(has_ttl) {
             return None;
         }
-        // The state before the under-store, as `resolve` explains.
+        // Check the replicated state before the under-store. In the other order, a file that is persisted between the
+        // two checks would be missed by both.
         let names = &names[..self.leader.state(|state| state.count_unused(directory, names))];
         let batch_cache = BatchCache::new(names.len(), self.leader.key_prefix());
         let parent = self.resolver.load_directory(directory).await;

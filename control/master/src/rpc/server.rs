@@ -187,7 +187,8 @@ pub(crate) struct HelloSlot {
     pub(super) terms: HelloTerms,
 }
 
-/// The outcome of TLS, for the handshake of the token that follows it.
+/// The conditions for the token handshake, which follows the TLS handshake: how the connection is protected, and how
+/// much time is left.
 #[derive(Clone, Copy)]
 pub(super) struct HelloTerms {
     pub(super) protection: Protection,

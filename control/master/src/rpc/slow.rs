@@ -3,7 +3,8 @@
 use citius_slow_log::Timer;
 use citius_wire::{Batch, Operation};
 
-/// The path is not validated yet, and may be as long as a frame.
+/// Paths are cut to this length in the log of slow operations. They are not validated yet, so one could be as long as a
+/// whole frame.
 const PATH_BYTES_MAX: usize = 1024;
 
 /// Times a batch under the name of its first operation.
@@ -13,7 +14,7 @@ pub(super) fn time_batch(batch: &Batch) -> Option<Timer<impl Fn() -> String + us
     Some(time(operation, path, others.len()))
 }
 
-/// Times an operation on a path, which shares its request with a number of `others`.
+/// Starts a timer for an operation on `path`. `others` is the number of further operations in the same request.
 pub(super) fn time(operation: &'static str, path: &str, others: usize) -> Timer<impl Fn() -> String + use<>> {
     let path = path[..path.floor_char_boundary(PATH_BYTES_MAX)].to_owned();
     Timer::start(operation, move || match others {
@@ -22,7 +23,8 @@ pub(super) fn time(operation: &'static str, path: &str, others: usize) -> Timer<
     })
 }
 
-/// The name and the path of an operation on the namespace. Workers time the steps of publications themselves.
+/// Returns the name and the path under which an operation appears in the log of slow operations, or `None` if it is not
+/// timed. The steps of publishing a file are left out, because workers time those themselves.
 fn describe(operation: &Operation) -> Option<(&'static str, &str)> {
     Some(match operation {
         Operation::Stat { path } => ("stat", path),

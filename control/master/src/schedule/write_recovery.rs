@@ -1,9 +1,10 @@
-//! Recovery of interrupted publications, and garbage collection in the under-stores.
-//!
-//! - *Settle* a publication whose worker is gone: prevent it from happening later, then find out whether it has
-//!   happened.
-//! - *Clean* up the staged data of an aborted write.
-//! - *Sweep* temporary files and uploads without a record, because their worker died before it reported them.
+//! Recovers interrupted publications, and collects garbage in the under-stores. A *publication* is the step in which a
+//! worker makes an uploaded (staged) file visible in its under-store. There are three tasks:
+//! - *Settle* a publication whose worker is gone: make sure that it cannot happen later, then find out whether it
+//!   has already happened.
+//! - *Clean up* the staged data of an aborted write.
+//! - *Sweep* away the temporary files and uploads that the master has no record of, because their worker died before it
+//!   reported them.
 //!
 //! Mounts are handled concurrently. A mount whose under-store does not answer is skipped until the next round.
 
@@ -22,18 +23,19 @@ use crate::state::{Change, OrphanedUpload, Phase, WrittenFile};
 
 /// Largest number of writes of one mount that are handled in one round. The others follow in the next round.
 const WRITES_PER_ROUND_MAX: usize = 256;
-/// Minimum age at which an upload of an unknown file is deleted. A younger one may be a copy in progress for a rename:
-/// the state forgets a file when it is published.
+/// The minimum age at which a multipart upload is deleted if the replicated state does not know its file. A younger
+/// upload may belong to a rename that is copying a persisted file, and the state does not know persisted files.
 const UPLOAD_AGE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
-/// Uploads whose age is counted. Others have their turn when these are gone.
+/// The most multipart uploads whose age is tracked. Any further uploads are tracked only after some of these are gone.
 const UPLOADS_WATCHED_MAX: usize = 1 << 16;
 
-/// Counts the age of uploads from the first sweep that found them. Their own times are by the clock of the store.
+/// Measures the age of each unfinished multipart upload from the first sweep that found it. The start time that the
+/// store reports is not used, because the store's clock may be wrong.
 #[derive(Default)]
 pub(super) struct UploadAges {
-    /// When the uploads that the last sweep has left were first found, by the clock of the log.
+    /// For each upload that the last sweep has kept, the time at which it was first found, by the Raft log's clock.
     known: HashMap<(MountId, String), u64>,
-    /// The same for the sweep in progress.
+    /// Like `known`, for the sweep in progress. It replaces `known` when that sweep ends.
     found: Mutex<HashMap<(MountId, String), u64>>,
 }
 
@@ -111,8 +113,8 @@ async fn settle_publication(service: &Arc<Service>, write: UnfinishedWrite) -> C
     ControlFlow::Continue(())
 }
 
-/// Deletes the staged data of aborted writes. None of it was published: that requires a logged intent, which is settled
-/// instead.
+/// Deletes the staged data of aborted writes. None of this data is visible in the under-store: a worker publishes a
+/// file only after its intent to do so is logged, and `settle_publications` handles such writes.
 pub(super) async fn clean_aborted_writes(service: &Arc<Service>) {
     let aborted: Vec<UnfinishedWrite> = service.leader.state(|state| {
         let write = |(file, remains): (FileKey, &OrphanedUpload)| UnfinishedWrite {
@@ -140,8 +142,8 @@ async fn clean_aborted_write(service: &Arc<Service>, write: UnfinishedWrite) -> 
     ControlFlow::Continue(())
 }
 
-/// Calls `handle` for each write: one after the other within a mount, until it returns a break; concurrently across
-/// mounts.
+/// Calls `handle` for each write. Mounts are handled concurrently, and the writes of one mount in sequence. If `handle`
+/// returns `Break`, the remaining writes of that mount are skipped.
 async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
     mut writes: Vec<UnfinishedWrite>,
     handle: impl Fn(UnfinishedWrite) -> Handled,
@@ -158,8 +160,9 @@ async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
     join_all(mounts).await;
 }
 
-/// Finds out whether a write was published, and makes sure that this stays true. `None` if the store cannot tell now, a
-/// break if it cannot tell for any write of the mount.
+/// Finds out whether a write was published, and if it was not, makes sure that it cannot be published later. Returns
+/// `Continue(None)` if the outcome of this write cannot be determined now, and `Break` if the mount's store is
+/// unavailable.
 async fn settle_in_store(service: &Service, write: &UnfinishedWrite) -> ControlFlow<(), Option<Settled>> {
     let file = write.file;
     let Some(store) = store_of(service, write.mount) else { return ControlFlow::Break(()) };
@@ -192,7 +195,8 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAg
     join_all(service.leader.stores.all().into_iter().map(|mounted| async move {
         let Some(store) = mounted.open().cloned().filter(|store| store.capabilities().writes) else { return };
         let is_known = |FileId(id)| {
-            // Without the lease, the state may lack the files of a successor.
+            // If this master has lost its read lease, treat every file as known. A new leader may have created files
+            // that this master's state lacks.
             service.leader.check_read_lease().is_err()
                 || !service.leader.state(|state| state.is_own_key(FileKey(id)))
                 || service.writes.is_attempt(FileKey(id))
@@ -212,8 +216,9 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAg
     uploads.end_sweep();
 }
 
-/// Whether a remnant belongs to a write that will never end. `is_known` also holds for files of other clusters. An
-/// upload without a file id may be another program's, and is kept.
+/// Whether a temporary file or upload belongs to a write that will never finish, and so can be deleted. `is_known` must
+/// also return true for the files of other clusters. An upload without a file id is kept, because it may belong to
+/// another program.
 fn is_orphaned(remnant: &OrphanedWrite, is_known: impl Fn(FileId) -> bool, is_old: impl Fn(&str) -> bool) -> bool {
     match remnant {
         OrphanedWrite::Temp { file_id, .. } => !is_known(*file_id),
@@ -228,8 +233,8 @@ mod tests {
     use super::*;
     use citius_understore::StorePath;
 
-    /// Such uploads were once never deleted, nor were the segments of replaced large objects on Swift. Later they were
-    /// deleted at once if the clock of the store was a day behind.
+    /// Regression test for two bugs. At first, uploads of unknown files were never deleted, nor were the segments of
+    /// replaced large objects on Swift. Later they were deleted at once if the store's clock was a day behind.
     #[test]
     fn uploads_of_unknown_files_are_orphaned_a_day_after_they_were_found() {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;

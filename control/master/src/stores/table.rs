@@ -33,11 +33,11 @@ const REFUSALS_MAX: u32 = 2;
 /// How long an under-store may take to open, and to pass its check.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The URI in the log for the folder `root` in the home. The log does not contain its path, so that a home can be moved
-/// and copied.
+/// A placeholder URI for the folder `root` in the master's home directory. The Raft log stores this instead of the real
+/// path, so that the home directory can be moved and copied.
 pub(crate) const HOME_ROOT: &str = "home:root";
 
-/// The URI to open for a URI of the log.
+/// Returns `home_root` if `uri` is the placeholder `HOME_ROOT`, and otherwise `uri` itself.
 pub(crate) fn resolve_home_root<'a>(uri: &'a str, home_root: &'a str) -> &'a str {
     if uri == HOME_ROOT { home_root } else { uri }
 }
@@ -71,15 +71,16 @@ pub(crate) struct Mounted {
     generation: u64,
     /// The traffic counted under earlier options of the same mount.
     previous_traffic: Option<Traffic>,
-    /// The store before it has passed its check. All checks use this one store, which bounds the calls that hang in an
-    /// unreachable folder.
+    /// The store, once it is opened but before it has passed its check. Repeated checks reuse this instance, which
+    /// limits the number of calls that can hang on an unreachable folder.
     unchecked_store: OnceLock<Arc<dyn UnderStore>>,
     store: OnceLock<Arc<dyn UnderStore>>,
     /// Why the store is not open.
     open_error: Mutex<Option<OpenError>>,
     /// Whether a request has needed the store since this was last cleared.
     pub(crate) was_used: AtomicBool,
-    /// Whether the workers have another folder than this master. The store then counts as not open.
+    /// Whether the workers see a different directory behind this local-folder mount than this master does. The store is
+    /// then treated as not open.
     is_disputed: AtomicBool,
     pub(crate) events: Mutex<EventStatus>,
 }
@@ -95,12 +96,13 @@ struct OpenError {
 pub(crate) struct MountTable {
     under_stores: Registry,
     home_root: String,
-    /// The log with the catalogs of stores.
+    /// The Raft log, in which under-stores can keep key-value records (their catalogs).
     raft: Option<Raft<StateMachine>>,
     mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
-    /// Whether any mount has them, so that the requests of most clusters need not look.
+    /// Whether any mount has the option `permissions=folder`. Most clusters have none, and this flag saves their
+    /// requests a lookup.
     has_folder_permissions: AtomicBool,
-    /// Whether any mount is of something else than a folder.
+    /// Whether any mount has an under-store other than a local folder. Scratch directories do not count.
     has_remote: AtomicBool,
     has_scratch: AtomicBool,
 }
@@ -110,8 +112,9 @@ pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: boo
     StoreSpec { uri: uri.to_owned(), options: store_options(options, read_only).collect(), read_only }
 }
 
-/// The options of a mount that are for its under-store. A folder must know `permissions=folder` to be changed, so
-/// workers that do not know it refuse such a mount.
+/// Returns the mount options to pass to the under-store, which leaves out most of those that Citius handles itself. A
+/// writable mount passes `permissions=folder` on, because the store must then make its changes as the requesting user.
+/// A worker whose release does not know that option refuses the mount.
 pub(crate) fn store_options(options: &[(String, Secret)], read_only: bool) -> impl Iterator<Item = (String, Secret)> {
     let own = OwnOptions::of(options).ok();
     let acts_for_users = !read_only && own.as_ref().is_some_and(|own| own.permissions.as_deref() == Some("folder"));
@@ -124,7 +127,7 @@ pub(crate) fn store_options(options: &[(String, Secret)], read_only: bool) -> im
         .chain(acts_for_users.then(|| (Mount::PERMISSIONS_OPTION.to_owned(), Secret::new("folder"))))
 }
 
-/// The options of a mount that are for Citius itself, as far as they are set.
+/// The mount options that Citius handles itself, rather than the under-store. An option that is not set is `None`.
 struct OwnOptions {
     read_type: Option<ReadType>,
     may_prefetch: Option<bool>,
@@ -284,7 +287,8 @@ impl Mounted {
         !self.read_only && !self.keeps_attributes_in_masters
     }
 
-    /// The folder, if the store is one. A disputed one too.
+    /// Returns the under-store's folder if it is a local folder. Unlike `open`, this also answers while the master and
+    /// the workers see different directories at its path.
     pub(crate) fn folder(&self) -> Option<Folder> {
         self.store.get()?.folder()
     }
@@ -325,7 +329,7 @@ impl Mounted {
     /// # Errors
     /// `Unavailable` while it is not open.
     pub(crate) fn store(&self) -> Result<&Arc<dyn UnderStore>, Failure> {
-        // A write for each request would make the cores fight over the cache line.
+        // Read the flag before setting it. Writing it on every request would make the cores contend for its cache line.
         if !self.was_used.load(Relaxed) {
             self.was_used.store(true, Relaxed);
         }
@@ -399,7 +403,8 @@ impl Mounted {
                 self.unchecked_store.get_or_init(|| opened)
             }
         };
-        // A store with a catalog finds the cached files also while its server is away.
+        // Skip the check if the store has records in the Raft log (a catalog). With those records it can locate cached
+        // files even while its server is unreachable.
         if !self.catalog.as_ref().is_some_and(|catalog| catalog.has_records()) {
             check(store, &self.spec).await?;
         }
@@ -517,7 +522,8 @@ impl MountTable {
     }
 }
 
-/// Refuses duplicate options and wrong ones of Citius itself. The under-store checks the rest.
+/// Refuses duplicate options, and invalid values for the options that Citius handles itself. The under-store checks the
+/// other options.
 pub(crate) fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(), Failure> {
     let own = OwnOptions::of(options)?;
     if own.permissions.as_deref() == Some("folder") && !folder_of(uri).starts_with('/') {
@@ -573,11 +579,12 @@ pub(crate) fn mount_spec(
     Ok(MountSpec { uri, options: crate::state::MountOptions(options), read_only, sync_interval_ms })
 }
 
-/// The events of a mount since its options were set.
+/// The status of the change notifications that a mount has received from its bucket since its options were last set.
 #[derive(Default)]
 pub(crate) struct EventStatus {
     pub(crate) count: u64,
-    /// From the last change in the store until no client could miss it.
+    /// The delay of the most recent notifications: the time from the oldest change that they reported until no client
+    /// could miss that change any more.
     pub(crate) lag_ms: u64,
     pub(crate) has_receivers: bool,
     pub(crate) queue_error: Option<String>,

@@ -37,7 +37,7 @@ fn attributes_survive_a_rename_and_a_crash() {
             set(&mut client, path).unwrap();
         }
         client.rename("/m/d", "/m/e", false).unwrap();
-        // The rename has moved its time.
+        // The rename has changed the modification time of `/m`, so its attributes are set only now.
         set(&mut client, "/m").unwrap();
         rig.crash();
         rig.start(|_| {});
@@ -47,7 +47,8 @@ fn attributes_survive_a_rename_and_a_crash() {
         shown.extend(["/m", "/m/e", "/m/e/f"].map(|path| client.stat(path).unwrap()));
         shown.push(client.open("/m/e/f").unwrap().info);
         for info in shown {
-            // A time that is set on the file leaves the log.
+            // Once a modification time is set on the under-store's file, the masters no longer keep it among the
+            // attributes. So it is checked through `modified_ms` instead.
             let attributes = Attributes { modified: sample().modified, ..*info.attributes.unwrap() };
             assert_eq!((info.modified_ms, attributes), (1_000, sample()), "{}", info.path);
         }
@@ -56,7 +57,8 @@ fn attributes_survive_a_rename_and_a_crash() {
     }
 }
 
-/// Otherwise programs that compare times would miss the change.
+/// If another program changes a file, its new modification time replaces the one set through Citius. Otherwise programs
+/// that compare times would miss the change.
 #[test]
 fn a_change_by_another_program_shows_its_time() {
     let rig = Rig::new();

@@ -149,8 +149,8 @@ fn results_are_in_order_and_survive_a_restart() {
     assert_eq!(status(client.create("/d0/0-0", WriteType::MustCache)), Status::AlreadyExists);
 }
 
-/// Operations see the effects of earlier ones in the batch, also if they need a directory that the batch creates. All
-/// lookups once happened before the first directory was created.
+/// An operation sees the effects of earlier ones in its batch, even if it needs a directory that the batch creates.
+/// Regression: all lookups used to happen before the first directory was created.
 #[test]
 fn operations_see_directories_created_in_the_same_batch() {
     let (rig, mut client) = rig();
@@ -173,7 +173,8 @@ fn operations_see_directories_created_in_the_same_batch() {
     assert!(rig.root().join("d/e/g").is_dir() && rig.root().join("a/b/c").is_dir());
 }
 
-/// Creates in one directory share one command, up to the first that is not ordinary. Nobody can tell.
+/// Creates in one directory take a shortcut and share one log command, up to the first create that needs special
+/// handling. The results must be the same as without the shortcut.
 #[test]
 fn creates_in_one_directory_have_the_results_of_single_ones() {
     let (mut rig, mut client) = rig();
@@ -232,7 +233,8 @@ fn creates_in_one_directory_take_little_of_the_log() {
     assert!((3200..4000).contains(&(log_bytes() - before)));
 }
 
-/// Stats that arrive together share work with their predecessor, whichever that is.
+/// A pipelined stat reuses the path lookup of the stat before it. Its result must not depend on which stat that was, so
+/// all pairs of paths are tried.
 #[test]
 fn pipelined_stats_have_the_results_of_a_batch() {
     let (_rig, mut client) = rig();

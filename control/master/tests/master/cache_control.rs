@@ -60,7 +60,8 @@ fn only_setting_a_rule_needs_its_path_and_only_quotas_need_an_administrator() {
     );
 }
 
-/// The second task is no duplicate: the worker may have done the first one, and cached the new file since.
+/// Deleting a pinned path twice must queue two equal `Free` tasks. The worker may have done the first one already, and
+/// have cached the new file since.
 #[test]
 fn every_delete_of_a_pinned_file_frees_it() {
     let rig = Rig::new();

@@ -24,7 +24,8 @@ pub(crate) struct Client {
     encoder: Encoder,
     request_id: u64,
     pub(crate) serial: u64,
-    /// Whether a batch is repeated while the master has no lease, which a stall of one of several masters ends.
+    /// Whether to retry a batch that fails with `NotLeader`. With several masters, the leader can briefly lose its read
+    /// lease when one of them stalls.
     pub(crate) waits_for_lease: bool,
 }
 

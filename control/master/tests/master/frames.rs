@@ -38,7 +38,8 @@ fn connections_without_the_token_are_refused() {
     assert!(rig.client().exists("/"));
 }
 
-/// A hello for a worker may have been relayed by a program at that worker's address.
+/// A master must refuse a handshake that was meant for a worker, because a program at that worker's address may have
+/// relayed it.
 #[test]
 fn a_master_refuses_hellos_that_are_not_meant_for_it() {
     let rig = Rig::new();
@@ -72,7 +73,8 @@ fn invalid_oversized_and_corrupt_frames_close_the_connection() {
     for i in (0..good.len()).step_by(7) {
         let mut damaged = good.clone();
         damaged[i] ^= 0x40;
-        // With a damaged length the master may wait for bytes that never come: then only the client can end it.
+        // Skip the part of the frame that holds its lengths. If a length is damaged, the master may wait for bytes
+        // that never come instead of reporting an error.
         if !(8..24).contains(&i) {
             assert_eq!(failure_status(&rig, &damaged), Status::Protocol, "byte {i}");
         }
@@ -122,7 +124,8 @@ fn unsupported_and_too_large_requests_keep_the_connection_open() {
     assert_eq!(client.batch(vec![Operation::MountList; OPERATIONS_MAX]).len(), OPERATIONS_MAX);
 }
 
-/// The last of these messages is a `List` of a later release.
+/// Sends three requests as a later release might: an unknown operation, an unknown kind of frame, and a `List` with an
+/// additional field. The first two get `Unsupported`, and the third succeeds on the same connection.
 #[test]
 fn requests_of_a_later_release_keep_the_connection_open() {
     #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
@@ -202,7 +205,8 @@ fn oldest_connection_without_hello_is_evicted_for_a_new_one() {
     );
 }
 
-/// Idle clients once took all connections, so that a restarted worker could not join, and nobody could ask why.
+/// Regression test: idle clients used to take all connections. A restarted worker then could not join, and an
+/// administrator could not connect to find out why.
 #[test]
 fn clients_leave_connections_to_workers_and_administrators() {
     let rig = Rig::with(|config| config.rpc_connections_max = 16);

@@ -70,7 +70,8 @@ fn metrics_describe_the_cluster() {
 /// Sends a request on a connection that stays open, and returns the status.
 fn ask(stream: &mut TcpStream, path: &str, token: Option<&str>) -> u16 {
     let token = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
-    // In one piece: a server that refuses the first line does not read later ones, so its close would be a reset.
+    // Send the request in one write. A server that refuses the first line does not read later ones, and closing a
+    // socket with unread bytes would reset the connection.
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{token}\r\n").as_bytes()).unwrap();
     let mut answer = Vec::new();
     let mut byte = [0];
@@ -84,8 +85,8 @@ fn ask(stream: &mut TcpStream, path: &str, token: Option<&str>) -> u16 {
     head.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
-/// HTTP once accepted up to 1,024 connections, which can be all files that the process may open. While they were
-/// silent, new clients had to wait.
+/// Regression test: the HTTP server used to accept up to 1,024 connections, which can use up all file descriptors of
+/// the process. While those connections were idle, new clients had to wait.
 #[test]
 fn connections_are_limited_and_idle_ones_are_evicted() {
     /// The largest possible number of unauthenticated slots, whatever the limit of open files.
@@ -98,7 +99,8 @@ fn connections_are_limited_and_idle_ones_are_evicted() {
 
     let mut unauthenticated: Vec<_> = (0..MANY + 1).map(|_| connect()).collect();
     assert_eq!(ask(&mut connect(), "/healthz", None), 200);
-    // This is no header timeout, which would come after ten seconds and with a response.
+    // The connection ends without a response, which shows that it was evicted. A header timeout would send a response,
+    // after ten seconds.
     assert_eq!(unauthenticated[0].read(&mut [0]).unwrap(), 0, "the oldest connection is closed for a new one");
 
     let (status, answer) = get(&rig, "/readyz", "localhost", Some(&token));

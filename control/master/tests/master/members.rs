@@ -52,7 +52,8 @@ fn a_newcomer_gets_a_snapshot_and_then_holds_the_same_state() {
     runtime.block_on(newcomer.shutdown());
 }
 
-/// Such a master would tell the worker to delete every file that was written since the recovery.
+/// A master from before a disaster recovery must stop serving. Otherwise it would tell the worker to delete every file
+/// that was written since the recovery.
 #[test]
 fn a_master_retires_when_its_worker_has_seen_a_recovery() {
     let rig = Rig::with(|_| ());

@@ -103,8 +103,9 @@ fn read_only_mount_refuses_changes() {
     assert!(folder.path().join("f").exists());
 }
 
-/// New options may point a mount to another store. Files that the old store lacked were once never found where metadata
-/// is cached for ever, and the traffic totals restarted at zero, so that sums over all mounts decreased.
+/// New options may point a mount to another store. Regression test for two bugs: if metadata was cached for ever, files
+/// that the old store lacked were never found in the new one. And the mount's traffic totals restarted at zero, so sums
+/// over all mounts decreased.
 #[test]
 fn setting_options_clears_the_cache_and_keeps_traffic_totals() {
     let rig = Rig::new();

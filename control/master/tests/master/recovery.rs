@@ -97,7 +97,8 @@ fn retried_change_happens_once_after_a_crash_at_each_step() {
     }
 }
 
-/// A logged delete hid its names at once. If it was then given up, files came back that readers had seen vanish.
+/// Regression test: a delete used to hide its paths as soon as it was logged. If the delete was then abandoned, files
+/// that readers had seen vanish came back.
 #[test]
 fn readers_see_a_name_until_it_is_really_deleted() {
     for (point, is_left) in [(FaultPoint::IntentLogged, true), (FaultPoint::IntentActed, false)] {
@@ -142,16 +143,17 @@ fn eventually_refused(client: &mut Client, ask: impl Fn() -> Operation) -> Failu
     refused.unwrap()
 }
 
-/// An interrupted change of names: what it found, the request, and whether it had happened before the crash.
+/// A test case for an interrupted delete or rename: the request, and whether it took effect before the crash.
 struct Interrupted {
     ask: Operation,
     happened: bool,
-    /// Files after the start: path and content.
+    /// The path and content of each file that must exist after the restart.
     after: &'static [(&'static str, &'static str)],
 }
 
-/// The master crashes during a change. Nobody asks for it again, but other programs put new files at its paths. The
-/// next start does not touch them. Regression: it deleted `results/new`, and moved a new `a` over `b`.
+/// The master crashes during a change. No client retries the change, but other programs put new files at its paths. The
+/// restarted master must not touch those files. Regression: it used to delete `results/new`, and to move a new `a` over
+/// `b`.
 #[test]
 fn restart_leaves_files_that_came_after_an_interrupted_change() {
     let delete = |path: &str| Operation::Delete { path: path.into(), recursive: true };
@@ -246,7 +248,8 @@ fn deletes_orphaned_temporary_files() {
     let mut orphaned = active;
     orphaned.0[4..].fill(0xdd);
     let foreign = FileKey([!active.0[0]; 16]);
-    // A running master may still be sweeping after the registration.
+    // Stop the master before staging the files, because the search for orphaned files that the worker's registration
+    // triggered may still be running.
     rig.crash();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         for file in [active, orphaned, foreign] {

@@ -125,7 +125,8 @@ fn restarted_master_queues_tasks_for_dirty_files_again() {
     let stranger = FileKey([3; 16]);
     let mut unknown = stranger;
     unknown.0[..4].copy_from_slice(&gone.0[..4]);
-    // A file of another cluster stays. Regression: a master with an empty home had workers delete their pending files.
+    // The worker must not be told to drop `stranger`, which belongs to another cluster. Regression: a master that
+    // started with an empty home directory used to make workers delete their unpersisted files.
     let dirty = vec![living, gone, created.file, stranger, unknown];
     let answer = client.ask(&Heartbeat { dirty, task_done: 40, ..heartbeat(1, 1) }).unwrap();
     let works: Vec<_> = answer.tasks.iter().map(|task| (task.number, task.work.clone())).collect();

@@ -180,7 +180,8 @@ fn capabilities_have_all_that_a_worker_checks() {
     let claims = Claims::check(&created.capability, &keys, 0).unwrap();
     assert_eq!((claims.access, claims.path.as_str(), claims.file), (Access::Write, "d/new", created.file));
     assert_eq!(claims.origin, Origin::Writer { write_type: WriteType::Through, epoch: created.epoch });
-    // Read capabilities expire after an hour and are renewed. Writes that took longer than an hour once failed.
+    // A write capability must last much longer than a read capability, which expires after an hour and is renewed.
+    // Regression: writes that took longer than an hour used to fail.
     assert!(claims.expires_ms > opened.expires_ms + 24 * 3_600_000);
 }
 
@@ -237,7 +238,8 @@ fn write_is_aborted_when_its_lease_expires() {
     register(&mut client, 1, 1);
     let created = client.create("/f", WriteType::MustCache).unwrap();
     assert_eq!(created.lease_ms, 200);
-    // A renewal would show the end of the lease too, but would extend it: another writer tries instead.
+    // Detect the end of the lease by letting another client create the file. Polling with renewals would keep extending
+    // the lease.
     let mut other = rig.client_as(2);
     eventually("the lease ends", || other.create("/f", WriteType::MustCache).is_ok());
     let failure = client.done(Operation::Complete { file: created.file, length: 1, attributes: None }).unwrap_err();
@@ -262,8 +264,8 @@ fn memory_only_files_of_a_gone_worker_are_lost() {
     assert_eq!(client.stat("/b").unwrap().persistence, Persistence::MemoryOnly);
 }
 
-/// The create of a mount's killed server ended after the next server had aborted its writes. The path stayed busy for a
-/// minute.
+/// Regression test: a FUSE server was killed during a create, and the create finished only after the next server had
+/// aborted the dead one's writes. The path then stayed busy for a minute.
 #[test]
 fn a_late_create_of_a_dead_client_does_not_keep_its_path() {
     let rig = Rig::new();
