@@ -34,8 +34,8 @@ impl Cluster {
         connected.await.map_err(|error| Status::unavailable(format!("the driver cannot connect: {error}")))
     }
 
-    /// Connects a new client that impersonates `user`. `PermissionDenied` means that the cluster refused this user, not
-    /// the driver's own token.
+    /// Connects a new client that impersonates `user`. A `PermissionDenied` error means that the cluster does not
+    /// accept `user`. It does not mean that the driver's own token is wrong.
     pub(crate) async fn connect_as(&self, user: &str, write_type: WriteType) -> Result<AsyncClient, Status> {
         let own = self.client().await?;
         let config = Config {

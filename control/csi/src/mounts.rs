@@ -42,8 +42,8 @@ const FORMAT: Format = Format(1);
 const CONNECTS_MAX: usize = 4;
 /// How often a stopping driver checks whether files are still being written.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a stopping driver waits for a mount to become idle before it syncs the mount's open files. The wait is
-/// short, because programs hang meanwhile on the mounts that have already stopped.
+/// How long a stopping driver waits for a mount to become idle. After that, it syncs the mount's open files and stops
+/// the mount anyway. The wait is short, because programs hang meanwhile on the mounts that have already stopped.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an unmount waits for the mount's server to finish its last files. The server keeps running if a process
 /// still uses the mount.
@@ -162,9 +162,9 @@ impl Mounts {
 
     /// Stops all mounts for the handover to the next driver.
     ///
-    /// It first waits up to `patience` until no mount has uncommitted writes, because the node may be shutting down,
-    /// and a new driver would have to send those writes again. All mounts keep serving meanwhile, since a stopped mount
-    /// blocks its programs.
+    /// It first waits up to `patience` until no mount has writes that it has not published to the cluster. Such writes
+    /// would be lost if the node is shutting down, and a new driver would otherwise have to send them again. All mounts
+    /// keep serving during this wait, because programs hang on a mount that has stopped.
     pub(crate) async fn retire(&self, patience: Duration) {
         let has_drafts =
             || self.servers.lock().iter().flatten().filter_map(Weak::upgrade).any(|server| server.has_drafts());
@@ -254,7 +254,8 @@ impl Mounts {
         Ok(uploaded?)
     }
 
-    /// Registers a server. Returns false if the driver is stopping, and the mount is left to the next one.
+    /// Adds a mount's FUSE server to those that `retire` will stop. Returns false if the driver is already stopping, in
+    /// which case the mount is left to the next driver.
     fn enlist(&self, server: &Arc<Server>) -> bool {
         let Some(servers) = &mut *self.servers.lock() else { return false };
         servers.retain(|server| server.strong_count() > 0);

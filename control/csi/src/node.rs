@@ -28,9 +28,11 @@ pub struct NodeConfig {
     /// The folder in which buffered writes are saved, on the same disk as `spool`. If the folder survives a restart of
     /// the driver, so do those writes.
     pub drafts_dir: PathBuf,
-    /// The user name of the workers' service account, and the host folder that their pods get as an inline volume. The
-    /// folder has the Unix sockets between the worker and the node's other Citius processes. A `hostPath` volume would
-    /// do the same, but the Pod Security level `restricted` forbids it.
+    /// Lets the node's worker mount a folder of the host. The pair is the user name of the workers' service account,
+    /// and the folder, which pods of that account get as an inline volume.
+    ///
+    /// The folder has the Unix sockets between the worker and the node's other Citius processes. A `hostPath` volume
+    /// could provide it too, but the Pod Security level `restricted` forbids such volumes.
     pub worker: Option<(String, PathBuf)>,
 }
 

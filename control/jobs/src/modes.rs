@@ -8,8 +8,9 @@ use citius_wire::{SEARCH, SETGID};
 const READ_BY_ALL: u32 = 0o044;
 const LISTED_BY_ALL: u32 = 0o055;
 
-/// Returns a restricted mode for the copy of a file whose mode is `source`. Returns `None` if the source has no mode or
-/// everybody can read it, so that the default will do. The owner can always read and write the copy.
+/// Returns the mode for the copy of a file that not everybody may read. `source` is the mode of that file. The owner
+/// can always read and write the copy. Returns `None`, which stands for the default mode, if the source has no mode or
+/// everybody can read it.
 pub fn closed_mode(source: Option<u32>) -> Option<u32> {
     source.filter(|mode| mode & READ_BY_ALL != READ_BY_ALL).map(|mode| mode & 0o750 | 0o600)
 }

@@ -19,7 +19,8 @@ pub fn is_shortfall(warning: &str) -> bool {
 /// Runs at the end of a load task. Logs whether the cache has evicted blocks since `before`, a snapshot from the task's
 /// start. If this is the job's last task, also warns if some files did not stay cached.
 pub(crate) fn record(attempt: &Attempt, before: Option<EvictionMark>) {
-    // A retry counts as an eviction, because the earlier attempt may have been lost together with its worker's blocks.
+    // A retried task is treated as if blocks had been evicted. The earlier attempt may have ended because its worker
+    // died, and the blocks cached on that worker would then be gone.
     if attempt.task.retries > 0 || attempt.client.has_evicted_since(before) {
         attempt.log(EVICTION_LINE);
     }

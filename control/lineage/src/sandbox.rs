@@ -79,15 +79,17 @@ pub(crate) fn sandbox_words(
     };
     let mut all = Options(words(&ISOLATION));
     visible.iter().for_each(|(_, shown)| all.bind("--ro-bind-try", shown));
-    // Parents come first, and hidden directories last, because a later mount covers the earlier ones below it.
+    // The order matters, because a mount covers all earlier mounts below it. So private files are hidden first, from
+    // the top directory down, and private directories are covered last.
     for parent in files.iter().filter_map(|file| file.parent()).collect::<BTreeSet<_>>() {
         names_of(parent).iter().for_each(|shown| all.show_without(&files, parent, shown));
     }
     directories.iter().flat_map(|path| names_of(path)).for_each(|shown| all.add("--tmpfs", &[&shown]));
     all.bind("--bind", folder);
     all.add("--chdir", &[folder]);
-    // Root switches to `nobody` with setpriv, which also drops the two added capabilities. A user namespace would not
-    // be enough: the process would see another uid, but still count as the owner of root's files.
+    // If the worker runs as root, setpriv switches the command to the user `nobody`. It needs `CAP_SETUID` and
+    // `CAP_SETGID` for that, and the command does not keep them. A user namespace would not be enough: the process
+    // would see another uid, but still count as the owner of root's files.
     let as_nobody = format!(
         "--cap-add CAP_SETUID --cap-add CAP_SETGID -- setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups --inh-caps=-all --"
     );

@@ -16,8 +16,9 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{Mutex, RwLock};
 use tokio::time::Instant;
 
-/// A key that the provider has withdrawn is trusted for at most this long, or for [`KEYS_TIMEOUT`] while the provider
-/// is down.
+/// How long the provider's signing keys are cached before they are fetched again. A key that the provider has withdrawn
+/// is therefore trusted for up to this long. If the fetch fails, the cached keys stay in use until they are as old as
+/// [`KEYS_TIMEOUT`].
 const KEYS_INTERVAL: Duration = Duration::from_secs(300);
 const KEYS_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const FETCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -60,8 +60,9 @@ impl Lag {
         self.notice = Some((due_next_index, now));
     }
 
-    /// Whether this member lags, according to the last notice from a leader. The notice stays valid across a change of
-    /// leader, because the new leader needs some time to detect the lag.
+    /// Whether this member lags. After a leader's notice, it lags for at least `REPORT_LIFETIME`, and until it has
+    /// applied the entries that the notice asked for. The election of another leader does not clear the notice, because
+    /// that leader needs some time to detect the lag.
     pub(crate) fn is_lagging(&self, applied_next_index: u64, now: Instant) -> bool {
         self.notice.is_some_and(|(due, at)| applied_next_index < due || now < at + REPORT_LIFETIME)
     }

@@ -46,8 +46,9 @@ impl From<SnapshotHeader> for Coverage {
     }
 }
 
-/// Restores an empty state machine from the snapshot in `dir`, and applies the whole log after it. That includes
-/// entries which this member never saw committed, because they may have been acknowledged to clients.
+/// Loads the snapshot in `dir` into `machine`, which must be empty, and applies all log entries after the snapshot.
+/// That includes entries which this member does not know to be committed, because the leader may have committed them
+/// and acknowledged them to clients.
 pub fn replay<M: Machine>(dir: &Path, mut machine: M) -> Result<(M, Coverage)> {
     let Stores { log, snapshots, .. } = Stores::open(dir, &Config::default())?;
     let (_, header) = SnapshotDir::open(snapshots, &mut machine)?;
@@ -72,7 +73,7 @@ pub fn verify(file: &mut std::fs::File) -> io::Result<Coverage> {
     snapshot::verify(file).map(Coverage::from)
 }
 
-/// Verifies a file from [`Raft::export`](crate::Raft::export), and restores an empty machine from it.
+/// Verifies a file from [`Raft::export`](crate::Raft::export), and loads it into `machine`, which must be empty.
 pub fn import<M: Machine>(file: &mut std::fs::File, mut machine: M) -> io::Result<(M, Coverage)> {
     let header = snapshot::restore(file, &mut machine)?;
     Ok((machine, header.into()))

@@ -6,8 +6,8 @@
 //! under-store was written by another program. The unpersisted file is then renamed within its directory. The conflict
 //! stays recorded until a user renames or deletes that file.
 //!
-//! Conditions never decide whether a command outside this module succeeds. So a log written by a release without
-//! conditions replays with the same results.
+//! Commands outside this module never succeed or fail because of a condition. So a Raft log from an earlier release,
+//! which had no conditions, still gives the same results when it is replayed.
 
 use super::State;
 use super::command::{Effect, Reply};
@@ -190,7 +190,8 @@ impl State {
         let slot = self.files.complete(slot, WrittenFile { inode, ..file });
         self.namespace.relink(inode, |links| links.file = Some(slot));
         self.namespace.relink(file.inode, |links| links.file = None);
-        // The attributes are copied rather than moved, so the renamed file and its old path both keep the permissions.
+        // The attributes are copied to the new name rather than moved. So the renamed file keeps its permissions, and
+        // they also still apply to the other program's file at the old path.
         let attributes = self.entry_at(&from).and_then(|entry| entry.attributes.clone());
         let attributes = attributes.filter(|_| self.has_room_for_attributes());
         self.entries.change(file.mount, self.store_path(file.mount, &to), |entry| {

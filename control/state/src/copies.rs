@@ -8,9 +8,12 @@
 //!  or a second host joins                into their journals, or verify those they have        current epoch, and is pending
 //! ```
 //!
-//! A restarted holder counts as a copy only after this verification, because its crash may have lost blocks that were
-//! not yet in a journal. A file is copied only if it ends up on more workers or hosts. The reason is that a new epoch
-//! replaces the file's list of holders, so a stopped holder no longer counts even if it comes back.
+//! A holder that has restarted may have lost the blocks that were not yet in its journal. So its copies count again
+//! only after it has verified them.
+//!
+//! An `async-through` file is copied only if that spreads it over more workers or hosts than serve it now. Copying has
+//! a cost: the new epoch replaces the file's list of holders, so the copies on a stopped holder no longer count even if
+//! that holder comes back.
 //!
 //! Every `must-cache` file with a block on a draining worker is added to the backlog. The file is safe once it is
 //! copied to another worker or persisted, whichever comes first.
@@ -203,8 +206,9 @@ impl State {
         let mut workers = Vec::new();
         for holder in (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(copied, index)) {
             if is_in_place && holder.can_serve() {
-                // Give up. This holder is down, so it cannot write its blocks to its journal. If the copy went ahead
-                // and the holder came back, it would wrongly be counted as having done so.
+                // This holder is not draining, and the ring is empty, so the holder is down and cannot write its blocks
+                // to its journal. Do not copy the file now. If the holder came back afterwards, its blocks would
+                // wrongly be taken to be in its journal.
                 return None;
             }
             let worker = WorkerIncarnation { worker: holder.member.worker, incarnation: holder.member.incarnation };

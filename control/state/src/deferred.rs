@@ -7,15 +7,20 @@
 //!             └──▶ undone by a later change, or forgotten: the bucket never hears of it
 //! ```
 //!
-//! The rest of the state treats a deferred change as if the bucket had already applied it. The bucket *catches up*
-//! later through an *intent*: a log entry for a change that an under-store is about to make. Every other under-store
-//! change uses an intent too, so the same protection against delayed requests applies. A change that cannot be deferred
-//! is refused until the deferred changes that affect its paths have reached the bucket, and its client retries.
+//! The rest of the state treats a deferred change as if the bucket had already applied it. Applying it to the bucket
+//! later is called *catching up*. That step begins with an *intent*, a log entry that announces a change to an
+//! under-store. All other under-store changes begin with intents too, so catching up is protected against delayed
+//! requests in the same way.
+//!
+//! Some changes cannot be deferred. Such a change is refused while deferred changes that affect its paths have not
+//! reached the bucket, and its client retries.
 //!
 //! Invariants:
-//! - Nothing below a deferred directory is sent to the bucket. So the log knows all of its entries, and can rename it.
-//! - Only other removals can be below a deferred removal. An `async-through` file may be written at the path of a
-//!   removed file, and then replaces the removed version.
+//! - While the mkdir of a directory is deferred, nothing below that directory is sent to the bucket. So the replicated
+//!   state knows all entries of the directory, and can rename it without the bucket.
+//! - Below a directory whose removal is deferred, there can only be other deferred removals.
+//! - If the removal of a file is deferred, an `async-through` file may be written at its path. The removal is then
+//!   cancelled, and the new file overwrites the old object instead.
 //! - A removal is never deferred if the path's mode or ACL restricts reading. The path's permissions are kept in the
 //!   replicated state and would be deleted at once, while the bucket still had the object that they protect.
 
@@ -190,7 +195,8 @@ impl DeferredTable {
         chosen.into_iter().filter_map(|path| self.remove(&path).map(|deferred| (path, deferred))).collect()
     }
 
-    /// Drops or moves deferred changes after a recursive delete or a rename has succeeded.
+    /// Updates the table after a namespace operation has succeeded. A recursive delete drops the deferred changes below
+    /// its path, and a rename moves those at and below its source to the new path.
     pub(crate) fn names_changed(&mut self, action: &Action) {
         match action {
             _ if self.is_empty() => {}
@@ -262,8 +268,8 @@ impl State {
         self.log_format >= DEFERRED_FORMAT && self.is_bucket(mount)
     }
 
-    /// Whether [`DeferredChange::Begin`] can make this change. If `may_leave_work` is false, the change must not add
-    /// work for the bucket. An rmdir that only cancels a deferred mkdir is such a change.
+    /// Whether [`DeferredChange::Begin`] can make this change. If `may_leave_work` is false, only changes that give the
+    /// bucket nothing to do later are accepted. An example is an rmdir that just cancels a deferred mkdir.
     pub fn can_defer(&self, mount: MountId, action: &Action, versions: &PriorVersions, may_leave_work: bool) -> bool {
         self.plan(mount, action, versions).is_some_and(|plan| may_leave_work || !matches!(plan, Plan::Add(_)))
     }
@@ -504,8 +510,9 @@ impl State {
             && !self.sources.is_at_or_below(to.as_str())
     }
 
-    /// Plans the delete or rename of an unpersisted file. If the file hides an older object, that object must be
-    /// removed so that it does not reappear.
+    /// Decides what the bucket must do when the unpersisted file at `path` is deleted or renamed away. If the file was
+    /// going to overwrite an object, that object must be removed, or it would reappear at the path. Returns `None` if
+    /// the change cannot be deferred.
     fn plan_departure(&self, path: &NamespacePath) -> Option<Plan> {
         match self.condition_at(path)? {
             PersistCondition::Absent => Some(Plan::Keep),
@@ -515,8 +522,9 @@ impl State {
         }
     }
 
-    /// Whether the deferred changes allow an unpersisted file at `path`. Only an `async-through` file may supersede a
-    /// removal, because only such a file is sure to overwrite the old object later.
+    /// Whether an unpersisted file may be put at `path`, given the deferred changes. If the object at that path still
+    /// waits to be removed, only an `async-through` file is allowed. The new file cancels the removal, and only an
+    /// `async-through` file is sure to be uploaded over the old object later.
     fn fits_unpersisted_file(&self, path: &str, write_type: WriteType) -> bool {
         let is_free = match self.deferred.get(path) {
             None => true,

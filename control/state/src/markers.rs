@@ -39,9 +39,10 @@ impl State {
         let directory_bytes = marker.parent_str().map_or(0, str::len);
         let directory = marker.parent().filter(|_| self.backlog.files() > 0);
         directory.into_iter().flat_map(|directory| self.files_below(&directory)).filter(move |file| {
-            // The close time is estimated as the earlier of the modification time and the time at which the file was
-            // queued for persisting. Either can come first. A file that replaced another queued file has a queue time
-            // from before it was written. A `must-cache` file is queued only some time after its close.
+            // The time of the file's close is not recorded. It is estimated as the earlier of two times: the file's
+            // modification time, and the time at which it was queued for persisting. The queue time is the earlier one
+            // if the file replaced another queued file, whose queue time it took over. The modification time is the
+            // earlier one for a `must-cache` file, which is queued some time after its close.
             let written_ms = if self.source_of(file.key).is_some() { u64::MAX } else { file.modified_ms };
             let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(written_ms));
             Some(file.inode) != own
@@ -59,13 +60,14 @@ impl State {
         named_ms.into_iter().flat_map(move |named_ms| self.files_before(&self.path_of(file), named_ms))
     }
 
-    /// Returns an upper bound for the time at which a `_SUCCESS` file that waits to be persisted got its path.
+    /// Returns the time at which a queued `_SUCCESS` file was created or renamed to its path. The result may be later
+    /// than the true time, but not earlier.
     pub(super) fn named_ms(&self, file: WrittenFile) -> u64 {
         self.backlog.get(file.key).map_or(0, |entry| entry.since_ms).max(file.modified_ms)
     }
 
-    /// If a file was renamed to the `_SUCCESS` file at `path`, queues it for persisting again. It then waits for all
-    /// files that were closed before the rename.
+    /// Updates the persist queue after a file was renamed to `path`. If the new name is `_SUCCESS`, the file is queued
+    /// again with the time of the rename, so that it waits for all files that were closed before then.
     pub(super) fn requeue_marker(&mut self, path: &NamespacePath, renamed_ms: u64) {
         if let Some(marker) = self.file_at(path).filter(|file| self.is_marker(*file)) {
             self.backlog.requeue(marker, renamed_ms);

@@ -1,15 +1,17 @@
 //! Deferred renames of files and directories that are in their bucket already.
 //!
-//! Each object becomes a file of the backlog at its new path, and a deferred removal at its old one. Such a *moved*
-//! file has no blocks on workers: reads go to the old object, its *source*, and the file is persisted by copying the
-//! source within the bucket.
+//! For each renamed object, the state gets an unpersisted file at the new path, and a deferred removal at the old path.
+//! The unpersisted file is called a *moved* file, and the object at the old path is its *source*. A moved file has no
+//! blocks on workers. Reads go to its source, and it is persisted by copying the source within the bucket.
 //!
 //! Invariants:
 //! - Citius does not change a source in the bucket. The removal of the source waits for the copy, and so does a new
 //!   file at the source's path.
-//! - These waits, and those of success markers, never form a cycle. A rename that could create a cycle is not deferred.
-//! - Neither path has permissions that restrict reading. If another program removes the source, the rename is undone,
-//!   and the object that it overwrote reappears without its permissions. That must not expose private data.
+//! - No operations wait for each other in a cycle, even counting `_SUCCESS` files, which wait for earlier files. A
+//!   rename that could create a cycle is not deferred.
+//! - A rename is deferred only if neither its old nor its new path has permissions that restrict reading. The reason is
+//!   that the rename is undone if another program removes the source. An object that the rename had replaced then
+//!   reappears without its permissions, which must not expose private data.
 
 use crate::State;
 use crate::command::{Action, Effect, PriorVersions};
@@ -108,9 +110,9 @@ impl State {
 
     /// Checks a further rename of a file whose earlier rename has not reached the bucket.
     ///
-    /// It is refused if another pending rename has yet to copy the object at `to`, because the two copies could wait
-    /// for each other. It is also refused if `to` is private or a `_SUCCESS` file. Such a file must not reappear once
-    /// overwritten, as it would if the copy failed.
+    /// The rename is refused if another deferred rename has yet to copy the object at `to`, because the two copies
+    /// could wait for each other. It is also refused if `to` is private or a `_SUCCESS` file. If the copy failed, the
+    /// replaced object at `to` would reappear, and that must not happen to such a file.
     pub(crate) fn check_rename_of_moved(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         let Some(file) = self.file_at(from).filter(|file| self.source_of(file.key).is_some()) else { return Ok(()) };
         let hides_source = self.moved_from(to.as_str()).is_some_and(|other| other.key != file.key);

@@ -1,17 +1,18 @@
 //! Decides what a user may do with a path, from owners, modes and ACLs.
 //!
-//! A path without a mode of its own inherits owner, group, mode and ACL from the nearest directory of its mount that
-//! has them. If none has, it belongs to nobody and is open to all. So the files that other programs have stored take no
-//! room in the log. Three rules keep users from gaining rights through inheritance:
+//! A path without a mode of its own inherits owner, group, mode and ACL from the nearest ancestor directory in its
+//! mount that has them. If there is no such directory, the path has no owner and is open to all. Thanks to inheritance,
+//! the replicated state needs no record for files that other programs have put into the under-store. Three rules keep
+//! users from gaining rights through inheritance:
 //! - A rename first copies the inherited permissions onto the path. A chmod does the same with the inherited owner and
 //!   group.
-//! - Only the owner's right to write is inherited from a sticky directory.
+//! - A path that inherits from a sticky directory does not inherit the write permission of the group or of others.
 //! - A path with a mode but without an owner or a group was made by a superuser. It takes the owner and group of its
 //!   mount's root.
 //!
-//! Until users are added to a cluster, permissions are inherited only from the root of a mount. In such a cluster,
-//! POSIX mounts do not record the mode of a file that has the default one, so a chmod of a directory would otherwise
-//! change the files in it.
+//! Until users are added to a cluster, permissions are inherited only from the root of a mount. The reason is that
+//! POSIX mounts in such a cluster record no mode for a file that has the default mode. If such a file inherited from
+//! its directory, a chmod of the directory would change the file's mode too.
 //!
 //! In a local-folder under-store that is mounted with `permissions=folder`, nothing is inherited: the caller reads each
 //! file's permissions from the file system. The replicated state holds the permissions of new files until they exist
@@ -453,8 +454,8 @@ impl State {
         InForce { is_inherited: true, ..self.in_force(mount, if self.inherits_permissions() { directory } else { "" }) }
     }
 
-    /// Whether a rename would change the permissions that a path inherits. This is false for a path that inherits no
-    /// mode, which has no protection to lose.
+    /// Whether a rename would change the permissions that a path inherits. Always false if the path has a mode of its
+    /// own. Also false if no ancestor has a mode, because the path is then open to all, and has no protection to lose.
     pub fn would_inherit_otherwise(&self, from: &NamespacePath, to: &NamespacePath) -> bool {
         let Ok((mount, old_path)) = self.locate_in_mount(from) else { return false };
         if !self.inherits_permissions()

@@ -13,13 +13,12 @@ use citius_wire::{
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The most replaced masters that are remembered across all disaster recoveries. Each recovery also chooses a new
-/// prefix for file ids, and the same limit applies to the list of those prefixes.
+/// The limit for two lists that grow with each disaster recovery: the former masters, and the prefixes of file ids.
 const FORMER_MASTERS_MAX: usize = 32;
 /// The start of 2026. After a disaster recovery, id counters restart at values derived from the seconds since then.
 const ID_ORIGIN_MS: u64 = 1_767_225_600_000;
-/// How far a disaster recovery advances id counters at least, to pass the ids that the lost part of the log may have
-/// used.
+/// The minimum by which a disaster recovery advances each id counter. This skips the ids that may have been issued in
+/// the part of the log that was lost.
 const ID_GAP: u64 = 1_000_000;
 
 /// Describes the cluster's last disaster recovery from a backup or a surviving master.
@@ -78,8 +77,9 @@ impl State {
         self.recovery.iter().flat_map(|recovery| recovery.key_prefixes.iter().copied()).chain(first)
     }
 
-    /// Whether a disaster recovery has replaced the masters that hold this state. A recovery makes the version of the
-    /// cluster view (the configuration sent to workers) jump. So a `view_version` far ahead of ours reveals one.
+    /// Whether the cluster was recovered without the masters that hold this state. `view_version` is a version of the
+    /// cluster view, the configuration that masters send to workers. A disaster recovery advances that version by a
+    /// large step. So a `view_version` that is far ahead of this state's must come from the recovered cluster.
     pub fn is_superseded_by(&self, view_version: u64) -> bool {
         view_version.saturating_sub(self.view_version) >= ID_GAP
     }
@@ -142,9 +142,11 @@ impl State {
     }
 
     /// Advances the id counters past any value that the lost part of the log may have used, because workers, clients
-    /// and users still know those ids. Each counter also gets a minimum that is derived from the wall clock, and rises
-    /// faster than ids are used on average. So a second recovery from the same backup skips the ids issued after the
-    /// first.
+    /// and users still know those ids.
+    ///
+    /// Each counter is also raised to a minimum that is computed from the wall clock. That minimum grows faster than
+    /// ids are used on average. So if the same backup is restored a second time, the ids that were issued after the
+    /// first restore are skipped too.
     fn skip_ids(&mut self, now_ms: u64) {
         let seconds = now_ms.saturating_sub(ID_ORIGIN_MS) / 1000;
         let skip = |last: u64, per_second: u64| (last + ID_GAP).max(seconds * per_second);
@@ -154,8 +156,8 @@ impl State {
         self.lineage.last = LineageId(skip(self.lineage.last.0, 100));
         self.jobs.skip_to(JobId(skip(self.job_totals().submitted, 100)));
         // Advance the version of the cluster view (the configuration sent to workers) by at least twice `ID_GAP`. An
-        // old master knows that it was replaced when it sees a version `ID_GAP` ahead of its own. The second gap is a
-        // margin, because its own version keeps growing.
+        // old master knows that it was replaced when it sees a version that is `ID_GAP` ahead of its own. Advancing by
+        // twice as much keeps that true although the old master's own version may still grow.
         self.view_version = skip(self.view_version + ID_GAP, ID_GAP);
     }
 

@@ -42,9 +42,9 @@ impl KeptName {
 }
 
 impl Reservations {
-    /// Refuses a path that an aborted `O_EXCL` write has left reserved for someone else. The path is allowed if
-    /// `claimants` includes the id of the client that wrote it, or the id under which it was reserved. The latter can
-    /// survive a restart of the client.
+    /// Refuses a path that an aborted `O_EXCL` write has left reserved for another client. `claimants` are the ids of
+    /// the client that wants the path. One of them must match an id in the reservation: either the id of the client
+    /// that wrote the file, or the `holder` id, which a client can keep across its restarts.
     pub(super) fn check_not_kept(&self, path: &str, claimants: &[ClientId], now_ms: u64) -> Result<(), Failure> {
         let is_foreign = |name: &KeptName| !claimants.contains(&name.client) && !claimants.contains(&name.holder);
         match self.kept.get(path) {
@@ -56,8 +56,9 @@ impl Reservations {
         }
     }
 
-    /// Keeps a path reserved until `until_ms`. An `O_EXCL` create reserves its path even after its write is aborted,
-    /// because the program still has the file open. Returns false if the caller has no such reservation.
+    /// Extends the reservation that the aborted `O_EXCL` write `write` has left on its path, until `until_ms`. The path
+    /// must stay reserved because the program still has the file open. Returns false if the caller has no such
+    /// reservation.
     pub(super) fn renew(&mut self, write: FileKey, caller: Option<Caller>, until_ms: u64) -> bool {
         let name = self.kept.values_mut().find(|name| name.is_of(write, caller));
         name.map(|name| name.until_ms = name.until_ms.max(until_ms)).is_some()

@@ -16,15 +16,15 @@ use super::{
 use citius_wire::{Account, CACHE_RULES_MAX, ClientId, Failure, SharedLimit, UPLOAD_FILE_PREFIX, UploadId, Usage};
 use std::borrow::Cow;
 
-/// How many concurrent writes each worker adds to the cluster-wide capacity that users share.
+/// The cluster's limit for concurrent writes, which all users share, grows by this number with each worker.
 const WRITES_PER_WORKER_MAX: usize = 16 << 10;
 /// The capacity for open multipart uploads, of which each user gets a fair share. It is small because beginning an
 /// upload scans all open uploads.
 const UPLOADS_MAX: usize = 16 << 10;
 
 impl State {
-    /// Returns the capacity and the per-user usage of a limited resource, or `None` if it does not correspond to one
-    /// table of the state.
+    /// Returns the capacity of a limited resource, and how much of it each user has taken. Returns `None` for the
+    /// limits that this function does not count.
     pub fn usage(&self, limit: SharedLimit) -> Option<(u64, Cow<'_, Usage>)> {
         fn count<'a>(accounts: impl Iterator<Item = Account>) -> Cow<'a, Usage> {
             Cow::Owned(accounts.map(|account| (account, 1)).collect())

@@ -82,7 +82,7 @@ pub(super) struct Users {
     by_account: BTreeMap<Account, Arc<User>>,
     tokens: BTreeMap<TokenId, TokenInfo>,
     owners: BTreeMap<Work, String>,
-    /// Grows with each change of a user or a token. It is not in snapshots.
+    /// A counter that increases whenever a user or a token changes. It is not saved in snapshots.
     pub(super) version: u64,
 }
 
@@ -149,8 +149,8 @@ impl State {
         })
     }
 
-    /// Looks up a user by account, which is a hash of the name. Returns `None` for the cluster's own account, for an
-    /// unchanged built-in user and for a removed user.
+    /// Looks up a user by account, which is a hash of the user's name. Returns `None` for the cluster's own account,
+    /// for a user who was removed, and for a built-in user whose settings were never changed.
     pub fn user_of(&self, account: Account) -> Option<&Arc<User>> {
         self.users.by_account.get(&account)
     }

@@ -279,7 +279,7 @@ impl Permissions {
         self.access.0.iter().all(|entry| entry.tag == AclTag::Owner || entry.rights & READ != 0)
     }
 
-    /// Whether a user may read the file, or could give itself that right.
+    /// Whether a user may read the file. The owner always counts as a reader, because the owner can change the mode.
     pub fn is_readable_by(&self, user: &User) -> bool {
         user.is_superuser()
             || self.owner.as_ref() == Some(&user.name)
@@ -323,7 +323,8 @@ impl Permissions {
     /// `InvalidArgument` for an invalid name, over 32 entries, and the removal of an entry that every ACL has.
     pub fn change(mut self, AclChange { access, default }: &AclChange) -> Result<Self, Failure> {
         if access.strip {
-            // Apply the mask before it is removed, so that the group gains no rights.
+            // Stripping the ACL removes its mask. Limit the group's permissions by the mask first, so that the group
+            // gains no rights.
             let mask = self.access.mode();
             let mode = self.access.entries_of_mode().mode();
             self.access = Acl::of_mode(mode & mask);

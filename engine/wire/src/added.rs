@@ -50,7 +50,8 @@ impl<T> FromArchive for T where
 /// A reader that does not know the field ignores it. If the writer does not know it, the reader gets its default value.
 /// `NUMBER` identifies the field in the whole protocol, and is never reused. In the archive itself the field is `()`.
 ///
-/// Outside a frame, types with such a field need [`append_archive`]. rkyv's own functions do not compile for them.
+/// To serialize a type with such a field anywhere but in a protocol frame, use [`append_archive`]. Calls of rkyv's own
+/// serialization functions do not compile for such a type.
 #[derive(Debug)]
 pub struct Added<const NUMBER: u16>;
 

@@ -15,8 +15,9 @@ pub enum DeferrableChange {
     Delete(String),
     /// Renames the first path to the second. The flag says whether an existing file is replaced.
     Rename(String, String, bool),
-    /// A delete that was queued under a [write lease](crate::WriteLeaseId), with the version of the file, or `None` for
-    /// a directory. It fails with `VersionChanged` if the lease has ended and something else is at the path.
+    /// A delete that a client has made locally under a [write lease](crate::WriteLeaseId), and sends only now. The
+    /// second field is the version of the file that the client deleted, or `None` for a directory. The delete fails
+    /// with `VersionChanged` if the lease has ended and another client has written to the path meanwhile.
     QueuedDelete(String, Option<FileKey>),
 }
 

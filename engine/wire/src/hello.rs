@@ -237,8 +237,8 @@ impl ClientHandshake {
                 let mac = transcript.mac(CLIENT_CONTEXT, &self.token).into();
                 Encoder::default().request(output, REQUEST_ID, &Proof { mac }, 0);
                 self.state = ClientState::AwaitsAdmission(transcript);
-                // Check for another frame at once: if this process was paused for too long, the server's refusal has
-                // arrived already.
+                // Check for another frame at once. If this process was paused for too long, the server has timed out
+                // the handshake, and its refusal is already in `input`.
                 return self.advance(input, output);
             }
             ClientState::AwaitsAdmission(transcript) => {
@@ -339,8 +339,8 @@ impl ServerHandshake {
             Encoder::default().reply::<Hello>(output, request_id, &Ok(Challenge { nonce: self.nonce }));
             self.challenged = Some((hello, Transcript::of(head.header, header_from(output, start), binding)));
             check_turn(input)?;
-            // If the handshake times out now, the refusal must look like a reply to the proof, which the client expects
-            // next.
+            // The client expects a reply to its proof next. So if the handshake times out from now on, the server's
+            // refusal must be sent as a reply to the proof.
             self.request.0 = Kind::Proof;
             return Ok(None);
         };

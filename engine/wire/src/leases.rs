@@ -27,7 +27,7 @@ pub struct SessionId(pub u64);
 pub struct LeaseGrant {
     /// The session to which the lease belongs. The client's leases from all other sessions have ended.
     pub session: SessionId,
-    /// How long the answer may be used, from the sending of the request.
+    /// How long the client may use the metadata that it caches under this lease, counted from when it sent its request.
     pub valid_ms: u32,
 }
 

@@ -18,7 +18,8 @@ pub struct List {
     pub after: String,
     /// The most entries to return; 0 for all.
     pub limit: u64,
-    /// Whether the master may answer from its cache, within the sync interval of the mount.
+    /// Whether the master may answer from its cached listing of the under-store, if that listing is not older than the
+    /// mount's sync interval.
     #[rkyv(with = Added<6>)]
     pub may_be_cached: bool,
 }

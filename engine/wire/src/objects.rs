@@ -41,8 +41,10 @@ pub type Properties = Vec<(String, String)>;
 pub enum ObjectOperation {
     /// A change to the masters' replicated state. Changed tags are also written to the object in the bucket.
     Change(ObjectChange),
-    /// Deletes a file, but never a directory. Fails with `FileBusy` instead of aborting a write in progress, and with
-    /// `PermissionDenied` if the path leads through a symbolic link. So do `DeleteDirectory` and `PruneDirectory`.
+    /// Deletes a file, but never a directory.
+    ///
+    /// Fails with `FileBusy` if a write is in progress, instead of aborting that write. Fails with `PermissionDenied`
+    /// if the path leads through a symbolic link. `DeleteDirectory` and `PruneDirectory` fail in the same two cases.
     DeleteFile(String, Expected),
     /// Deletes an empty directory, but no file.
     DeleteDirectory(String),
@@ -164,9 +166,11 @@ pub struct WriteTerms {
     /// has become read-only since the open.
     #[rkyv(with = Added<25>)]
     pub is_open: bool,
-    /// Whether the write was started early, before the S3 client completed the multipart upload in `completes`. Such a
-    /// write is cancelled by a conflicting change, or by an abort of the upload. It becomes a normal write when these
-    /// `WriteTerms` are replaced. In a bucket, a superuser may begin such a write before its parent directory exists.
+    /// Whether the write is speculative: it was started before the S3 client completed the multipart upload in
+    /// `completes`. Such a write is cancelled by a conflicting change, or by an abort of the upload. It becomes a
+    /// normal write when these `WriteTerms` are replaced.
+    ///
+    /// In a bucket, a superuser may begin a speculative write even if the file's parent directory does not exist yet.
     #[rkyv(with = Added<47>)]
     pub is_tentative: bool,
     /// The permissions of the access-restricted files from which this write copies bytes. The new file gets a mode that

@@ -5,9 +5,9 @@ use crate::ids::ClientId;
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// How long other clients' opens of a file are delayed after a FUSE mount has
-/// [announced](crate::Operation::AnnounceClose) that a program closed it. This gives the mount time to publish the last
-/// writes. Repeating the announcement extends the delay.
+/// When a FUSE mount [announces](crate::Operation::AnnounceClose) that a program has closed a file, other clients that
+/// open the file wait for up to this long. This gives the mount time to publish the last writes. Repeating the
+/// announcement extends the wait.
 pub const CLOSE_NOTICE: Duration = Duration::from_secs(2);
 
 /// Creates a file that must not exist, as `O_EXCL` does, and reserves its name.

@@ -61,7 +61,7 @@ pub struct WorkerInfo {
     pub data_address: String,
     /// Number of shards.
     pub shards: u16,
-    /// The kind of memory behind its memory tier.
+    /// The kind of pages that the worker's memory cache uses, such as huge pages or ordinary 4 KiB pages.
     pub backing: String,
     /// Whether the worker is in the ring.
     pub live: bool,

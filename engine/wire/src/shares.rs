@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 
 /// `1 / RESERVED_PART` of each limit is reserved for superusers and administrators.
 const RESERVED_PART: u64 = 8;
-/// Magic bytes that mark a client id as belonging to a user. The hash of the user's name follows them, and ends the id.
+/// Magic bytes inside a client id, which show that the id belongs to a user. The remaining bytes of such an id are the
+/// user's `Account`, a hash of the user's name.
 const CLIENT_MARK: [u8; 3] = [0xac, 0xc7, 0x1d];
 const CLIENT_MARK_AT: usize = 7;
 

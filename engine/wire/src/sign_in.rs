@@ -27,11 +27,11 @@ pub enum SignIn {
         /// The host of the worker.
         host: String,
     },
-    /// Reports a credential that a server has rejected. The leader logs and delays the refusal like any other failed
-    /// sign-in.
+    /// Tells the leader that a server, such as an S3 endpoint, has rejected a client's credential. The leader treats
+    /// this like a failed sign-in: it logs the failure, and delays its reply.
     Rejected,
-    /// The number of credentials that a server has rejected without reporting each one. The audit log adds this to its
-    /// count of lost records.
+    /// Tells the leader how many credentials a server has rejected without sending `Rejected` for them. The audit log
+    /// adds this number to its count of lost records.
     Unreported(u64),
 }
 

@@ -124,7 +124,8 @@ pub struct CopyReport {
     pub incarnation: Incarnation,
     /// The state of the worker's journal.
     pub journal: JournalUsage,
-    /// The jobs that have ended since the last report: file, [`CopyJob::epoch`] and result.
+    /// The copy jobs that have ended since the last report. Each item has the job's file, its [`CopyJob::epoch`] and
+    /// its result.
     pub ended: Vec<(FileKey, Epoch, Result<(), Failure>)>,
     /// Whether the worker takes new jobs.
     pub is_idle: bool,

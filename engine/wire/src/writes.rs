@@ -26,8 +26,8 @@ pub struct Created {
     pub capability: Vec<u8>,
     /// Milliseconds from now until the writer lease ends, unless it is renewed.
     pub lease_ms: u32,
-    /// Whether new versions of this path have kept cancelling its upload for minutes. The writer should then pause, so
-    /// that one upload can finish.
+    /// Whether the file at this path is overwritten so often that for minutes each upload was cancelled by the next
+    /// version. The writer should then pause, so that the upload of the previous version can finish.
     #[rkyv(with = Added<5>)]
     pub is_upload_overdue: bool,
     /// Whether no file exists at the path yet. It is set only if the create request included `WriteTerms`.
@@ -78,8 +78,8 @@ pub struct WriterInfo {
     pub is_publishing: bool,
 }
 
-/// The data that a client sends, when it closes a file, to the worker that writes the file to the under-store. Each
-/// field saves a request to the master.
+/// Data that a client sends along with the close of a file. It goes to the worker that writes the file to the
+/// under-store. Sending these fields with the close avoids separate requests to the master.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Closing {
     /// Attributes to set in addition to those in the write's `WriteTerms`. The master logs them just before the file

@@ -18,7 +18,8 @@ struct Place<'a> {
     mount: &'a MountInfo,
     folder: PathBuf,
     path: PathBuf,
-    /// The Citius path, relative to the `top` argument of `places`. It is empty for `top` itself.
+    /// The rest of the Citius path after the path that was passed to `places`. It is empty for that path itself, and
+    /// not empty for a mount point below it.
     below: String,
 }
 
@@ -79,8 +80,8 @@ fn is_this_machine(address: &str) -> bool {
     address.to_socket_addrs().is_ok_and(|mut all| all.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok()))
 }
 
-/// Whether the local `folder` is the same as a mount's folder on another machine, as with NFS. It is assumed to be if
-/// an entry has the same modification time in both.
+/// Whether the local `folder` and a mount's folder on another machine are one shared directory, as with NFS. They are
+/// assumed to be one if a listed entry of the mount has the same modification time in the local folder.
 fn is_shared(client: &Client, mount: &MountInfo, folder: &Path) -> Result<bool, CliError> {
     let modified_ms =
         |path: PathBuf| Some(path.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis());

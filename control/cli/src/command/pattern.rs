@@ -200,7 +200,7 @@ impl Search<'_> {
     }
 }
 
-/// Whether a path exists, or will when its writer closes it.
+/// Whether a path exists, or is a new file that is still being written.
 fn is_name(client: &Client, path: &str) -> Result<bool, Error> {
     let is_written = match client.writers(path) {
         Err(error) if is_missing(&error) => false,

@@ -12,9 +12,10 @@ use std::net::{SocketAddr, ToSocketAddrs};
 /// The beginning of a URL.
 pub(super) const SCHEME: &str = "citius://";
 
-/// Strips the `HOST:PORT` addresses from a command's URL arguments, and returns them. The first address becomes the
-/// master to connect to, unless `global` already names one or some argument (`/PATH` or `citius:///PATH`) refers to the
-/// default cluster.
+/// Strips the `HOST:PORT` addresses from a command's URL arguments, and returns them.
+///
+/// The first address is also stored in `global` as the master to connect to. There are two exceptions: `global` already
+/// names a master, or an argument without an address (`/PATH` or `citius:///PATH`) asks for the default cluster.
 pub(super) fn take_addresses(command: &mut Command, global: &mut GlobalArgs) -> Result<Vec<String>, CliError> {
     // `cp` and `mv` keep the scheme, because it tells them that a path is not local.
     let prefix = if matches!(command, Command::Cp(_) | Command::Mv(_)) { SCHEME } else { "" };

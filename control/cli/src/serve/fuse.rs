@@ -94,7 +94,8 @@ pub(super) async fn start_local(
     start(&global, &FuseArgs::parse_from([Path::new("fuse"), &dir])).await
 }
 
-/// Supervises the mount, if there is one, until `end` completes. The cluster keeps running after an unmount.
+/// Waits for `end`, and meanwhile supervises the FUSE mount, if there is one. An unmount does not end the wait, so the
+/// cluster keeps running without the mount.
 pub(super) async fn keep_until<T>(mount: &mut Option<Supervisor>, end: impl Future<Output = T>) -> T {
     let keep = async {
         if let Some(supervisor) = mount

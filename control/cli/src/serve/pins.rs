@@ -46,7 +46,8 @@ struct Rounds {
     pins: Pins,
     endpoint: Endpoint,
     is_stopped: Arc<AtomicBool>,
-    /// The file versions that were found completely cached since the worker last lost pinned blocks.
+    /// The file versions that are known to be completely cached, and need no loading. The set is cleared whenever the
+    /// worker may have lost pinned blocks.
     loaded: HashSet<FileKey>,
 }
 
@@ -94,8 +95,8 @@ impl Rounds {
         result.and(self.load(&client, view, files))
     }
 
-    /// Lists the persisted files under a pinned path, and reports them to the cache. Adds a file to `files` if this
-    /// worker owns one of its blocks.
+    /// Lists the persisted files under a pinned path, and gives the list to the worker's cache, which unpins the blocks
+    /// of files that are not in it. Each file of which this worker owns a block is added to `files`.
     fn list(
         &self,
         client: &Client,
@@ -126,9 +127,11 @@ impl Rounds {
         Ok(())
     }
 
-    /// Loads the missing blocks of these files. It continues after a failure, unless the other files would fail too. It
-    /// also stops when the master sends a new cluster view: the view lists the pins, so these files may no longer be
-    /// pinned.
+    /// Loads the missing blocks of these files. If one file fails, the others are still loaded, unless the error means
+    /// that there is no space or that the cluster is unavailable.
+    ///
+    /// Loading also stops when the worker's view of the cluster no longer has the version `view`. The pins may have
+    /// changed then, so these files may no longer be pinned.
     fn load(&mut self, client: &Client, view: Option<u64>, files: Vec<(String, FileKey)>) -> Result<(), Error> {
         let threads = files.len().min(THREADS_MAX);
         let is_in_vain = AtomicBool::new(false);

@@ -18,8 +18,10 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
 /// An S3 endpoint that has checked its flags and bound its port, but does not serve until its worker has joined.
 pub(super) struct Prepared(TcpListener, Config);
 
-/// Checks the S3 flags and binds the port. `local_listen` is the address of `citius local`, which serves S3 by default.
-/// `advertise` is a worker's advertised address.
+/// Checks the S3 flags and binds the port. Returns `None` if S3 is turned off.
+///
+/// `local_listen` is given only by `citius local`, which serves S3 even without `--s3-listen`, and is the address on
+/// which that command listens. `advertise` is a worker's advertised address.
 pub(super) fn prepare(
     flags: &S3Flags,
     tls: &Tls,

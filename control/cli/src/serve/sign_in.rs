@@ -68,8 +68,8 @@ async fn serve(listener: Arc<UnixListener>, client: AsyncClient) {
 
 async fn sign_in(stream: &UnixStream, client: &AsyncClient) -> Result<SignedIn, Failure> {
     let uid = stream.peer_cred().map_err(|error| Failure::new(Status::Internal, error.to_string()))?.uid();
-    // A sign-in needs a user name, so the uid must have an account on this host. The bare number is accepted as the
-    // owner of a file, but not as an identity.
+    // A sign-in needs a user name, so the uid must have an account on this host. A numeric uid can own a file in
+    // Citius, but nobody can sign in as one.
     let Ok(Ok(Some(account))) = tokio::task::spawn_blocking(move || nix::unistd::User::from_uid(uid.into())).await
     else {
         return Err(Failure::new(Status::Unauthenticated, format!("the worker finds no account with the uid {uid}")));

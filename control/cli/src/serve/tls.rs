@@ -26,7 +26,8 @@ impl Tls {
         Ok(Self { files, token: token.clone() })
     }
 
-    /// Returns a TLS acceptor for `names`, this machine's host name and the host in `advertise`.
+    /// Returns a TLS acceptor for a server that clients may reach under any of `names`, under this machine's host name,
+    /// or under the host part of the address `advertise`.
     pub(super) fn acceptor(&self, names: impl IntoIterator<Item = String>, advertise: Option<&str>) -> Acceptor {
         let advertised = advertise.and_then(|address| address.rsplit_once(':')).map(|(host, _)| host.to_owned());
         let mut acceptor = Acceptor::new(&self.token, names.into_iter().chain(advertised).chain([super::host_name()]));

@@ -23,7 +23,7 @@ pub(crate) struct AttributeEntry {
     /// The file's real modification time at the moment when a user set a different one. If the real time changes,
     /// another program has changed the content.
     content_modified_ms: u64,
-    /// The rarely used parts. They are skipped here because a snapshot stores them as a separate field.
+    /// The rarely used attributes. Serialization skips this field, because a snapshot stores it separately.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) details: Details,
     /// Whether the mode and the ACLs have also been set on the file in the under-store. Serialization skips this field
@@ -77,8 +77,9 @@ impl AttributeEntry {
         self.details.set(name, text.map(String::into_bytes));
     }
 
-    /// Returns a copy with a single attribute: the owner of the path's TTL. `None` if no owner is recorded. An expired
-    /// TTL deletes the path with its owner's rights, and would use a superuser's rights if this attribute were lost.
+    /// Returns a copy of these attributes that keeps only the owner of the path's TTL, or `None` if no such owner is
+    /// recorded. The owner must be kept as long as the TTL: an expired TTL deletes the path with its owner's rights,
+    /// and with a superuser's rights if it has no owner.
     pub(super) fn only_ttl_owner(&self) -> Option<Box<Self>> {
         let mut kept = Box::<Self>::default();
         kept.inherit_ttl_owner(self);
@@ -263,8 +264,8 @@ impl State {
         if change.has_rights() {
             self.overrule_waiting_rights(&path);
         }
-        // The master does not know the exact time that a remote store gave a newly published file, so it records its
-        // own clock as an upper bound.
+        // A time that the user sets must not be invalidated by Citius's own recent upload of the file. The master does
+        // not know which timestamp a remote store gave that upload, so it records the current time as an upper bound.
         let stored_ms = self.remote_time_ms(mount, now_ms);
         self.entries.change_attributes(mount, store_path, |entry| {
             if is_written {

@@ -95,8 +95,9 @@ impl Entry {
         self.attributes.is_some() || self.stamp.is_some()
     }
 
-    /// Returns the fields that survive a rename onto the path or onto a directory above it. Pins and TTLs survive
-    /// because programs update a file by renaming over it.
+    /// Returns the part of this entry that is kept when a rename replaces its path. `is_target` is true if the path is
+    /// the rename's target, and false if it lies below the target. Pins, quotas and TTLs are kept, because programs
+    /// often update a file by renaming a new one over it.
     fn replaced(self, is_target: bool) -> Self {
         let attributes = self.attributes.filter(|_| is_target).and_then(|attributes| attributes.only_ttl_owner());
         Self { attributes, rule: self.rule, ttl: self.ttl, ..Self::default() }
@@ -111,8 +112,8 @@ impl Entry {
         Self { rule: self.rule.or(replaced.rule), ttl: ttl.or(replaced.ttl), ..self }
     }
 
-    /// Whether the entry has a pin, a quota, a TTL or a conflict record. These appear with their paths in cluster-wide
-    /// lists.
+    /// Whether the entry has a pin, a quota, a TTL or a conflict record. These fields are called *listed*, because
+    /// users can list all paths in the cluster that have them.
     fn has_listed_fields(&self) -> bool {
         self.rule.is_some() || self.ttl.is_some() || self.conflict.is_some()
     }
@@ -180,8 +181,10 @@ impl State {
         taken
     }
 
-    /// Gives a new hard link the attributes of the original file. Linking changes the original's version token, which
-    /// would invalidate its object metadata and tags. So this also keeps them valid for the new token.
+    /// Gives a new hard link the attributes of the original file.
+    ///
+    /// Creating a link also changes the original's version token. Object metadata and tags are tied to a version, so
+    /// the original's are updated here to stay valid for the new version.
     fn share_entry(&mut self, intent: &Intent, from: &str, now_ms: u64) {
         let Ok(from) = NamespacePath::parse(from) else { return };
         let source = self.store_path(intent.mount, &from);

@@ -9,9 +9,11 @@
 //!  any command ──▶ entry ──the master, or the worker that publishes──▶ the file ──SetOnFile──▶ entry, without what the file shows
 //! ```
 //! Invariants:
-//! - A change is in the log first, and stays there if the store refuses it.
-//! - Permissions stay in the log, where they are enforced. They are dropped from it only with `permissions=folder`, or
-//!   if they keep nobody out and the log has many entries.
+//! - A change of attributes is recorded in the replicated state first. It stays there even if the under-store refuses
+//!   to set it on the file.
+//! - Permissions normally stay in the replicated state after they are set on the file, because access checks read them
+//!   there. They are dropped in two cases: the mount has `permissions=folder`, or they let everybody read and the state
+//!   must save memory.
 //! - The permissions of a mount's root are never set on the folder. They apply to the mount, while the folder's own
 //!   permissions protect its files on the host.
 //! - Attributes are set on a file only when a user changes that file, so upgrading Citius changes no modes.
@@ -54,8 +56,9 @@ pub enum SetOccasion {
     Publication,
     /// The attributes were set by a separate request, such as a chmod.
     Request {
-        /// Setting attributes can change the file's version, which would normally discard its object metadata and tags.
-        /// If this is given, they stay valid for a version whose modification time is no later than this.
+        /// Keeps the file's object metadata and tags valid. They are tied to one version of the file, and setting
+        /// attributes can change that version. If this time is given, they apply to any version that was modified no
+        /// later than it.
         modified_ms_max: Option<u64>,
     },
 }
@@ -106,9 +109,12 @@ fn is_set_as(own: u32, mode: u32, kind: EntryKind) -> bool {
     [mode, mode | needed].iter().any(|set| (own ^ set) & compared == 0)
 }
 
-/// Returns the mode to show for a path that inherits its permissions from a restricted directory, or `None` to show the
-/// inherited mode. `own` is the path's mode in the under-store. If `own` is private or executable, so is the result.
-/// Otherwise a program such as `cp`, which copies the mode that it sees, would make a public or non-executable copy.
+/// Returns the mode that `stat` shows for a path that inherits its permissions from a restricted directory. `None`
+/// means that the inherited mode is shown unchanged. `directory` is the directory's mode, and `own` is the path's mode
+/// in the under-store.
+///
+/// The inherited mode is adjusted to be private if `own` is private, and executable if `own` is executable. Programs
+/// such as `cp` copy the mode that they see, and would otherwise make a public or non-executable copy.
 fn mode_below(directory: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> {
     let inherited = match kind {
         EntryKind::Directory => directory.unwrap_or(USUAL_DIRECTORY_MODE),
@@ -120,8 +126,8 @@ fn mode_below(directory: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> 
 }
 
 impl State {
-    /// Returns the permissions and extended attributes that still have to be set on the file in the under-store. With
-    /// `has_new_acls`, the change also removes ACLs that the log does not have.
+    /// Returns the permissions and extended attributes that still have to be set on the file in the under-store. If
+    /// `has_new_acls` is true, the result also clears each ACL of the file that the replicated state does not have.
     pub fn attributes_to_set(&self, mount: MountId, store_path: &str, has_new_acls: bool) -> AttributeChange {
         let mut change = self.entries.attributes(mount, store_path).map(AttributeEntry::to_change).unwrap_or_default();
         if let Some(mode) = change.attributes.mode.filter(|_| has_new_acls) {
@@ -136,8 +142,9 @@ impl State {
         }
     }
 
-    /// Returns the attributes to set on a file when it is written to the under-store. They are applied on top of any
-    /// that it takes over from the file that it replaces. `closing` holds the attributes that were sent with the close.
+    /// Returns the attributes to set on a file when it is written to the under-store. A file may take over attributes
+    /// from the file that it replaces, and the returned ones override those. `closing` holds the attributes that the
+    /// client sent with the close.
     pub fn attributes_to_publish(&self, file: WrittenFile, closing: Option<&Attributes>) -> AttributeChange {
         let path = self.path_of(file);
         let own = self.entries.attributes(file.mount, self.store_path(file.mount, &path));
@@ -161,11 +168,12 @@ impl State {
         change
     }
 
-    /// Returns the modification time that a user set on a directory while files in it waited to be persisted, unless
-    /// the directory has changed since.
+    /// Returns the modification time to show for a directory that contains unpersisted files. This is the time that a
+    /// user has set on it. Returns `None` if no user has set one, or the directory has changed since.
     pub fn time_of_pending_directory(&self, mount: MountId, store_path: &str) -> Option<Time> {
-        // `modified` takes the actual modification time, to detect changes by other programs. The replicated state
-        // knows this directory only as a parent of unpersisted files, and has no such time for it. So pass 0.
+        // The argument of `modified` is the actual modification time, by which it detects changes by other programs.
+        // The replicated state has no actual time for a directory that it knows only as the parent of unpersisted
+        // files, so 0 is passed.
         self.entries.attributes(mount, store_path)?.modified(0)
     }
 
@@ -200,8 +208,9 @@ impl State {
         self.entries.attributes(mount, "").is_none_or(AttributeEntry::is_public)
     }
 
-    /// Adds the result of `own_mode_to_show` to `info`. To keep replies short, a default mode is left out if the path
-    /// has no other attributes.
+    /// Replaces the mode in `info` with the one that `own_mode_to_show` derives from the path's mode in the
+    /// under-store, if there is one. To keep replies short, this is skipped if the under-store has the default mode
+    /// (644 or 755) and `info` has no attributes.
     #[inline]
     pub fn show_own_mode(&self, store_path: &str, info: &mut FileInfo) {
         let usual = if info.kind == EntryKind::Directory { USUAL_DIRECTORY_MODE } else { USUAL_FILE_MODE };

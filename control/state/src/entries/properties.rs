@@ -23,8 +23,9 @@ pub(crate) struct PropertyEntry {
 enum Subject {
     Directory,
     Version(FileKey),
-    /// A renamed file. A rename can give the file a new version, which is not known here. The properties apply to any
-    /// version that was modified no later than this wall-clock time.
+    /// The properties belong to a file that was renamed. The rename may have given the file a new version, which the
+    /// replicated state does not know. So they apply to any version that was modified no later than this wall-clock
+    /// time.
     RenamedFile(u64),
 }
 

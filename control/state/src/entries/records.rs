@@ -9,7 +9,7 @@ use citius_wire::{MountId, NamespacePath, StableId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One field of a path's metadata. All variants are boxed, so that they have the same size when serialized.
+/// One field of a path's metadata. The values are boxed, because a serialized enum is as large as its largest variant.
 #[derive(Archive, Serialize, Deserialize)]
 pub(crate) enum Field {
     Id(Box<StableId>),
@@ -23,8 +23,8 @@ pub(crate) enum Field {
     ModeOnFile,
 }
 
-/// A snapshot lists the names whose attribute changes are not yet written to their bucket. One record holds at most
-/// this many names. A large directory is split so that each record fits into a section of the snapshot.
+/// The most names in one snapshot record of attribute changes that are not yet written to their bucket. The changes of
+/// a large directory are split over several records, so that each record fits into a section of the snapshot.
 const UNSTORED_NAMES_MAX: usize = 4096;
 
 /// A snapshot record of the attribute changes that a bucket has not stored yet.

@@ -5,8 +5,9 @@
 //!  attribute object ──Load──▶ entries ──any command──▶ unstored ──Stored──▶ entries ──Evict──▶ attribute object
 //! ```
 //! Invariants:
-//! - The leader loads a directory before it shows or changes an entry of it. A directory with unstored changes, writes
-//!   or unpersisted files is not evicted.
+//! - The leader loads a directory's attribute object before it shows or changes the attributes of a child. The loaded
+//!   attributes are not evicted while the directory has attribute changes that are not written back, writes in progress
+//!   or unpersisted files.
 //! - If this cluster and another one change the same path, the change that is stored later wins. Permissions, however,
 //!   are overwritten only by a change of permissions.
 //! - The attributes of a mount's root are stored in the root's own attribute object, under the empty name.
@@ -46,8 +47,8 @@ pub enum BucketChange {
     Keep(String),
     /// Records that a directory's attribute changes up to this sequence number have been written to the bucket.
     Stored(String, u64),
-    /// Drops a directory's tombstones for removed attributes, up to this sequence number. The bucket has no attribute
-    /// object for the directory, so there is nothing to remove.
+    /// Forgets that attributes were removed from a directory's children, for changes up to this sequence number. It is
+    /// used if the bucket has no attribute object for the directory, so that the removals need not be written back.
     ForgetRemovals(String, u64),
     /// Evicts the cached attributes of a directory's children. Fails unless [`State::may_evict`] allows it.
     Evict(String),
@@ -239,9 +240,10 @@ impl State {
         children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::of(entry)?))).collect()
     }
 
-    /// Like `stored_entries`, but adds the private (access-restricted) entries that running renames are moving into the
-    /// directory. Their permissions must reach the bucket before the content does. They replace entries of the same
-    /// name that are not private.
+    /// Returns the entries to write to a directory's attribute object. These are the `stored_entries`, plus those of
+    /// the private (access-restricted) paths that renames in progress are moving into the directory. The permissions of
+    /// such a path must reach the bucket before its content does. If the directory already has an entry of the same
+    /// name, the arriving one replaces it unless that entry is private too.
     pub fn entries_to_store(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let mut entries = self.stored_entries(mount, directory);
         for intent in self.intents().filter(|intent| intent.mount == mount && !intent.store_path_to.is_empty()) {

@@ -5,11 +5,11 @@
 //! on the same version.
 //!
 //! Invariants:
-//! - New content is never open to more users than its terms allow, even though the under-store shows it before the log
-//!   records it. So a new file gets its permissions at once, and a file that is replaced is restricted before the
-//!   under-store is asked to replace it.
-//! - Any other change of a path's permissions cancels the permissions that are pending in a write's terms, because that
-//!   change is the later one.
+//! - New content is never readable by more users than the write's terms allow. This needs care, because the content
+//!   appears in the under-store before the log records the end of the write. So a new file gets its permissions when
+//!   the write begins. An existing file has its permissions tightened before the under-store is asked to replace it.
+//! - If a path's permissions are changed during a write, as by a chmod, the permissions in the write's terms are
+//!   dropped. The later change wins.
 
 use super::PropertyEntry;
 use super::attributes::lacks_rights;
@@ -155,9 +155,10 @@ impl State {
         Ok(())
     }
 
-    /// Tightens a file's permissions before a write with restrictive permissions replaces it, so that the new content
-    /// is never exposed. The file gets the new owner and group, and keeps only the permission bits that both modes
-    /// have. This is not undone if the publication fails.
+    /// Tightens the permissions of an existing file just before a write with restrictive permissions replaces it, so
+    /// that the new content is never exposed. The file gets the owner and group that the write asks for. It keeps only
+    /// the permission bits that are in both its old mode and the write's mode. This is not undone if the write then
+    /// fails.
     pub(crate) fn narrow_rights(&mut self, file: WrittenFile) {
         let terms = self.objects.terms(file.key).filter(|terms| terms.attributes.has_rights());
         let Some(mut rights) = terms.map(|terms| terms.attributes.clone().take_rights()) else { return };

@@ -85,7 +85,7 @@ impl State {
         self.due_ttls(now_ms).next().is_some()
     }
 
-    /// Whether a job is to delete this path because its TTL has ended.
+    /// Whether the path's TTL has expired, and a job has been started to delete the path.
     pub fn is_expired(&self, path: &NamespacePath) -> bool {
         let entry = self.entry_at(path).and_then(|entry| entry.ttl.as_ref());
         entry.is_some_and(|entry| entry.action == TtlAction::Delete && entry.job.is_some())
@@ -136,8 +136,10 @@ impl State {
         }
     }
 
-    /// Updates TTLs after a job has ended. If the job handled expired TTLs, they are removed, or rescheduled if its
-    /// delete failed. If the job was submitted with a TTL for its paths, that TTL is set now.
+    /// Updates TTLs after a job has ended. Two kinds of job affect them:
+    /// - An expiry job has handled expired TTLs. They are removed now, or set to expire again later if the job failed
+    ///   to delete their paths.
+    /// - A job was submitted with a TTL for its paths. That TTL is set now.
     pub(crate) fn update_ttls_after(&mut self, job: &mut Job, now_ms: u64) {
         let state = job.state();
         if let JobKind::Expire(action) = job.spec.kind {

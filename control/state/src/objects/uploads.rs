@@ -1,5 +1,5 @@
-//! Multipart uploads. An upload is completed in the step that publishes its file, and is remembered for a while, so
-//! that a client which has missed the answer can repeat the completion.
+//! Multipart uploads. An upload is marked as completed in the same step in which its file becomes visible. Its record
+//! is then kept for a while, so that a client which has missed the reply can repeat the completion request.
 
 use super::{Charge, Objects, Weighed, weight};
 use crate::State;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 /// Limit for the files of all scratch directories together.
 const SCRATCH_FILES_MAX: usize = if cfg!(test) { 16 } else { 10_000_000 };
-/// Scratch files are evicted when one of these metadata tables is fuller than `CROWDED_PERCENT`. That happens before
-/// any user reaches their fair-share limit.
+/// Scratch files are evicted when one of these metadata tables is more than `CROWDED_PERCENT` full. The percentage is
+/// so low that eviction begins before any user reaches their fair share of the table.
 const TABLES: [SharedLimit; 3] = [SharedLimit::Attributes, SharedLimit::XattrBytes, SharedLimit::MetadataBytes];
 const CROWDED_PERCENT: u64 = 40;
 

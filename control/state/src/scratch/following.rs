@@ -2,9 +2,9 @@
 //! the replicated state. It copies the cluster's keys, users and workers, and the scratch mounts with the attributes of
 //! their roots.
 //!
-//! In the other direction, the top directory levels of a scratch mount are saved in the Raft log, in the mount's
-//! key-value catalog. Programs create their directory only once, at their start, so a new leader must still have it
-//! with the same permissions.
+//! Some data also flows in the other direction. The directories near the top of a scratch mount are saved in the Raft
+//! log, in the mount's key-value catalog. A program creates its directory only once, when it starts. So the directory
+//! must still exist, with the same permissions, after a change of leader.
 
 use super::ScratchState;
 use super::recency::UseNumber;
@@ -170,9 +170,9 @@ impl ScratchState {
         true
     }
 
-    /// Copies new scratch (cache-only) mounts from the replicated state, along with the root mount that every `State`
-    /// needs. The copy of the root is empty and open to all, because permissions above a scratch mount are checked in
-    /// the replicated state.
+    /// Copies new scratch mounts from the replicated state. The mount at `/` is copied too, because every `State` needs
+    /// one. That copy is empty and open to all, because the permissions of directories above a scratch mount are
+    /// checked in the replicated state.
     fn add_mounts(&mut self, logged: &State) {
         self.state.mounts.next = logged.mounts.next;
         for mount in logged.mounts().filter(|mount| mount.is_scratch() || mount.path.is_root()) {
